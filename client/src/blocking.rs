@@ -3,13 +3,13 @@
 //! Do not use it inside an async runtime, because tokio panics when a runtime is blocked. Use
 //! [`crate::Client`] there.
 
-use crate::client::{Cancelled, Health, Login, OutputPiece};
-use crate::description::JobDescription;
+use crate::async_client::{Cancelled, Health, Login, OutputPiece};
 use crate::error::Error;
-use crate::events::{Event, EventFilter, EventStream};
-use crate::history::{HistoryPage, HistoryPages};
+use crate::event_stream::{Event, EventFilter, EventStream};
+use crate::history_pages::{HistoryPage, HistoryPages};
+use crate::job_description::JobDescription;
 use crate::secret::Secret;
-use crate::start::StartOptions;
+use crate::start_options::StartOptions;
 use serde_json::{Map, Value};
 use std::future::Future;
 use std::sync::Arc;

@@ -1,13 +1,13 @@
 //! Builds a client from addresses, a CA certificate, credentials and timeouts.
 
-use crate::address::Address;
-use crate::call_retry::{CallTimeouts, Credentials, RpcCaller};
-use crate::client::Client;
+use crate::async_client::Client;
 use crate::error::Error;
-use crate::members::NodeAddresses;
+use crate::http_transport::Transport;
+use crate::node_address::Address;
+use crate::node_discovery::NodeAddresses;
+use crate::rpc_caller::{CallTimeouts, Credentials, RpcCaller};
 use crate::secret::Secret;
-use crate::tls::{self, ClientCertificate};
-use crate::transport::Transport;
+use crate::tls_config::{self, ClientCertificate};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -172,7 +172,9 @@ impl ClientBuilder {
         }
         let tls = match (&self.socket, &self.ca_file) {
             (Some(_), _) => None,
-            (None, Some(ca_file)) => Some(tls::client_config(ca_file, self.certificate.as_ref())?),
+            (None, Some(ca_file)) => {
+                Some(tls_config::client_config(ca_file, self.certificate.as_ref())?)
+            }
             (None, None) => {
                 return Err(Error::Tls {
                     source: "the cluster's CA file is not given; without it the server's identity \

@@ -238,7 +238,7 @@ impl Error {
     }
 
     /// Whether the cluster rejected the call because the timestamp in its request id is too old.
-    pub(crate) fn is_expired_key(&self) -> bool {
+    pub(crate) fn is_expired_request_id(&self) -> bool {
         matches!(self, Error::Rpc(error)
             if error.code == ErrorCode::Conflict && error.message.contains("expired"))
     }

@@ -13,9 +13,9 @@
 //! This module needs only the standard library and `tiebeam-proto`, so that copies of job files can
 //! be checked without a cluster. `tiebeam verify` calls it.
 
-mod chain_runs;
+mod hash_chain_segments;
 
-use chain_runs::{ChainRuns, JoinedChain};
+use hash_chain_segments::{ChainRuns, JoinedChain};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -136,7 +136,7 @@ struct FolderVerifier {
 pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     // A running daemon writes files before it raises `files_to`, and deletes files after it moves
     // the other bounds. So read `files_to` before the listing, and the others after it.
-    let files_to = read_bounds(folder).unwrap_or_default().files_to;
+    let files_to = read_bounds_file(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
     paths.sort();
@@ -145,31 +145,31 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     for path in paths.iter().filter(|path| path.extension().is_some_and(|e| e == "yaml")) {
         check.check_job_file(path)?;
     }
-    match read_bounds(folder) {
+    match read_bounds_file(folder) {
         Some(bounds) => check.bounds = Bounds { files_to, ..bounds },
         None => check.add_problem(None, &folder.join(bounds::NAME), 0, "it holds no bounds"),
     }
     let second: Vec<_> = paths.iter().filter(|path| named(path, proof::LINES_NAME)).collect();
-    check.proof_start = second.iter().filter_map(|path| first_proof(path)).min();
+    check.proof_start = second.iter().filter_map(|path| read_proof_chain_start(path)).min();
     for path in paths.iter().filter(|path| named(path, LINES_NAME)) {
         check.check_chain_file(path)?;
     }
-    check.join_chain();
+    check.check_chain_continuity();
     for path in second {
         check.check_proof_file(path)?;
     }
-    check.join_second_chain();
-    check.report_unmatched();
-    Ok(check.finish())
+    check.check_proof_continuity();
+    check.report_unchained_files();
+    Ok(check.into_report())
 }
 
 /// `None` if the file is there and malformed.
-fn read_bounds(folder: &Path) -> Option<Bounds> {
+fn read_bounds_file(folder: &Path) -> Option<Bounds> {
     let text = fs::read(folder.join(bounds::NAME));
     text.map_or(Some(Bounds::default()), |text| serde_json::from_slice(&text).ok())
 }
 
-fn first_proof(path: &Path) -> Option<(u64, Hash)> {
+fn read_proof_chain_start(path: &Path) -> Option<(u64, Hash)> {
     let line = BufReader::new(File::open(path).ok()?).lines().next()?.ok()?;
     ProofLine::parse(line.as_bytes()).map(|(index, previous, _)| (index, previous))
 }
@@ -285,7 +285,7 @@ impl FolderVerifier {
                 return self.add_problem(None, path, number, "it is no line of a chain");
             };
             self.report.lines += 1;
-            self.check_line(path, number, &line, hashes);
+            self.check_chain_line(path, number, &line, hashes);
             let is_before = |(first, _): &(u64, Hash)| first.checked_sub(1) == Some(line.index);
             if let Some((first, _)) =
                 self.proof_start.filter(|one| is_before(one) && one.1 != hashes.1)
@@ -297,7 +297,7 @@ impl FolderVerifier {
                     "the second chain does not begin behind it",
                 );
             }
-            if let Some(what) = self.chain.add((path, number), line.index, hashes) {
+            if let Some(what) = self.chain.append_link((path, number), line.index, hashes) {
                 self.add_problem(Some(line.index), path, number, what);
             }
         })
@@ -317,10 +317,10 @@ impl FolderVerifier {
                 return;
             }
             let hashes = (previous, proof::link(&previous, &digest));
-            if let Some(what) = self.second.add((path, number), index, hashes) {
+            if let Some(what) = self.second.append_link((path, number), index, hashes) {
                 self.add_problem(Some(index), path, number, what);
             }
-            if let Some(at) = self.find_mismatch(index, &digest) {
+            if let Some(at) = self.find_digest_mismatch(index, &digest) {
                 self.add_problem(
                     Some(index),
                     &at,
@@ -333,7 +333,7 @@ impl FolderVerifier {
 
     /// Returns the job file whose record or addendum at `index` differs from the second chain's
     /// digest.
-    fn find_mismatch(&mut self, index: u64, digest: &Hash) -> Option<PathBuf> {
+    fn find_digest_mismatch(&mut self, index: u64, digest: &Hash) -> Option<PathBuf> {
         if let Some(file) = self.files.get_mut(&index) {
             file.proven.1 = true;
             return file.digest.is_some_and(|own| own != *digest).then(|| file.path.clone());
@@ -348,7 +348,7 @@ impl FolderVerifier {
     }
 
     /// Compares a chain line with the job file that it refers to.
-    fn check_line(
+    fn check_chain_line(
         &mut self,
         path: &Path,
         number: u64,
@@ -394,8 +394,9 @@ impl FolderVerifier {
     }
 
     /// Checks that the lines of all days are one chain.
-    fn join_chain(&mut self) {
-        let JoinedChain { from, to, head, findings } = std::mem::take(&mut self.chain).join();
+    fn check_chain_continuity(&mut self) {
+        let JoinedChain { from, to, head, findings } =
+            std::mem::take(&mut self.chain).join_and_verify();
         (self.report.from, self.report.to, self.report.head) = (from, to, chain::to_text(&head));
         for (index, path, line, what) in findings {
             self.add_problem(Some(index), &path, line, what);
@@ -403,8 +404,8 @@ impl FolderVerifier {
     }
 
     /// Joins the runs of the second chain, which must lie within the first chain and end with it.
-    fn join_second_chain(&mut self) {
-        let (second, to) = (std::mem::take(&mut self.second).join(), self.report.to);
+    fn check_proof_continuity(&mut self) {
+        let (second, to) = (std::mem::take(&mut self.second).join_and_verify(), self.report.to);
         for (index, path, line, what) in second.findings {
             self.add_problem(Some(index), &path, line, what);
         }
@@ -423,7 +424,7 @@ impl FolderVerifier {
     }
 
     /// Reports job files and addenda that no chain line refers to.
-    fn report_unmatched(&mut self) {
+    fn report_unchained_files(&mut self) {
         for (index, file) in std::mem::take(&mut self.files) {
             if !file.matched {
                 self.add_problem(Some(index), &file.path, 0, "no line of the chain speaks of it");
@@ -440,7 +441,7 @@ impl FolderVerifier {
         }
     }
 
-    fn finish(mut self) -> FolderReport {
+    fn into_report(mut self) -> FolderReport {
         self.report.problems = self.problems;
         self.report
     }

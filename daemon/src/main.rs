@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::report;
-use tiebeamd::local::restart;
-use tiebeamd::local::secret::Secret;
-use tiebeamd::program::error::NodeError;
+use tiebeamd::local::secret_wrapper::Secret;
+use tiebeamd::local::self_restart;
 use tiebeamd::program::init::InitOptions;
 use tiebeamd::program::join::enroll::{self, JoinOptions};
-use tiebeamd::program::node_args::NewNode;
+use tiebeamd::program::new_node_args::NewNodeArgs;
+use tiebeamd::program::node_error::NodeError;
 use tiebeamd::program::{dev, init, offline_commands, run};
 
 /// Under load, the system allocator takes a third of the daemon's CPU time. mimalloc halves that.
@@ -23,7 +23,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Tiebeam's daemon: one replicated, revisioned configuration, one job pipeline, one history.
 #[derive(Parser)]
 #[command(name = "tiebeamd", version, max_term_width = 100)]
-struct Arguments {
+struct DaemonArguments {
     #[command(subcommand)]
     command: Command,
 }
@@ -33,7 +33,7 @@ enum Command {
     /// Create a one-node cluster in an empty data directory
     Init {
         #[command(flatten)]
-        node: NewNode,
+        node: NewNodeArgs,
         /// The cluster's name
         #[arg(long)]
         cluster: String,
@@ -95,7 +95,7 @@ enum Command {
 #[derive(clap::Args)]
 struct JoinArguments {
     #[command(flatten)]
-    node: NewNode,
+    node: NewNodeArgs,
     /// Any node of the cluster
     #[arg(long, value_name = "HOST:PORT")]
     master: String,
@@ -118,9 +118,9 @@ fn main() -> ExitCode {
         Some(tiebeamd_probe::SUBCOMMAND) => return tiebeamd_probe::main(),
         _ => {}
     }
-    let arguments = Arguments::parse();
+    let arguments = DaemonArguments::parse();
     if matches!(arguments.command, Command::Run { .. }) {
-        reexec_with_purge();
+        reexec_with_mimalloc_purge();
     }
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         eprintln!("tiebeamd: another cryptography provider is installed already");
@@ -128,7 +128,7 @@ fn main() -> ExitCode {
     }
     match arguments.command {
         Command::Init { node, cluster, admin_password_file } => {
-            let NewNode { data, node_id, name, listen, advertise } = node;
+            let NewNodeArgs { data, node_id, name, listen, advertise } = node;
             let options = InitOptions {
                 data,
                 node_id,
@@ -141,35 +141,44 @@ fn main() -> ExitCode {
             run_init(&options)
         }
         Command::Join(args) => run_join(args),
-        Command::Run { data, settings } => exit_code(run::run(&data, &settings)),
+        Command::Run { data, settings } => exit_code(run::run_daemon(&data, &settings)),
         Command::Dev { nodes, data, listen, exec, console, demo } => {
-            match dev::dev(&dev::DevOptions { nodes, data, listen, exec, console, demo }) {
+            match dev::run_dev_cluster(&dev::DevOptions {
+                nodes,
+                data,
+                listen,
+                exec,
+                console,
+                demo,
+            }) {
                 Ok(code) => code,
                 Err(error) => report_failure(&error),
             }
         }
-        Command::Check(args) => offline_commands::check(&args),
-        Command::Backup(args) => offline_commands::backup(args),
-        Command::Restore(args) => offline_commands::restore(args),
-        Command::Recover(args) => offline_commands::recover(args),
+        Command::Check(args) => offline_commands::check_main(&args),
+        Command::Backup(args) => offline_commands::backup_main(args),
+        Command::Restore(args) => offline_commands::restore_main(args),
+        Command::Recover(args) => offline_commands::recover_main(args),
         Command::Completion { shell } => {
             clap_complete::generate(
                 shell,
-                &mut Arguments::command(),
+                &mut DaemonArguments::command(),
                 "tiebeamd",
                 &mut std::io::stdout(),
             );
             ExitCode::SUCCESS
         }
-        Command::ManPages { folder } => clap_mangen::generate_to(Arguments::command(), folder)
-            .map_or_else(|error| report_failure(&error), |()| ExitCode::SUCCESS),
+        Command::ManPages { folder } => {
+            clap_mangen::generate_to(DaemonArguments::command(), folder)
+                .map_or_else(|error| report_failure(&error), |()| ExitCode::SUCCESS)
+        }
     }
 }
 
 /// Re-executes the daemon once, with the environment variable that makes the allocator return freed
 /// memory at once. The allocator reads it only at process start. An idle node then needs less
 /// memory, and a loaded one is no slower.
-fn reexec_with_purge() {
+fn reexec_with_mimalloc_purge() {
     use std::os::unix::process::CommandExt;
     const DELAY: &str = "MIMALLOC_PURGE_DELAY";
     if std::env::var_os(DELAY).is_some() {
@@ -190,7 +199,7 @@ fn run_init(options: &InitOptions) -> ExitCode {
         return report_failure(&error);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let made = runtime.map(|runtime| runtime.block_on(init::init(options)));
+    let made = runtime.map(|runtime| runtime.block_on(init::init_cluster(options)));
     match made {
         Ok(Ok(made)) => {
             println!("cluster {} is made in {}", options.cluster, options.data.display());
@@ -201,7 +210,7 @@ fn run_init(options: &InitOptions) -> ExitCode {
                 }
                 None => println!("user: admin"),
             }
-            print_next_step(&options.data);
+            print_start_instructions(&options.data);
             ExitCode::SUCCESS
         }
         Ok(Err(error)) => report_failure(&error),
@@ -213,18 +222,18 @@ fn run_join(args: JoinArguments) -> ExitCode {
     if let Err(error) = tiebeamd::local::hardening::harden_process() {
         return report_failure(&error);
     }
-    let token = match read_token(args.token, args.token_file) {
+    let token = match read_join_token(args.token, args.token_file) {
         Ok(token) => token,
         Err(error) => return report_failure(&error),
     };
-    let NewNode { data, node_id, name, listen, advertise } = args.node;
+    let NewNodeArgs { data, node_id, name, listen, advertise } = args.node;
     let options =
         JoinOptions { data, node_id, name, listen, advertise, master: args.master, token };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map(|runtime| runtime.block_on(enroll::join(&options))) {
+    match runtime.map(|runtime| runtime.block_on(enroll::join_cluster(&options))) {
         Ok(Ok(joined)) => {
             println!("node {} is a member of cluster {}", joined.node_id, joined.cluster);
-            print_next_step(&options.data);
+            print_start_instructions(&options.data);
             ExitCode::SUCCESS
         }
         Ok(Err(error)) => report_failure(&error),
@@ -233,7 +242,10 @@ fn run_join(args: JoinArguments) -> ExitCode {
 }
 
 /// Reads the join token from the file, the argument or standard input.
-fn read_token(given: Option<String>, file: Option<PathBuf>) -> std::io::Result<Secret<String>> {
+fn read_join_token(
+    given: Option<String>,
+    file: Option<PathBuf>,
+) -> std::io::Result<Secret<String>> {
     let text = match (given.as_deref(), file) {
         (_, Some(file)) => std::fs::read_to_string(&file).map_err(|error| {
             std::io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
@@ -256,7 +268,7 @@ fn read_token(given: Option<String>, file: Option<PathBuf>) -> std::io::Result<S
 
 fn exit_code(result: Result<(), NodeError>) -> ExitCode {
     match result {
-        Ok(()) if restart::is_requested() => ExitCode::from(restart::EXIT_STATUS),
+        Ok(()) if self_restart::is_restart_requested() => ExitCode::from(self_restart::EXIT_STATUS),
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => report_failure(&error),
     }
@@ -269,7 +281,7 @@ fn report_failure(error: &dyn std::error::Error) -> ExitCode {
 
 /// Prints how to start the node. It is not started here, because scripts also create nodes on
 /// machines without systemd.
-fn print_next_step(data: &std::path::Path) {
+fn print_start_instructions(data: &std::path::Path) {
     println!("next: tiebeamd run --data {}", data.display());
     if data == std::path::Path::new("/var/lib/tiebeam") {
         let unit =
@@ -284,7 +296,8 @@ mod tests {
 
     #[test]
     fn a_token_file_that_cannot_be_read_is_named() {
-        let error = read_token(None, Some(PathBuf::from("/nowhere/token"))).err().expect("no file");
+        let error =
+            read_join_token(None, Some(PathBuf::from("/nowhere/token"))).err().expect("no file");
         assert!(error.to_string().contains("/nowhere/token"), "{error}");
     }
 }

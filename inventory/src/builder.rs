@@ -1,8 +1,8 @@
 //! Collects devices while a parser reads a file. It enforces the rules that all formats share:
 //! valid names, input that is skipped with a warning, and the size of the result.
 
-use crate::fields::merge_missing;
-use crate::{DeviceLines, Inventory, InventoryFormat, hostlist, name};
+use crate::device_fields::merge_missing_fields;
+use crate::{DeviceLines, Inventory, InventoryFormat, hostlist, name_validation};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::limits::CONFIG_LIMITS;
@@ -36,7 +36,7 @@ impl InventoryBuilder {
     }
 
     /// An error at the current line.
-    pub fn error(&self, why: impl std::fmt::Display) -> String {
+    pub fn error_at_line(&self, why: impl std::fmt::Display) -> String {
         format!("line {}: {why}", self.line)
     }
 
@@ -51,15 +51,17 @@ impl InventoryBuilder {
     pub fn count_mentions(&mut self, mentions: usize) -> InventoryResult {
         self.mentions = self.mentions.saturating_add(mentions);
         if self.mentions > MENTIONS_MAX {
-            return Err(self.error("the file stands for too many names; import a part of it"));
+            return Err(
+                self.error_at_line("the file stands for too many names; import a part of it")
+            );
         }
         Ok(())
     }
 
     /// The names of a host list.
-    pub fn expand(&mut self, list: &str) -> InventoryResult<Vec<String>> {
-        let names =
-            hostlist::expand(list).map_err(|why| self.error(format!("`{list:.63}`: {why}")))?;
+    pub fn expand_host_list(&mut self, list: &str) -> InventoryResult<Vec<String>> {
+        let names = hostlist::expand(list)
+            .map_err(|why| self.error_at_line(format!("`{list:.63}`: {why}")))?;
         self.count_mentions(names.len())?;
         Ok(names)
     }
@@ -68,7 +70,7 @@ impl InventoryBuilder {
     /// entries.
     pub fn check_size(&self, bytes: usize) -> InventoryResult {
         if bytes > CONFIG_LIMITS.1 {
-            return Err(self.error(
+            return Err(self.error_at_line(
                 "the configuration has no room for so many entries; put the fields that devices \
                  share into a profile",
             ));
@@ -82,10 +84,11 @@ impl InventoryBuilder {
     }
 
     /// The fields of a device, which is added if it is new.
-    pub fn device(&mut self, device: &str) -> InventoryResult<&mut Value> {
+    pub fn get_or_add_device(&mut self, device: &str) -> InventoryResult<&mut Value> {
         self.count_mentions(1)?;
         if !self.inventory.lines.0.contains_key(device) {
-            name::check(device).map_err(|why| self.error(format!("`{device:.63}`: {why}")))?;
+            name_validation::validate_name(device)
+                .map_err(|why| self.error_at_line(format!("`{device:.63}`: {why}")))?;
             self.add_size(device.len() + r#""":{},"#.len())?;
             self.inventory.lines.0.insert(device.to_owned(), self.line);
         }
@@ -95,14 +98,14 @@ impl InventoryBuilder {
     /// Merges fields into a device. Returns the fields for which an earlier line gave a different
     /// value.
     pub fn merge_fields(&mut self, device: &str, fields: &Value) -> InventoryResult<Vec<String>> {
-        Ok(merge_missing(self.device(device)?, fields))
+        Ok(merge_missing_fields(self.get_or_add_device(device)?, fields))
     }
 
     /// Like `merge_fields`, but conflicting values are an error.
     pub fn set_fields(&mut self, device: &str, fields: &Value) -> InventoryResult {
         match self.merge_fields(device, fields)?.first() {
             Some(field) => {
-                Err(self.error(format!("an earlier line gives {device} another {field}")))
+                Err(self.error_at_line(format!("an earlier line gives {device} another {field}")))
             }
             None => Ok(()),
         }
@@ -114,11 +117,11 @@ impl InventoryBuilder {
         if group.is_empty() || group == "all" {
             return Ok(());
         }
-        if let Err(why) = name::check(group) {
+        if let Err(why) = name_validation::validate_name(group) {
             self.warn(format!("the group `{group:.63}` is left out: {why}"));
             return Ok(());
         }
-        let groups = self.device(device)?["groups"].as_array();
+        let groups = self.get_or_add_device(device)?["groups"].as_array();
         let known = groups.map_or(0, Vec::len);
         if groups.is_some_and(|groups| groups.iter().any(|known| known == group)) {
             return Ok(());
@@ -133,13 +136,13 @@ impl InventoryBuilder {
         let refusal = if BMC_FACTS.contains(&label) {
             Err("device_trust reads it from the BMC")
         } else {
-            name::check(label)
+            name_validation::validate_name(label)
         };
         if let Err(why) = refusal {
             self.warn(format!("the label `{label:.63}` is left out: {why}"));
             return Ok(());
         }
-        if self.device(device)?["labels"].get(label).is_none() {
+        if self.get_or_add_device(device)?["labels"].get(label).is_none() {
             self.add_size(label.len() + value.len() + r#""":"","#.len())?;
         }
         self.set_fields(device, &json!({"labels": {label: value}}))

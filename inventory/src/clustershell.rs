@@ -2,7 +2,7 @@
 //! in YAML. A group may be made of others (`@compute`), with the operators `,`, `!`, `&` and `^`.
 
 use crate::builder::{InventoryBuilder, InventoryResult};
-use crate::{fields, name};
+use crate::{device_fields, name_validation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use tiebeam_proto::yaml::{self, Content, Node};
@@ -27,35 +27,36 @@ pub fn parse_flat_line(line: &str) -> Option<(&str, &str)> {
     let expression = expression.trim();
     let is_yaml =
         ["", "~", "null"].contains(&expression) || expression.starts_with(['{', '&', '*']);
-    (name::is_word(group.trim_end(), 63) && !is_yaml).then_some((group.trim_end(), expression))
+    (name_validation::is_valid_identifier(group.trim_end(), 63) && !is_yaml)
+        .then_some((group.trim_end(), expression))
 }
 
 /// Whether a YAML document has groups by source, and not fields by device.
-pub fn is_yaml_of_groups(sources: &[(yaml::Name, Node)]) -> bool {
+pub fn is_groups_yaml(sources: &[(yaml::Name, Node)]) -> bool {
     let mut has_range = false;
     for (_, source) in sources {
         let Content::Map(groups) = &source.content else { return false };
         for (group, node) in groups {
-            let is_field = fields::NAMES.contains(&group.text.as_str());
-            let text = expression(node).unwrap_or_default();
+            let is_field = device_fields::NAMES.contains(&group.text.as_str());
+            let text = node_set_expression(node).unwrap_or_default();
             has_range |= !is_field && text.contains(['[', '@']);
         }
     }
     has_range
 }
 
-fn expression(node: &Node) -> Option<String> {
+fn node_set_expression(node: &Node) -> Option<String> {
     match &node.content {
         Content::Scalar { value: Ok(serde_json::Value::Null), .. } => Some(String::new()),
         Content::Scalar { text, .. } => Some(text.clone()),
         Content::List(items) => {
-            Some(items.iter().map(expression).collect::<Option<Vec<_>>>()?.join(","))
+            Some(items.iter().map(node_set_expression).collect::<Option<Vec<_>>>()?.join(","))
         }
         Content::Map(_) => None,
     }
 }
 
-pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
     let mut groups = GroupResolver::default();
     let mut lines = text.lines().enumerate();
     let is_empty = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
@@ -65,7 +66,7 @@ pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
         while let Some((at, line)) = lines.find(|(_, line)| !is_empty(line)) {
             builder.line = at + 1;
             let syntax_error =
-                || builder.error("write a group, a colon, then its nodes: compute: n[1-9]");
+                || builder.error_at_line("write a group, a colon, then its nodes: compute: n[1-9]");
             let (group, expression) = parse_flat_line(line).ok_or_else(syntax_error)?;
             let key = (String::new(), group.to_owned());
             groups.defined.entry(key).or_insert((at + 1, expression.to_owned()));
@@ -75,7 +76,7 @@ pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
         let members = groups.resolve(&key, 0, builder)?;
         builder.line = groups.defined[&key].0;
         for device in members.iter() {
-            builder.device(device)?;
+            builder.get_or_add_device(device)?;
             builder.add_to_group(device, &key.1)?;
         }
     }
@@ -87,14 +88,17 @@ impl GroupResolver {
         let form = "write a source, and below it each group with its nodes: compute: n[1-9]";
         let document = yaml::read(text).map_err(|error| error.to_string())?;
         let Some(Node { content: Content::Map(sources), .. }) = document else {
-            return Err(builder.error(form));
+            return Err(builder.error_at_line(form));
         };
         for (source, node) in sources {
             builder.line = source.place.line;
-            let Content::Map(groups) = node.content else { return Err(builder.error(form)) };
+            let Content::Map(groups) = node.content else {
+                return Err(builder.error_at_line(form));
+            };
             for (group, node) in groups {
                 builder.line = group.place.line;
-                let expression = expression(&node).ok_or_else(|| builder.error(form))?;
+                let expression =
+                    node_set_expression(&node).ok_or_else(|| builder.error_at_line(form))?;
                 self.defined.insert((source.text.clone(), group.text), (builder.line, expression));
             }
         }
@@ -111,10 +115,11 @@ impl GroupResolver {
         if let Some(members) = self.resolved.get(key) {
             return Ok(members.clone());
         }
-        let unknown = || builder.error(format!("there is no group `{:.63}` in this file", key.1));
+        let unknown =
+            || builder.error_at_line(format!("there is no group `{:.63}` in this file", key.1));
         let (line, expression) = self.defined.get(key).cloned().ok_or_else(unknown)?;
         if depth > DEPTH_MAX {
-            return Err(builder.error(format!("the group `{:.63}` contains itself", key.1)));
+            return Err(builder.error_at_line(format!("the group `{:.63}` contains itself", key.1)));
         }
         let mut members = BTreeSet::new();
         for (operator, term) in split_terms(&expression) {
@@ -124,13 +129,13 @@ impl GroupResolver {
                     let (source, group) = group.split_once(':').unwrap_or((&key.0, group));
                     self.resolve(&(source.to_owned(), group.to_owned()), depth + 1, builder)?
                 }
-                None => Rc::new(builder.expand(term)?.into_iter().collect()),
+                None => Rc::new(builder.expand_host_list(term)?.into_iter().collect()),
             };
             builder.count_mentions(other.len())?;
             match operator {
                 '&' => members.retain(|member| other.contains(member)),
                 '!' => members.retain(|member| !other.contains(member)),
-                '^' => other.iter().for_each(|name| toggle(&mut members, name)),
+                '^' => other.iter().for_each(|name| toggle_member(&mut members, name)),
                 _ => members.extend(other.iter().cloned()),
             }
         }
@@ -138,7 +143,7 @@ impl GroupResolver {
     }
 }
 
-fn toggle(members: &mut BTreeSet<String>, name: &str) {
+fn toggle_member(members: &mut BTreeSet<String>, name: &str) {
     if !members.remove(name) {
         members.insert(name.to_owned());
     }

@@ -1,7 +1,7 @@
 //! CSV as spreadsheets save it. The header row decides the separator, and rows above it are titles.
 
 use crate::builder::{InventoryBuilder, InventoryResult};
-use crate::columns::{self, DeviceField};
+use crate::column_mapping::{self, DeviceField};
 use csv::{ReaderBuilder, StringRecord};
 use std::net::IpAddr;
 
@@ -39,7 +39,8 @@ impl CsvHeader {
             let rows = rows(text, separator).take(TITLE_ROWS_MAX).enumerate();
             rows.filter_map(move |(row, record)| CsvHeader::from_record(separator, row, &record))
         });
-        candidates.min_by_key(|header| (std::cmp::Reverse(header.width()), header.row))
+        candidates
+            .min_by_key(|header| (std::cmp::Reverse(header.nonempty_cell_count()), header.row))
     }
 
     fn from_record(separator: u8, row: usize, record: &StringRecord) -> Option<CsvHeader> {
@@ -49,17 +50,17 @@ impl CsvHeader {
         }
         let ranks = cells.iter().enumerate();
         let (_, name_column) =
-            ranks.filter_map(|(at, c)| Some((columns::name_rank(c)?, at))).min()?;
+            ranks.filter_map(|(at, c)| Some((column_mapping::name_header_rank(c)?, at))).min()?;
         Some(CsvHeader { separator, row, cells, name_column })
     }
 
-    fn width(&self) -> usize {
+    fn nonempty_cell_count(&self) -> usize {
         self.cells.iter().filter(|cell| !cell.is_empty()).count()
     }
 
     /// Whether this header proves that the file is CSV rather than a host list. For example,
     /// `node,server` could be two hosts.
-    pub fn is_conclusive(&self, text: &str) -> bool {
+    pub fn proves_csv_format(&self, text: &str) -> bool {
         let before = &self.cells[..self.name_column];
         let is_of_list =
             |cell: &String| cell.starts_with('#') && cell.len() > 1 || cell.contains('=');
@@ -72,15 +73,19 @@ impl CsvHeader {
         if !is_only_row && !widths.contains(&self.cells.len()) {
             return false;
         }
-        let rank = columns::name_rank(&self.cells[self.name_column]);
+        let rank = column_mapping::name_header_rank(&self.cells[self.name_column]);
         let is_known =
             |cell: &String| !matches!(DeviceField::from_header(cell), DeviceField::Label(_));
         let has_blanks = before.iter().any(|cell| cell.contains([' ', '\t']));
-        rank.is_some_and(columns::is_unambiguous) || !has_blanks && self.cells.iter().any(is_known)
+        rank.is_some_and(column_mapping::is_unambiguous_name_header)
+            || !has_blanks && self.cells.iter().any(is_known)
     }
 
     /// The field of each column. It is `None` for the name column and for columns without a header.
-    fn fields(&self, builder: &InventoryBuilder) -> InventoryResult<Vec<Option<DeviceField>>> {
+    fn column_fields(
+        &self,
+        builder: &InventoryBuilder,
+    ) -> InventoryResult<Vec<Option<DeviceField>>> {
         let mut fields: Vec<Option<DeviceField>> = Vec::new();
         for (at, cell) in self.cells.iter().enumerate() {
             let has_header = cell.contains(char::is_alphanumeric) && at != self.name_column;
@@ -88,7 +93,7 @@ impl CsvHeader {
             let is_single =
                 !matches!(field, None | Some(DeviceField::Groups | DeviceField::List(_)));
             if let Some(other) = fields.iter().position(|other| is_single && *other == field) {
-                return Err(builder.error(format!(
+                return Err(builder.error_at_line(format!(
                     "the columns `{:.63}` and `{cell:.63}` mean the same; rename one",
                     self.cells[other]
                 )));
@@ -101,21 +106,21 @@ impl CsvHeader {
 
 /// The line on which a row starts. The CSV reader's position points before any empty lines above
 /// the row.
-fn start_line(text: &str, record: &StringRecord) -> usize {
+fn row_start_line(text: &str, record: &StringRecord) -> usize {
     let Some(position) = record.position() else { return 1 };
     let rest = text.get(position.byte() as usize..).unwrap_or_default();
     position.line() as usize + rest.len() - rest.trim_start_matches('\n').len()
 }
 
-pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_csv_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
     let form = "a table needs a header row with the column `name` or `hostname`, such as \
                 name,address,bmc,rack";
-    let header = CsvHeader::find(text).ok_or_else(|| builder.error(form))?;
+    let header = CsvHeader::find(text).ok_or_else(|| builder.error_at_line(form))?;
     let mut records = rows(text, header.separator).skip(header.row);
-    builder.line = records.next().map_or(1, |record| start_line(text, &record));
-    let fields = header.fields(builder)?;
+    builder.line = records.next().map_or(1, |record| row_start_line(text, &record));
+    let fields = header.column_fields(builder)?;
     for record in records {
-        builder.line = start_line(text, &record);
+        builder.line = row_start_line(text, &record);
         let cells: Vec<&str> = record.iter().map(clean_cell).collect();
         let is_comment = cells.first().is_some_and(|cell| cell.starts_with('#'));
         if !is_comment && cells != header.cells && cells.iter().any(|cell| !cell.is_empty()) {
@@ -133,22 +138,26 @@ fn read_row(
 ) -> InventoryResult {
     if cells.iter().skip(fields.len()).any(|cell| !cell.is_empty()) {
         let why = "the row has more cells than the header; quote a cell that holds the separator";
-        return Err(builder.error(why));
+        return Err(builder.error_at_line(why));
     }
     if cells.iter().any(|cell| cell.lines().skip(1).any(|line| looks_like_row(line, header))) {
-        return Err(builder.error("a quoted cell runs on into the next rows; close its quote"));
+        return Err(
+            builder.error_at_line("a quoted cell runs on into the next rows; close its quote")
+        );
     }
     let list = cells.get(header.name_column).copied().unwrap_or_default();
     if list.is_empty() {
         let column = &header.cells[header.name_column];
-        return Err(builder.error(format!("`{column}` is empty; fill it in, or delete the row")));
+        return Err(
+            builder.error_at_line(format!("`{column}` is empty; fill it in, or delete the row"))
+        );
     }
-    for device in builder.expand(list)? {
-        builder.device(&device)?;
+    for device in builder.expand_host_list(list)? {
+        builder.get_or_add_device(&device)?;
         for (at, (cell, field)) in cells.iter().zip(fields).enumerate() {
             match field {
                 _ if cell.is_empty() || at == header.name_column => {}
-                Some(field) => field.set(&device, cell, builder)?,
+                Some(field) => field.set_on_device(&device, cell, builder)?,
                 None => builder.warn(format!("column {} has no header and is left out", at + 1)),
             }
         }

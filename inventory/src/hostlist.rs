@@ -104,7 +104,7 @@ fn split_at_numbers(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
 }
 
 /// Compresses names into a short host list with ranges.
-pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub fn compress_names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: BTreeSet<&str> = names.into_iter().collect();
     let mut pattern_counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for (before, _, after) in names.iter().flat_map(|name| split_at_numbers(name)) {
@@ -157,7 +157,7 @@ mod tests {
             ("n[1,02]", "n1 n02"),
         ] {
             assert_eq!(expand(list).unwrap().join(" "), names);
-            assert_eq!(fold(names.split(' ')), list);
+            assert_eq!(compress_names(names.split(' ')), list);
         }
         assert_eq!(expand("r[1-2]n[1-2]").unwrap(), ["r1n1", "r1n2", "r2n1", "r2n2"]);
         assert_eq!(expand("n[01-09/4]").unwrap(), ["n01", "n05", "n09"]);
@@ -174,7 +174,7 @@ mod tests {
         fn a_folded_list_stands_for_the_same_names(
             names in prop::collection::btree_set("[ab][019]{0,3}(r[12])?", 0..60),
         ) {
-            let mut again = expand(&fold(names.iter().map(String::as_str))).unwrap();
+            let mut again = expand(&compress_names(names.iter().map(String::as_str))).unwrap();
             again.sort();
             prop_assert_eq!(again, Vec::from_iter(names));
         }

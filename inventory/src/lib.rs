@@ -8,21 +8,21 @@
 mod ansible;
 mod builder;
 mod clustershell;
-mod columns;
+mod column_mapping;
 mod csv_reader;
-mod detect;
-pub mod fields;
-mod host_lines;
+pub mod device_fields;
+mod format_detection;
 pub mod hostlist;
-pub mod name;
+mod line_formats;
+pub mod name_validation;
 mod slurm;
 #[cfg(test)]
 mod tests;
 
-pub use columns::may_hold_secret;
+pub use column_mapping::may_hold_secret;
 
 use builder::InventoryBuilder;
-use detect::DetectedFormat;
+use format_detection::DetectedFormat;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -112,7 +112,7 @@ impl DeviceLines {
 ///
 /// # Errors
 /// Fails if the file is binary.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode_inventory_text(bytes: &[u8]) -> Result<String, String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err("it is a workbook or an archive; save the sheet as CSV".to_owned());
     }
@@ -140,49 +140,52 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
 ///
 /// # Errors
 /// The error names the invalid line, or the file's actual format.
-pub fn read(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
+pub fn parse_inventory(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-    let found = detect::detect(&text);
+    let found = format_detection::detect_format(&text);
     let Some(named) = format.map(InventoryFormat::from_name).transpose()? else {
         let unknown = format!(
             "the file's format is not clear; name it: {CHOICES}. A table needs a column `name`"
         );
         let format = found.format().ok_or_else(|| RpcError::invalid("format", unknown))?;
-        return read_as(format, &text);
+        return parse_as_format(format, &text);
     };
     let Some(other) = found.format().filter(|found| *found != named) else {
-        return read_as(named, &text);
+        return parse_as_format(named, &text);
     };
     let advice = format!("give `format: {other}`, or leave `format` out");
     if found == DetectedFormat::Certain(other) {
         let why = format!("the file is {other}, not {named}; {advice}");
         return Err(RpcError::invalid("format", why));
     }
-    let mut inventory = read_as(named, &text).map_err(|error| match read_as(other, &text) {
-        Ok(_) if other != InventoryFormat::Pdsh => {
-            error.hint(format!("the file looks like {other}; {advice}"))
-        }
-        _ => error,
-    })?;
+    let mut inventory =
+        parse_as_format(named, &text).map_err(|error| match parse_as_format(other, &text) {
+            Ok(_) if other != InventoryFormat::Pdsh => {
+                error.hint(format!("the file looks like {other}; {advice}"))
+            }
+            _ => error,
+        })?;
     if matches!(other, InventoryFormat::Hosts | InventoryFormat::Csv) {
         inventory.warnings.push(format!("the file is read as {named}, and looks like {other}"));
     }
     Ok(inventory)
 }
 
-fn read_as(format: InventoryFormat, text: &str) -> Result<Inventory, RpcError> {
+fn parse_as_format(format: InventoryFormat, text: &str) -> Result<Inventory, RpcError> {
     let mut builder = InventoryBuilder::new(format);
     let read = match format {
-        InventoryFormat::Ansible => ansible::read(text, &mut builder),
-        InventoryFormat::ClusterShell => clustershell::read(text, &mut builder),
-        InventoryFormat::Csv => csv_reader::read(text, &mut builder),
+        InventoryFormat::Ansible => ansible::parse_ansible_inventory(text, &mut builder),
+        InventoryFormat::ClusterShell => clustershell::parse_groups_file(text, &mut builder),
+        InventoryFormat::Csv => csv_reader::parse_csv_inventory(text, &mut builder),
         InventoryFormat::Genders => {
-            host_lines::read(text, &mut builder, host_lines::read_genders_line)
+            line_formats::for_each_line(text, &mut builder, line_formats::read_genders_line)
         }
-        InventoryFormat::Hosts => host_lines::read_hosts(text, &mut builder),
-        InventoryFormat::Pdsh => host_lines::read(text, &mut builder, host_lines::read_pdsh_line),
-        InventoryFormat::Slurm => slurm::read(text, &mut builder),
-        InventoryFormat::Yaml => fields::read(text, &mut builder),
+        InventoryFormat::Hosts => line_formats::parse_hosts_file(text, &mut builder),
+        InventoryFormat::Pdsh => {
+            line_formats::for_each_line(text, &mut builder, line_formats::read_pdsh_line)
+        }
+        InventoryFormat::Slurm => slurm::parse_slurm_conf(text, &mut builder),
+        InventoryFormat::Yaml => device_fields::parse_yaml_inventory(text, &mut builder),
     };
     read.and_then(|()| builder.finish()).map_err(|why| RpcError::invalid("text", why))
 }

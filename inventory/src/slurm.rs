@@ -25,7 +25,7 @@ pub fn is_slurm_line(line: &str) -> bool {
     key.is_some_and(|key| ["nodename", "partitionname", "clustername"].contains(&key.trim_end()))
 }
 
-pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_slurm_conf(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
     let mut reader = SlurmConfReader::default();
     let mut joined = String::new();
     for (at, line) in text.lines().enumerate() {
@@ -58,7 +58,7 @@ impl SlurmConfReader {
         }
         let line = Vec::from_iter(line.split('=').map(str::trim)).join("=");
         let words = shlex::split(&line.replace('\'', ""));
-        let words = words.ok_or_else(|| builder.error("a quote is not closed"))?;
+        let words = words.ok_or_else(|| builder.error_at_line("a quote is not closed"))?;
         let pairs = words.iter().filter_map(|word| word.split_once('='));
         let mut pairs: Pairs = pairs.map(|(k, v)| (k.to_ascii_lowercase(), v.to_owned())).collect();
         let name = pairs.remove(&first).unwrap_or_default();
@@ -87,13 +87,15 @@ impl SlurmConfReader {
             builder.warn(format!("{list:.63} is left out: its State is FUTURE"));
             return Ok(());
         }
-        let names = builder.expand(list)?;
+        let names = builder.expand_host_list(list)?;
         let addresses = match pairs.get("nodeaddr").or(pairs.get("nodehostname")) {
-            Some(list) => builder.expand(list)?,
+            Some(list) => builder.expand_host_list(list)?,
             None => Vec::new(),
         };
         if addresses.len() > 1 && addresses.len() < names.len() {
-            return Err(builder.error("NodeAddr and NodeHostname need one entry for each node"));
+            return Err(
+                builder.error_at_line("NodeAddr and NodeHostname need one entry for each node")
+            );
         }
         let features = pairs.get("features").or(pairs.get("feature"));
         for (at, name) in names.into_iter().enumerate() {
@@ -115,7 +117,7 @@ impl SlurmConfReader {
             builder.line = *line;
             let with_feature = pairs.get("feature").and_then(|name| self.features.get(name));
             let mut members = with_feature.cloned().unwrap_or_default();
-            for item in builder.expand(pairs.get("nodes").map_or("", String::as_str))? {
+            for item in builder.expand_host_list(pairs.get("nodes").map_or("", String::as_str))? {
                 match sets.get(item.as_str()) {
                     _ if item.eq_ignore_ascii_case("all") => members.extend(self.nodes.clone()),
                     Some(set) if !known.contains(&item) => members.extend(set.clone()),

@@ -82,7 +82,8 @@ fn samples() -> [(&'static str, &'static str, Value); 10] {
 fn each_format_is_read_and_recognised() {
     for (format, text, devices) in samples() {
         for named in [Some(format), None] {
-            let inventory = read(named, text).unwrap_or_else(|e| panic!("{text}: {}", e.message));
+            let inventory =
+                parse_inventory(named, text).unwrap_or_else(|e| panic!("{text}: {}", e.message));
             assert_eq!(inventory.format.to_string(), format);
             assert_eq!(json!(inventory.devices), devices, "{text}");
         }
@@ -95,7 +96,8 @@ fn a_file_of_another_format_is_refused_with_its_format() {
         for named in
             ["genders", "pdsh", "hosts", "yaml", "csv"].into_iter().filter(|n| *n != format)
         {
-            let error = read(Some(named), text).expect_err(&format!("{format} as {named}"));
+            let error =
+                parse_inventory(Some(named), text).expect_err(&format!("{format} as {named}"));
             let error_text = format!("{} {:?}", error.message, error.hint);
             assert!(error_text.contains(&format!("`format: {format}`")), "{named}: {error_text}");
         }
@@ -123,7 +125,7 @@ fn lists_that_resemble_other_formats_stay_lists() {
         ("yaml", "n1:\nn2: ~\nname:", 3),
     ] {
         let inventory =
-            read(Some(format), text).unwrap_or_else(|e| panic!("{text}: {}", e.message));
+            parse_inventory(Some(format), text).unwrap_or_else(|e| panic!("{text}: {}", e.message));
         assert_eq!(inventory.devices.len(), count, "{text}");
     }
 }
@@ -131,16 +133,25 @@ fn lists_that_resemble_other_formats_stay_lists() {
 #[test]
 fn a_line_of_a_list_is_not_taken_for_a_header() {
     for (text, count) in [("n1\tlogin\nhead\tserver\nn2\tcompute", 3), ("n1\nnode,ipmi\nn3", 4)] {
-        assert_eq!(read(None, text).unwrap().devices.len(), count, "{text}");
+        assert_eq!(parse_inventory(None, text).unwrap().devices.len(), count, "{text}");
     }
 }
 
 #[test]
 fn an_unclear_file_is_not_guessed() {
     for text in ["n1,r1\nn2,r1", "n1 n2\nn3 n4", "some plain words", "n1: 10.0.0.1"] {
-        assert_eq!(read(None, text).unwrap_err().field.as_deref(), Some("format"), "{text}");
+        assert_eq!(
+            parse_inventory(None, text).unwrap_err().field.as_deref(),
+            Some("format"),
+            "{text}"
+        );
     }
-    assert!(read(None, "n1,10.0.0.1\nn2,10.0.0.2").unwrap_err().message.contains("header row"));
+    assert!(
+        parse_inventory(None, "n1,10.0.0.1\nn2,10.0.0.2")
+            .unwrap_err()
+            .message
+            .contains("header row")
+    );
 }
 
 #[test]
@@ -164,7 +175,7 @@ fn parse_errors_include_the_line_number() {
         ("clustershell", "a: n[1-2]\n\nb: @c"),
         ("clustershell", "a: n[1-2]\n\nb: @b"),
     ] {
-        let error = read(Some(format), text).expect_err(text);
+        let error = parse_inventory(Some(format), text).expect_err(text);
         assert!(error.message.contains("line 3"), "{text}: {}", error.message);
     }
 }
@@ -184,7 +195,7 @@ fn unsupported_and_secret_values_are_skipped_with_a_warning() {
             "k",
         ),
     ] {
-        let inventory = read(None, text).unwrap();
+        let inventory = parse_inventory(None, text).unwrap();
         assert_eq!(json!(inventory.devices), json!({"n1": {"labels": {"rack": "1"}}}), "{text}");
         assert_eq!(inventory.warnings.len(), 1, "{text}");
         assert!(inventory.warnings[0].contains(&format!("`{left_out}` is left out")), "{text}");
@@ -200,7 +211,7 @@ fn a_file_that_expands_beyond_the_limits_is_refused() {
         ("pdsh", "n[1-30000]\n".repeat(100)),
         ("ansible", "[a]\nn[1:30000][1:30000]".to_owned()),
     ] {
-        let message = read(Some(format), &text).unwrap_err().message;
+        let message = parse_inventory(Some(format), &text).unwrap_err().message;
         assert!(message.contains("no room") || message.contains("too many"), "{message}");
     }
 }
@@ -211,10 +222,10 @@ fn files_are_decoded_as_windows_saves_them() {
     for bytes in
         [b"K\xf6ln\x1a".to_vec(), "\u{feff}Köln".into(), utf16("\u{feff}Köln"), utf16("Köln")]
     {
-        assert_eq!(decode(&bytes).unwrap(), "Köln");
+        assert_eq!(decode_inventory_text(&bytes).unwrap(), "Köln");
     }
-    assert!(decode(b"PK\x03\x04").unwrap_err().contains("CSV"));
-    assert!(decode(b"\x1f\x8b\x08").is_err());
+    assert!(decode_inventory_text(b"PK\x03\x04").unwrap_err().contains("CSV"));
+    assert!(decode_inventory_text(b"\x1f\x8b\x08").is_err());
 }
 
 proptest! {
@@ -230,7 +241,7 @@ proptest! {
             let at = at % text.len();
             text[at] = new;
         }
-        let _ = read(None, &text.concat());
-        let _ = read(Some(format), &text.concat());
+        let _ = parse_inventory(None, &text.concat());
+        let _ = parse_inventory(Some(format), &text.concat());
     }
 }

@@ -45,12 +45,12 @@ pub fn from_text(text: &str) -> Option<Hash> {
     }
     let mut hash = GENESIS;
     for (byte, pair) in hash.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
+        *byte = parse_hex_digit(pair[0])? << 4 | parse_hex_digit(pair[1])?;
     }
     Some(hash)
 }
 
-fn nibble(digit: u8) -> Option<u8> {
+fn parse_hex_digit(digit: u8) -> Option<u8> {
     match digit {
         b'0'..=b'9' => Some(digit - b'0'),
         b'a'..=b'f' => Some(digit - b'a' + 10),

@@ -6,11 +6,11 @@
 //! offline verification.
 
 pub mod bounds;
-mod emit;
+mod yaml_emitter;
 
 use crate::record::ChainLink;
-use emit::{COLUMNS, Emitter};
 use serde_json::{Map, Number, Value};
+use yaml_emitter::{COLUMNS, JobYamlEmitter};
 
 /// The top-level keys whose values are always written in block style, however short they are.
 const SECTIONS: [&str; 7] =
@@ -61,7 +61,7 @@ enum RecordSection {
 }
 
 impl RecordSection {
-    fn child(self, key: &str) -> RecordSection {
+    fn section_for_key(self, key: &str) -> RecordSection {
         match (self, key) {
             (RecordSection::Top, "request") => RecordSection::Request,
             (RecordSection::Top, "scheduling") => RecordSection::Scheduling,
@@ -135,18 +135,28 @@ impl RecordSection {
 /// Renders a record, which must be a JSON object. `format` comes first, then the other fields in a
 /// fixed order, then any `addenda`, and finally `chain` if `link` is given.
 pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> String {
-    let mut emitter = Emitter { out: String::with_capacity(4096), columns: COLUMNS };
+    let mut emitter = JobYamlEmitter { out: String::with_capacity(4096), columns: COLUMNS };
     if let Value::Object(map) = record {
         for (key, value) in RecordSection::Top.sorted_entries(map) {
-            emitter.pair(0, key, value, (RecordSection::Top.child(key), SECTIONS.contains(&key)));
+            emitter.write_pair(
+                0,
+                key,
+                value,
+                (RecordSection::Top.section_for_key(key), SECTIONS.contains(&key)),
+            );
         }
     }
     if !addenda.is_empty() {
-        emitter.pair(0, "addenda", &Value::Array(addenda.to_vec()), (RecordSection::Addenda, true));
+        emitter.write_pair(
+            0,
+            "addenda",
+            &Value::Array(addenda.to_vec()),
+            (RecordSection::Addenda, true),
+        );
     }
     if let Some(link) = link {
         emitter.out.push_str("chain: ");
-        emitter.flow(&link_value(link), RecordSection::Chain, usize::MAX);
+        emitter.write_flow_style(&chain_link_json(link), RecordSection::Chain, usize::MAX);
         emitter.out.push('\n');
     }
     emitter.out
@@ -155,12 +165,12 @@ pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> St
 /// Renders any value as block-style YAML. Strings such as `no`, `0644` and `1_000` are quoted, so
 /// that both YAML 1.1 and 1.2 parsers read them as strings.
 pub fn yaml(value: &Value) -> String {
-    let mut emitter = Emitter::default();
-    emitter.document(value);
+    let mut emitter = JobYamlEmitter::default();
+    emitter.write_document(value);
     emitter.out
 }
 
-fn link_value(link: &ChainLink) -> Value {
+fn chain_link_json(link: &ChainLink) -> Value {
     serde_json::json!({"index": link.index, "previous": link.previous, "this": link.this})
 }
 
@@ -171,7 +181,7 @@ fn link_value(link: &ChainLink) -> Value {
 /// [`JobFileError`] if the input is not a valid job file.
 pub fn parse(text: &str) -> Result<JobFile, JobFileError> {
     let yaml: serde_yaml::Value = serde_yaml::from_str(text).map_err(JobFileError::Yaml)?;
-    let Value::Object(mut record) = to_json(yaml)? else {
+    let Value::Object(mut record) = yaml_to_json(yaml)? else {
         return Err(JobFileError::Shape("document"));
     };
     let link = match record.remove("chain") {
@@ -188,14 +198,14 @@ pub fn parse(text: &str) -> Result<JobFile, JobFileError> {
     Ok(JobFile { record: Value::Object(record), addenda, link })
 }
 
-fn to_json(yaml: serde_yaml::Value) -> Result<Value, JobFileError> {
+fn yaml_to_json(yaml: serde_yaml::Value) -> Result<Value, JobFileError> {
     Ok(match yaml {
         serde_yaml::Value::Null => Value::Null,
         serde_yaml::Value::Bool(flag) => Value::Bool(flag),
-        serde_yaml::Value::Number(number) => Value::Number(to_number(&number)?),
+        serde_yaml::Value::Number(number) => Value::Number(to_json_number(&number)?),
         serde_yaml::Value::String(text) => Value::String(text),
         serde_yaml::Value::Sequence(items) => {
-            Value::Array(items.into_iter().map(to_json).collect::<Result<_, _>>()?)
+            Value::Array(items.into_iter().map(yaml_to_json).collect::<Result<_, _>>()?)
         }
         serde_yaml::Value::Mapping(map) => {
             let mut object = Map::new();
@@ -203,7 +213,7 @@ fn to_json(yaml: serde_yaml::Value) -> Result<Value, JobFileError> {
                 let serde_yaml::Value::String(key) = key else {
                     return Err(JobFileError::Foreign("a key that is no string"));
                 };
-                object.insert(key, to_json(value)?);
+                object.insert(key, yaml_to_json(value)?);
             }
             Value::Object(object)
         }
@@ -211,7 +221,7 @@ fn to_json(yaml: serde_yaml::Value) -> Result<Value, JobFileError> {
     })
 }
 
-fn to_number(number: &serde_yaml::Number) -> Result<Number, JobFileError> {
+fn to_json_number(number: &serde_yaml::Number) -> Result<Number, JobFileError> {
     let integer = number.as_u64().map(Number::from).or_else(|| number.as_i64().map(Number::from));
     integer
         .or_else(|| number.as_f64().and_then(Number::from_f64))

@@ -108,7 +108,7 @@ pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
         let reason = if error.is_eof() {
             Reason::Incomplete
         } else {
-            Reason::Malformed(bare_message(&error))
+            Reason::Malformed(message_without_position(&error))
         };
         ParseError { at, reason }
     })
@@ -236,7 +236,7 @@ fn byte_offset(text: &str, line: usize, column: usize) -> usize {
 }
 
 /// The parser's error message without the line and column.
-fn bare_message(error: &serde_json::Error) -> String {
+fn message_without_position(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.split(" at line ").next().unwrap_or_default().to_owned()
 }

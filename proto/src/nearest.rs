@@ -6,10 +6,10 @@ const CHARS_MAX: usize = 64;
 /// The candidate that `word` most likely means. The word may differ by one or two letters, lack
 /// underscores, or be an abbreviation (`grp` for `group`).
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let typed = normalize(word);
+    let typed = normalize_name(word);
     let distance_max = (typed.len() / 3).min(2);
     let rated = candidates.into_iter().filter_map(|candidate| {
-        let name = normalize(candidate);
+        let name = normalize_name(candidate);
         let edits = edit_distance(&typed, &name);
         let is_short_for =
             typed.len() > 2 && typed.first() == name.first() && is_subsequence(&typed, &name);
@@ -18,7 +18,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     rated.min_by_key(|(edits, _)| *edits).map(|(_, candidate)| candidate)
 }
 
-fn normalize(name: &str) -> Vec<char> {
+fn normalize_name(name: &str) -> Vec<char> {
     let plain = name.chars().filter(|c| !matches!(c, '_' | '-' | ' '));
     plain.take(CHARS_MAX).map(|c| c.to_ascii_lowercase()).collect()
 }
@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn edit_distance_counts_edits() {
-        let edits = |one: &str, other: &str| edit_distance(&normalize(one), &normalize(other));
+        let edits =
+            |one: &str, other: &str| edit_distance(&normalize_name(one), &normalize_name(other));
         assert_eq!((edits("kitten", "sitting"), edits("", "abc"), edits("abc", "")), (3, 3, 3));
     }
 }

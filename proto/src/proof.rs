@@ -30,7 +30,7 @@ const SEAL: &str = "erasable";
 
 /// The digest of a record: SHA-256 of its hashed form. `canonical` is the record's RFC 8785 JSON.
 pub fn digest(canonical: &[u8]) -> Hash {
-    let form = if has_salt(canonical) { hashed_form(canonical) } else { None };
+    let form = if has_salt(canonical) { encode_for_hashing(canonical) } else { None };
     Sha256::digest(form.as_deref().unwrap_or(canonical)).into()
 }
 
@@ -43,14 +43,14 @@ fn has_salt(canonical: &[u8]) -> bool {
 }
 
 /// The record with each group of erasable fields replaced by its digest.
-fn hashed_form(canonical: &[u8]) -> Option<Vec<u8>> {
+fn encode_for_hashing(canonical: &[u8]) -> Option<Vec<u8>> {
     let mut record: Value = serde_json::from_slice(canonical).ok()?;
     let fields = record.as_object_mut()?;
     if let Some(Value::Array(commands)) = fields.get_mut("commands") {
-        commands.iter_mut().for_each(seal_erasable);
+        commands.iter_mut().for_each(digest_erasable_fields);
     }
     for name in ERASABLE_SECTIONS {
-        fields.get_mut(name).into_iter().for_each(seal_erasable);
+        fields.get_mut(name).into_iter().for_each(digest_erasable_fields);
     }
     Some(canonical::to_vec(&record))
 }
@@ -72,7 +72,7 @@ pub fn is_erased(record: &Value) -> bool {
 
 /// Replaces a command's erasable fields with their digest. An erased command is already in that
 /// form and keeps its digest.
-fn seal_erasable(command: &mut Value) {
+fn digest_erasable_fields(command: &mut Value) {
     let is_sealed = |fields: &Map<String, Value>| fields.contains_key(SEAL);
     let fields = command.as_object_mut().filter(|fields| fields.contains_key("salt"));
     let Some(fields) = fields.filter(|fields| !is_sealed(fields)) else { return };
@@ -160,7 +160,7 @@ mod tests {
         let record = json!({"commands": [command], "job": "11.1"});
         let original = record_digest(&record);
         let mut erased = record.clone();
-        seal_erasable(&mut erased["commands"][0]);
+        digest_erasable_fields(&mut erased["commands"][0]);
         assert_eq!(erased["commands"][0].as_object().unwrap().len(), 5);
         assert_eq!(record_digest(&erased), original);
         for (field, value) in [("output", json!("pass: y")), ("salt", json!("00fe"))] {

@@ -206,20 +206,30 @@ pub struct ResultRecord {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     /// The value before; absent for `add`.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_null_as_some",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub old: Option<Value>,
     /// The operation at `path`.
     pub op: ChangeOp,
     /// An RFC 6901 pointer without its first slash.
     pub path: String,
     /// The value after; absent for `remove`.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_null_as_some",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub value: Option<Value>,
 }
 
 /// Deserializes a present value as `Some`, even if it is null. Reading null as `None` would change
 /// the record's hash.
-fn present<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Value>, D::Error> {
+fn deserialize_null_as_some<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<Option<Value>, D::Error> {
     Value::deserialize(input).map(Some)
 }
 

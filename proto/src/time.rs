@@ -18,7 +18,7 @@ pub struct Time(pub i64);
 impl Time {
     /// The bytes of the RFC 3339 form. A job has a dozen times, so they are written without the
     /// general formatter.
-    fn to_bytes(self) -> [u8; TEMPLATE.len()] {
+    fn to_rfc3339_bytes(self) -> [u8; TEMPLATE.len()] {
         let micros = self.0.clamp(-62_167_219_200_000_000, 253_402_207_199_999_999);
         let stamp = Timestamp::from_microsecond(micros).unwrap_or(Timestamp::UNIX_EPOCH);
         let time = Offset::UTC.to_datetime(stamp);
@@ -42,8 +42,8 @@ impl Time {
         bytes
     }
 
-    /// Reads what [`Time::to_bytes`] writes; `None` for every other form.
-    fn from_bytes(text: &[u8]) -> Option<Time> {
+    /// Reads what [`Time::to_rfc3339_bytes`] writes; `None` for every other form.
+    fn parse_fixed_format(text: &[u8]) -> Option<Time> {
         let mut numbers = [0_i32; NUMBERS.len()];
         let mut form: [u8; TEMPLATE.len()] = text.try_into().ok()?;
         for ((from, digits), number) in NUMBERS.into_iter().zip(&mut numbers) {
@@ -71,7 +71,7 @@ impl Time {
     /// Reads an RFC 3339 time; `None` if it is not one.
     pub fn parse(text: &str) -> Option<Time> {
         let other = || text.parse::<Timestamp>().ok().map(|stamp| Time(stamp.as_microsecond()));
-        Time::from_bytes(text.as_bytes()).or_else(other)
+        Time::parse_fixed_format(text.as_bytes()).or_else(other)
     }
 
     /// The UTC date as `(year, month, day)`, which determines the directory of a job file.
@@ -86,13 +86,15 @@ impl Time {
 
 impl std::fmt::Display for Time {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str(std::str::from_utf8(&self.to_bytes()).map_err(|_| std::fmt::Error)?)
+        out.write_str(std::str::from_utf8(&self.to_rfc3339_bytes()).map_err(|_| std::fmt::Error)?)
     }
 }
 
 impl Serialize for Time {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.serialize_str(std::str::from_utf8(&self.to_bytes()).map_err(serde::ser::Error::custom)?)
+        out.serialize_str(
+            std::str::from_utf8(&self.to_rfc3339_bytes()).map_err(serde::ser::Error::custom)?,
+        )
     }
 }
 

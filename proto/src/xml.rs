@@ -1,7 +1,7 @@
 //! The XML-RPC codec, which converts calls and responses directly to and from `serde_json::Value`.
 //!
 //! This module defines the error and fault types and the type mapping, which both directions share.
-//! `read` parses untrusted documents, `text` decodes their bytes, and `write` serializes documents.
+//! `rpc_parser` parses untrusted documents, `text_decoding` decodes their bytes, and `rpc_serializer` serializes documents.
 //! The codec runs on the request path, so it never panics and its errors never echo the input. It
 //! knows no methods or jobs, and treats a call as a name with values.
 //!
@@ -20,15 +20,15 @@
 //! `string`, objects of the form `{"base64": "…"}` as `base64`, and characters that XML 1.0 forbids
 //! as U+FFFD.
 
-mod read;
-mod text;
-mod write;
+mod rpc_parser;
+mod rpc_serializer;
+mod text_decoding;
 
 #[cfg(test)]
 mod tests;
 
-pub use read::{parse_call, parse_response};
-pub use write::{fault_value, write_call, write_error, write_fault, write_response};
+pub use rpc_parser::{parse_call, parse_response};
+pub use rpc_serializer::{fault_value, write_call, write_error, write_fault, write_response};
 
 use crate::{ErrorCode, RpcError};
 use serde_json::Value;

@@ -6,12 +6,12 @@
 //! tags, duplicate keys and a second document. Valid JSON is parsed as JSON, in which `1e5` is a
 //! number. The input is untrusted, so the parser never panics.
 
-mod hints;
-mod json;
+mod ambiguous_scalars;
+mod json_parser;
+mod node_builder;
 mod plain;
-mod read;
-mod strings;
-mod typed;
+mod serde_deserializer;
+mod syntax_hints;
 
 pub use plain::plain;
 
@@ -75,13 +75,13 @@ pub struct Name {
 
 impl Place {
     /// The position just after the end of `text`.
-    fn after(text: &str) -> Place {
+    fn at_end_of(text: &str) -> Place {
         let line = text.rsplit('\n').next().unwrap_or_default();
         Place { line: text.matches('\n').count() + 1, column: line.chars().count() + 1 }
     }
 
     /// An error at this place.
-    fn error(self, reason: impl Into<String>) -> YamlError {
+    fn error_here(self, reason: impl Into<String>) -> YamlError {
         YamlError { line: self.line, column: self.column, reason: reason.into() }
     }
 }
@@ -94,7 +94,7 @@ impl Node {
     pub fn to_value(&self) -> Result<Value, YamlError> {
         match &self.content {
             Content::Scalar { value, .. } => {
-                value.clone().map_err(|reason| self.place.error(reason))
+                value.clone().map_err(|reason| self.place.error_here(reason))
             }
             Content::List(items) => items.iter().map(Node::to_value).collect(),
             Content::Map(members) => {
@@ -150,13 +150,13 @@ pub fn decode(bytes: &[u8]) -> Result<String, YamlError> {
     let units =
         bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or_default()]));
     let text: Result<String, _> = char::decode_utf16(units).collect();
-    text.map_err(|_| Place { line: 1, column: 1 }.error("it is neither UTF-8 nor UTF-16"))
+    text.map_err(|_| Place { line: 1, column: 1 }.error_here("it is neither UTF-8 nor UTF-16"))
 }
 
 fn utf8_error(bytes: &[u8], error: &std::str::Utf8Error) -> YamlError {
     let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
-    let place = Place::after(&String::from_utf8_lossy(before));
-    place.error("a character that is no UTF-8: save the file as UTF-8")
+    let place = Place::at_end_of(&String::from_utf8_lossy(before));
+    place.error_here("a character that is no UTF-8: save the file as UTF-8")
 }
 
 /// Parses one document. Returns `None` if the input has only whitespace and comments.
@@ -165,9 +165,9 @@ fn utf8_error(bytes: &[u8], error: &std::str::Utf8Error) -> YamlError {
 /// The first error, with its position.
 pub fn read(text: &str) -> Result<Option<Node>, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    match json::is_json(text) {
-        true => json::read(text).map(Some),
-        false => read::read(text),
+    match json_parser::is_json(text) {
+        true => json_parser::parse_json_node(text).map(Some),
+        false => node_builder::parse_yaml_document(text),
     }
 }
 
@@ -195,7 +195,7 @@ pub fn read_value(text: &str) -> Result<Node, YamlError> {
 /// # Errors
 /// As [`read`].
 pub fn read_json(text: &str) -> Result<Node, YamlError> {
-    json::read(text.strip_prefix('\u{feff}').unwrap_or(text))
+    json_parser::parse_json_node(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
 /// Deserializes a document into `T`. An empty document is null.
@@ -207,7 +207,7 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
         let content = Content::Scalar { value: Ok(Value::Null), text: String::new() };
         Node { place: Place { line: 1, column: 1 }, content }
     };
-    typed::from_node(&read(text)?.unwrap_or_else(nothing))
+    serde_deserializer::deserialize_node(&read(text)?.unwrap_or_else(nothing))
 }
 
 #[cfg(test)]

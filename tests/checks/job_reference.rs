@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
-use tiebeam::cli::args::{example, params};
-use tiebeam_core::declaration::{Declaration, Param, Secrecy};
+use tiebeam::cli::args::{example_command_line, job_params};
+use tiebeam_core::job_declaration::{Declaration, Param, Secrecy};
 use tiebeam_proto::Kind;
 
 const PAGE: &str = "../daemon/docs/job-reference.md";
@@ -39,7 +39,7 @@ fn escape(text: &str) -> String {
 }
 
 fn parameter_row(param: &Param) -> String {
-    let mut notes = vec![param.kind.name().to_owned()];
+    let mut notes = vec![param.kind.wire_name().to_owned()];
     if param.mandatory {
         notes.push("required".to_owned());
     }
@@ -77,7 +77,7 @@ fn job_section(job: &Declaration) -> String {
     }
     text.push_str("```sh\n");
     for params in job.example_values() {
-        let _ = writeln!(text, "{}", example::command_line(job.name, &params));
+        let _ = writeln!(text, "{}", example_command_line::format_exec_command(job.name, &params));
     }
     text + "```\n"
 }
@@ -113,12 +113,12 @@ fn the_page_is_current() {
 fn every_example_passes_the_shell_and_the_parser_unchanged() {
     for job in declarations() {
         for expected in job.example_values() {
-            let line = example::command_line(job.name, &expected);
+            let line = example_command_line::format_exec_command(job.name, &expected);
             let script = format!("printf '%s\\0' {line}");
             let printed = Command::new("/bin/sh").args(["-c", &script]).output().expect("a shell");
             let printed = String::from_utf8(printed.stdout).expect("UTF-8");
             let words = Vec::from_iter(printed.split_terminator('\0').skip(3).map(str::to_owned));
-            let parsed = params::parse_words(&words).expect(&line);
+            let parsed = job_params::parse_inline_params(&words).expect(&line);
             let parsed = Map::from_iter(parsed.into_iter().map(|(name, one)| (name, one.value)));
             assert_eq!(Value::Object(parsed), expected, "{line}");
         }

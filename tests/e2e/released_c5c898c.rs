@@ -37,7 +37,7 @@ use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
 use tiebeam_tests::{Login, Options, TestNode, Wire};

@@ -19,14 +19,14 @@ use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_proto::chain;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Options, TestNode, run};
-use tiebeamd::local::identity::Identity;
+use tiebeamd::local::node_identity::Identity;
 use tiebeamd::program::offline_state::OfflineState;
 
 /// Number of log entries between two compared State digests.
@@ -40,11 +40,11 @@ const PROJECTIONS: [&str; 5] = ["index", "jobs", "config", "tiebeam.sock", "rese
 fn state_digests(data: &Path) -> Value {
     let stored = OfflineState::read(data).expect("snapshots and log");
     let own = Identity::read(data).expect("an identity").raft_id();
-    let last = stored.newest_committed(own).expect("a State").state.applied;
+    let last = stored.replay_committed(own).expect("a State").state.applied;
     let indices = (1..last).step_by(DIGEST_INTERVAL).chain([last]);
     let at = |index| {
-        let state = stored.committed_at(index, own).ok()?.state;
-        Some((index.to_string(), json!(chain::to_text(&state.digest()))))
+        let state = stored.replay_committed_to(index, own).ok()?.state;
+        Some((index.to_string(), json!(chain::to_text(&state.state_digest()))))
     };
     indices.filter_map(at).collect::<serde_json::Map<_, _>>().into()
 }

@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use tiebeam_core::declaration::Params;
 use tiebeam_core::fixture;
-use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::{ApplyResult, State, Tree, schema, validate_call};
-use tiebeam_jobs::world::DerivedSecret;
-use tiebeam_jobs::world::stub;
-use tiebeam_jobs::world::{Cluster, History, Secrets};
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
+use tiebeam_core::{ApplyResult, State, Tree, config_validation, job_call_validation};
+use tiebeam_jobs::world_traits::DerivedSecret;
+use tiebeam_jobs::world_traits::stub;
+use tiebeam_jobs::world_traits::{Cluster, History, Secrets};
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
@@ -41,7 +41,7 @@ impl stub::StubWorld for PasswordOnlyWorld {
         Arc::default()
     }
 
-    fn submitted_to(&self) -> u32 {
+    fn master_at_submission(&self) -> u32 {
         11
     }
 }
@@ -57,15 +57,15 @@ impl stub::StubSecrets for PasswordOnlyWorld {
 }
 
 impl stub::StubHistory for PasswordOnlyWorld {
-    fn tree_at(&self, _: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, _: u64) -> Result<Tree, JobError> {
         // The configuration before the second administrator existed. A rollback to it removes that
         // user.
-        Ok(fixture::state().config)
+        Ok(fixture::single_node_state().config)
     }
 }
 
 impl stub::StubCluster for PasswordOnlyWorld {
-    fn master(&self) -> (u32, u64) {
+    fn master_and_term(&self) -> (u32, u64) {
         (11, 2)
     }
 }
@@ -91,7 +91,7 @@ fn poll_ready<T>(future: impl Future<Output = T>) -> T {
 fn plan(state: &State, ask: &AdminJobCall) -> (Params, Plan) {
     let job = tiebeam_jobs::find_job(ask.job).expect("a job");
     let given = ask.params.as_object().expect("parameters");
-    let params = validate_call::check_params(&job.declaration, given).expect("well formed");
+    let params = job_call_validation::check_params(&job.declaration, given).expect("well formed");
     let base = Arc::new(state.clone());
     let run = Run::new(ask.user.to_owned(), params.clone(), base, Arc::new(PasswordOnlyWorld));
     let result = poll_ready((job.run)(run.clone()));
@@ -137,7 +137,7 @@ fn apply(
 
 /// Two administrators: `admin`, and `second`.
 fn two_administrators() -> State {
-    let mut state = fixture::state();
+    let mut state = fixture::single_node_state();
     let ask = AdminJobCall {
         user: "admin",
         job: "user_create",
@@ -152,7 +152,7 @@ fn two_administrators() -> State {
 }
 
 fn administrators(state: &State) -> Vec<String> {
-    schema::administrators(&state.config, &state.credentials)
+    config_validation::administrators(&state.config, &state.credentials)
 }
 
 /// Returns every call with which `by` can remove the administrator `whom`.

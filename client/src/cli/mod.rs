@@ -14,12 +14,12 @@ pub mod commands;
 pub mod output;
 pub mod session;
 
-use args::{argv, options};
+use args::{global_options, normalise_argv};
 use clap::error::{ContextKind, ContextValue};
-use output::exit::Exit;
-use output::failure::Failure;
+use output::cli_error::Failure;
+use output::exit_status::Exit;
 use output::screen::{Screen, print_stderr};
-use output::{listing, progress};
+use output::{list_formats, progress_bar};
 use session::Session;
 use std::process::ExitCode;
 use tiebeam_proto::nearest::nearest;
@@ -29,7 +29,7 @@ pub fn main() -> ExitCode {
     // Installing a second provider would make rustls panic, so an existing one is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let root = commands::root_command();
-    let arguments = match argv::normalise(std::env::args_os(), &root) {
+    let arguments = match normalise_argv::normalise_arguments(std::env::args_os(), &root) {
         Ok(arguments) => arguments,
         Err(failure) => return report_failure(&failure, false),
     };
@@ -37,19 +37,19 @@ pub fn main() -> ExitCode {
         Ok(matches) => matches,
         Err(error) => {
             let _ = error.print();
-            suggest_job(&error);
+            suggest_job_name(&error);
             return if error.use_stderr() { Exit::Usage.into() } else { Exit::Ok.into() };
         }
     };
-    let options = options::Options::from_matches(&matches);
-    let json = options.json || options.output == Some(listing::ListingFormat::Json);
+    let options = global_options::Options::from_matches(&matches);
+    let json = options.json || options.output == Some(list_formats::ListingFormat::Json);
     let mut screen = Screen::for_stdout(json);
     // These commands print a job's output, and apply `--output` themselves.
     if !matches!(matches.subcommand_name(), Some("exec" | "result" | "follow")) {
         screen = screen.with_format(options.output);
     }
     let mut session = Session::new(options, screen);
-    match commands::run(&matches, &mut session) {
+    match commands::dispatch_subcommand(&matches, &mut session) {
         Ok(exit) => {
             session.refresh_member_cache();
             exit.into()
@@ -60,14 +60,14 @@ pub fn main() -> ExitCode {
 
 /// Suggests the closest job name for an unknown subcommand such as `nodelist`. The cluster is
 /// queried only on a terminal.
-fn suggest_job(error: &clap::Error) {
+fn suggest_job_name(error: &clap::Error) {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
-    if !progress::is_interactive() {
+    if !progress_bar::is_stderr_interactive() {
         return;
     }
-    let options = options::Options { retry_for: 1, ..options::Options::default() };
+    let options = global_options::Options { retry_for: 1, ..global_options::Options::default() };
     let mut session = Session::new(options, Screen::for_stderr(false));
     let jobs = session.client().ok().and_then(|client| client.job_list().ok()).unwrap_or_default();
     // A short word such as `get` is an abbreviation of many names, and means none of them.

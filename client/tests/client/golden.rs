@@ -6,23 +6,24 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use tiebeam::cli::commands;
 use tiebeam::cli::commands::{
-    cancel, completion, config, devices, file, follow, help, history, job_result, jobs, login,
+    cancel, completion, config, devices, file, follow, help, history, jobs, login, result_printer,
     show, start, status, verify, wait, what_happened,
 };
 use tiebeam::cli::output::screen::Screen;
-use tiebeam::cli::output::{diff, job_status};
+use tiebeam::cli::output::{config_diff, job_status};
 use tiebeam::{Cancelled, Error, ErrorCode, RpcError};
 
 type Rendering = fn(&Screen) -> String;
 
 /// Renders standard output, then a separator line, then standard error.
 fn render_both_streams(result: &tiebeam::ResultObject, screen: &Screen) -> String {
-    let notes = job_result::render_notes(result, &Screen { json: false, ..*screen });
-    format!("{}-- standard error --\n{notes}", job_result::render_output(result, screen))
+    let notes =
+        result_printer::render_warnings_and_error(result, &Screen { json: false, ..*screen });
+    format!("{}-- standard error --\n{notes}", result_printer::render_job_output(result, screen))
 }
 
 fn render_follow(screen: &Screen) -> String {
-    let facts = job_status::new_updates(&Value::Null, &replies::record());
+    let facts = job_status::updates_since_poll(&Value::Null, &replies::record());
     let mut text: String = facts.iter().map(|fact| fact.render("11.42", screen)).collect();
     text.push_str("-- events --\n");
     for event in replies::events() {
@@ -35,7 +36,7 @@ fn render_failure(screen: &Screen) -> String {
     let error = RpcError::new(ErrorCode::InvalidParameter, "`grp` \u{1b}[1m is unknown")
         .field("grp")
         .hint("did you mean `group`?");
-    tiebeam::cli::output::failure::Failure::Call(Error::Rpc(error)).render(screen)
+    tiebeam::cli::output::cli_error::Failure::Call(Error::Rpc(error)).render(screen)
 }
 
 const GOLDEN: &[(&str, Rendering)] = &[
@@ -43,12 +44,12 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("exec-failed", |s| render_both_streams(&replies::failed_result(), s)),
     ("exec-dry-run", |s| render_both_streams(&replies::planned_result(), s)),
     ("result", |s| render_both_streams(&tiebeam::ResultObject::unfinished("11.44"), s)),
-    ("start", |s| start::render("11.42", s)),
-    ("wait", |s| wait::render(true, s)),
-    ("cancel", |s| cancel::render(Cancelled::TooLate, s)),
+    ("start", |s| start::render_job_id("11.42", s)),
+    ("wait", |s| wait::render_finished_flag(true, s)),
+    ("cancel", |s| cancel::render_cancel_result(Cancelled::TooLate, s)),
     ("follow", render_follow),
     ("history", |s| {
-        history::render(
+        history::render_history_table(
             &[
                 replies::running_record(),
                 replies::failed_record(),
@@ -58,48 +59,54 @@ const GOLDEN: &[(&str, Rendering)] = &[
             s,
         )
     }),
-    ("show", |s| show::render(&replies::record(), s)),
-    ("show-running", |s| show::render(&replies::running_record(), s)),
-    ("file", |s| file::render("format: 1\njob: \"11.42\"\nnote: \"\u{1b}[2J\"\n", s)),
-    ("file-command", |s| file::render_output("up 3 days\u{1b}[2J\n0 users", s)),
-    ("jobs", |s| jobs::render(&replies::jobs(), s)),
-    ("help", |s| help::render(replies::help_text(), s)),
+    ("show", |s| show::render_job_record(&replies::record(), s)),
+    ("show-running", |s| show::render_job_record(&replies::running_record(), s)),
+    ("file", |s| file::render_job_file("format: 1\njob: \"11.42\"\nnote: \"\u{1b}[2J\"\n", s)),
+    ("file-command", |s| file::render_command_output("up 3 days\u{1b}[2J\n0 users", s)),
+    ("jobs", |s| jobs::render_job_table(&replies::jobs(), s)),
+    ("help", |s| help::render_job_help(replies::help_text(), s)),
     ("config-get", |s| s.render_value(&json!({"web": {"port": 80, "names": ["a", "b"]}}))),
     ("config-set", |s| {
         let mut result = replies::result();
         result.result_output = Some(replies::record()["change"].clone());
-        config::set::render(&result, s)
+        config::set::render_change_diff(&result, s)
     }),
-    ("config-rollback", |s| config::set::render(&replies::planned_result(), s)),
-    ("config-undo", |s| config::set::render(&replies::planned_result(), s)),
-    ("config-import", |s| diff::render(&json!([]), s)),
-    ("config-edit", |s| diff::render(&json!([]), s)),
-    ("config-delete", |s| diff::render(&replies::record()["change"], s)),
-    ("config-diff", |s| diff::render(&replies::record()["change"], s)),
-    ("config-log", |s| config::log::render(&replies::log(), s)),
-    ("config-blame", |s| config::blame::render(&replies::blame(), s)),
+    ("config-rollback", |s| config::set::render_change_diff(&replies::planned_result(), s)),
+    ("config-undo", |s| config::set::render_change_diff(&replies::planned_result(), s)),
+    ("config-import", |s| config_diff::render_config_diff(&json!([]), s)),
+    ("config-edit", |s| config_diff::render_config_diff(&json!([]), s)),
+    ("config-delete", |s| config_diff::render_config_diff(&replies::record()["change"], s)),
+    ("config-diff", |s| config_diff::render_config_diff(&replies::record()["change"], s)),
+    ("config-log", |s| config::log::render_revision_table(&replies::log(), s)),
+    ("config-blame", |s| config::blame::render_blame_table(&replies::blame(), s)),
     ("status", |s| {
         let (nodes, states) = replies::nodes();
         let members = status::node_rows(&replies::cluster(), &nodes, &states);
-        status::render(&replies::cluster(), &members, &replies::health(), s)
+        status::render_cluster_status(&replies::cluster(), &members, &replies::health(), s)
     }),
-    ("status-headless", |s| status::render(&Value::Null, &[], &replies::health(), s)),
+    ("status-headless", |s| {
+        status::render_cluster_status(&Value::Null, &[], &replies::health(), s)
+    }),
     ("login", |s| {
         let reply = json!({"user": "admin", "expires": "2026-11-20T12:05:06.000000Z",
                            "file": "/home/a/.config/tiebeam/client.yaml"});
-        login::render(&reply, s)
+        login::render_login_message(&reply, s)
     }),
     ("logout", |s| s.render_value(&json!("logged out"))),
     ("console", |s| s.render_value(&json!("https://n11:20003/console/#code=abc"))),
     ("whoami", |s| s.render_value(&json!({"user": "alice", "groups": ["exausers"]}))),
-    ("devices", |s| devices::render(&replies::devices(), true, s)),
-    ("what-happened", |s| what_happened::render(&replies::report(), s)),
-    ("verify", |s| verify::render(&replies::folder_report(), s)),
+    ("devices", |s| devices::render_device_table(&replies::devices(), true, s)),
+    ("what-happened", |s| what_happened::render_timeline_report(&replies::report(), s)),
+    ("verify", |s| verify::render_verification_report(&replies::folder_report(), s)),
     // The completion scripts do not depend on the screen. Only our additions to them are compared,
     // because only those can break.
-    ("completion", |s| s.safe_text(completion::job_script(Shell::Bash)).into_owned()),
-    ("completion-zsh", |s| s.safe_text(completion::job_script(Shell::Zsh)).into_owned()),
-    ("completion-fish", |s| s.safe_text(completion::job_script(Shell::Fish)).into_owned()),
+    ("completion", |s| s.escape_text(completion::job_completion_script(Shell::Bash)).into_owned()),
+    ("completion-zsh", |s| {
+        s.escape_text(completion::job_completion_script(Shell::Zsh)).into_owned()
+    }),
+    ("completion-fish", |s| {
+        s.escape_text(completion::job_completion_script(Shell::Fish)).into_owned()
+    }),
     ("error", render_failure),
 ];
 
@@ -108,9 +115,9 @@ fn output_is_as_in_the_golden_files() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
     let kinds = [
-        ("terminal", Screen::colourful()),
-        ("pipe", Screen::plain()),
-        ("json", Screen::json_pipe()),
+        ("terminal", Screen::for_colour_terminal()),
+        ("pipe", Screen::for_plain_pipe()),
+        ("json", Screen::for_json_pipe()),
     ];
     for (name, render) in GOLDEN {
         for (kind, screen) in &kinds {
@@ -152,7 +159,7 @@ fn every_command_has_golden_files_and_every_file_a_command() {
 #[test]
 fn terminal_output_has_no_control_characters_from_the_server() {
     for (name, render) in GOLDEN {
-        let text = render(&Screen { colour: false, ..Screen::colourful() });
+        let text = render(&Screen { colour: false, ..Screen::for_colour_terminal() });
         let foreign = text.chars().find(|c| c.is_control() && !matches!(c, '\n' | '\t'));
         assert_eq!(foreign, None, "{name}");
     }

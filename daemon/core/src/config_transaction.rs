@@ -1,13 +1,13 @@
 //! A job function's transaction on the configuration. It records reads and buffers writes, and
 //! yields a [`Plan`].
 
-use crate::diff;
-use crate::member::MemberChange;
-use crate::path::Path;
-use crate::proposal::{DerivedSecretRef, Plan, PlanRead, Write};
-use crate::schema::ConfigViolation;
-use crate::state::State;
-use crate::tree::{self, Tree, TreeError};
+use crate::config_path::Path;
+use crate::config_tree::{self, Tree, TreeError};
+use crate::config_validation::ConfigViolation;
+use crate::membership::MemberChange;
+use crate::raft_proposal::{DerivedSecretRef, Plan, PlanRead, Write};
+use crate::replicated_state::State;
+use crate::tree_diff;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tiebeam_proto::record::Change;
 
 /// A transaction on the configuration, from which a job's plan is built.
 #[derive(Clone, Debug)]
-pub struct Draft {
+pub struct ConfigDraft {
     base: Arc<State>,
     config: Tree,
     reads: BTreeMap<String, Option<u64>>,
@@ -26,10 +26,10 @@ pub struct Draft {
     member: Option<MemberChange>,
 }
 
-impl Draft {
+impl ConfigDraft {
     /// A draft against this State.
-    pub fn new(base: Arc<State>) -> Draft {
-        Draft {
+    pub fn new(base: Arc<State>) -> ConfigDraft {
+        ConfigDraft {
             config: base.config.clone(),
             base,
             reads: BTreeMap::new(),
@@ -42,14 +42,14 @@ impl Draft {
 
     /// Returns the draft and leaves an empty one that is based on the same State.
     #[must_use]
-    pub fn take(&mut self) -> Draft {
-        let empty = Draft::new(self.base.clone());
+    pub fn take(&mut self) -> ConfigDraft {
+        let empty = ConfigDraft::new(self.base.clone());
         std::mem::replace(self, empty)
     }
 
     /// The State on which the draft is based. Reads through it are not recorded, so it suits read
     /// jobs and values that cannot change.
-    pub fn state(&self) -> &Arc<State> {
+    pub fn base_state(&self) -> &Arc<State> {
         &self.base
     }
 
@@ -77,11 +77,11 @@ impl Draft {
     /// read.
     pub fn get(&mut self, path: &Path) -> Option<Value> {
         self.record_read(path);
-        self.config.value(path)
+        self.config.redacted_value(path)
     }
 
     /// Returns whether `path` exists, and records the read.
-    pub fn has(&mut self, path: &Path) -> bool {
+    pub fn has_path(&mut self, path: &Path) -> bool {
         self.record_read(path);
         self.config.get(path).is_some()
     }
@@ -94,7 +94,7 @@ impl Draft {
 
     /// Sets the value at `path`. `$sealed` may only come from [`tree::sealed_value`].
     pub fn set(&mut self, path: &Path, value: Value) -> Result<(), TreeError> {
-        self.config = self.base.set_within_limit(&self.config, path, &value)?;
+        self.config = self.base.set_config_within_limit(&self.config, path, &value)?;
         self.writes.push(Write::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }
@@ -107,7 +107,7 @@ impl Draft {
     }
 
     /// Adds a write to State outside the configuration tree.
-    pub fn write(&mut self, write: Write) {
+    pub fn add_state_write(&mut self, write: Write) {
         self.writes.push(write);
     }
 
@@ -117,17 +117,17 @@ impl Draft {
     }
 
     /// Adds a warning to the result.
-    pub fn warn(&mut self, warning: impl Into<String>) {
+    pub fn add_warning(&mut self, warning: impl Into<String>) {
         self.warnings.push(warning.into());
     }
 
     /// The configuration diff of the draft, at the topmost paths that changed.
     pub fn changes(&self) -> Vec<Change> {
-        diff::between(&self.base.config, &self.config, &Path::root())
+        tree_diff::diff_trees(&self.base.config, &self.config, &Path::root())
     }
 
     /// Runs apply's validation in advance: the schema and the rules that span sections.
-    pub fn check(&self) -> Result<(), ConfigViolation> {
+    pub fn validate_writes(&self) -> Result<(), ConfigViolation> {
         if self.writes.is_empty() {
             return Ok(());
         }
@@ -137,8 +137,8 @@ impl Draft {
             _ => None,
         });
         match written.collect::<Option<Vec<Path>>>() {
-            Some(paths) => self.base.check_changed(&self.config, &paths),
-            None => self.base.try_writes(&self.writes).map(drop),
+            Some(paths) => self.base.validate_changed_paths(&self.config, &paths),
+            None => self.base.evaluate_writes(&self.writes).map(drop),
         }
     }
 
@@ -172,12 +172,12 @@ impl Draft {
 }
 
 /// Whether a user's value contains the reserved name of sealed secrets anywhere.
-pub fn uses_reserved_name(value: &Value) -> bool {
+pub fn contains_sealed_key(value: &Value) -> bool {
     match value {
         Value::Object(object) => {
-            object.contains_key(tree::SEALED) || object.values().any(uses_reserved_name)
+            object.contains_key(config_tree::SEALED) || object.values().any(contains_sealed_key)
         }
-        Value::Array(list) => list.iter().any(uses_reserved_name),
+        Value::Array(list) => list.iter().any(contains_sealed_key),
         _ => false,
     }
 }

@@ -1,7 +1,7 @@
 //! Each feed's cursor in the history. Cursors need [`level::FEEDS`](crate::level::FEEDS).
 
-use crate::effect::ApplyResult;
-use crate::state::State;
+use crate::apply_effects::ApplyResult;
+use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
 
 /// The configuration section that defines the feeds.
@@ -20,7 +20,10 @@ impl State {
     /// A feed's cursor. The feed's configured `after` overrides a lower cursor that an earlier feed
     /// of the same name left.
     pub fn feed_cursor(&self, feed: &str) -> u64 {
-        let after = self.config.at(&[SECTION, feed, "after"]).and_then(|n| n.to_value().as_u64());
+        let after = self
+            .config
+            .get_by_segments(&[SECTION, feed, "after"])
+            .and_then(|n| n.to_redacted_value().as_u64());
         after.max(self.fed.get(feed).copied()).unwrap_or(0)
     }
 
@@ -29,7 +32,9 @@ impl State {
         FeedCursorMoved { feed, cursor }: &FeedCursorMoved,
     ) -> ApplyResult {
         let all = self.fed.update(feed.clone(), self.feed_cursor(feed).max(*cursor)).into_iter();
-        self.fed = all.filter(|(name, _)| self.config.at(&[SECTION, name]).is_some()).collect();
+        self.fed = all
+            .filter(|(name, _)| self.config.get_by_segments(&[SECTION, name]).is_some())
+            .collect();
         ApplyResult::Done
     }
 }

@@ -2,17 +2,19 @@
 //! through the feature `fixture`. A workspace build enables that feature for all crates, but no
 //! production code calls this module.
 
-use crate::effect::{ApplyResult, Effect};
-use crate::genesis::Genesis;
-use crate::proposal::{Body, CommandEnded, Header, Intent, Proposal, RequiredRights, Submission};
-use crate::state::State;
+use crate::apply_effects::{ApplyResult, Effect};
+use crate::initial_state::Genesis;
+use crate::raft_proposal::{
+    Body, CommandEnded, Header, Intent, Proposal, RequiredRights, Submission,
+};
+use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::Kind;
 use tiebeam_proto::record::{Archived, CommandRecord, Mode};
 use tiebeam_proto::time::Time;
 
 /// The initial values of a cluster with node 11.
-pub fn genesis() -> Genesis {
+pub fn sample_genesis() -> Genesis {
     Genesis {
         cluster_id: "c".into(),
         cluster_name: "c".into(),
@@ -28,15 +30,15 @@ pub fn genesis() -> Genesis {
 ///
 /// # Panics
 /// Only if the initial State exceeded the size limit, which it does not.
-pub fn state() -> State {
-    State::genesis(&genesis()).expect("the first State is small")
+pub fn single_node_state() -> State {
+    State::from_genesis(&sample_genesis()).expect("the first State is small")
 }
 
 /// A call of `config_set` by admin, without locks and sealed parameters.
 ///
 /// # Panics
 /// If the user `admin` does not exist.
-pub fn submission(state: &State) -> Submission {
+pub fn config_set_submission(state: &State) -> Submission {
     Submission {
         start: None,
         name: "config_set".into(),
@@ -60,7 +62,7 @@ pub fn submission(state: &State) -> Submission {
 }
 
 /// The entry that ends the command `run-n11` of job 1 with this result.
-pub fn command_ended(result: &str) -> Body {
+pub fn command_ended_entry(result: &str) -> Body {
     let record = CommandRecord {
         name: "run-n11".into(),
         node: 11,
@@ -71,9 +73,9 @@ pub fn command_ended(result: &str) -> Body {
 }
 
 /// The intent of job 1 for the command `run-n<node>` on this node.
-pub fn intent(node: u32) -> Body {
+pub fn command_intent_entry(node: u32) -> Body {
     Body::Intent(Intent {
-        terms: crate::act::RequestPolicy::default(),
+        terms: crate::device_action::RequestPolicy::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,
@@ -85,7 +87,7 @@ pub fn intent(node: u32) -> Body {
 }
 
 /// Applies one entry at the next index of term 1.
-pub fn apply(state: &mut State, body: Body) -> (ApplyResult, Vec<Effect>) {
+pub fn apply_next_entry(state: &mut State, body: Body) -> (ApplyResult, Vec<Effect>) {
     let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
     state.apply(state.applied + 1, 1, Some(&Proposal { header, body }))
 }

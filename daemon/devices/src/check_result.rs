@@ -50,7 +50,7 @@ impl CheckFailureKind {
     }
 
     /// Creates a failure of this kind with an explanation.
-    pub fn with_reason(self, why: impl AsRef<str>) -> CheckFailure {
+    pub fn into_failure(self, why: impl AsRef<str>) -> CheckFailure {
         CheckFailure { fault: self, why: sanitize_line(why.as_ref()) }
     }
 }
@@ -63,7 +63,7 @@ pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
 impl CheckFailure {
     /// Whether a BMC denied the login.
-    pub fn is_denial(&self) -> bool {
+    pub fn is_login_denied(&self) -> bool {
         self.why.starts_with(DENIED)
     }
 }
@@ -85,7 +85,7 @@ pub fn printable_chars(text: &str) -> impl Iterator<Item = char> {
 }
 
 /// The result of a successful check that has no value to report.
-pub fn ok() -> Cell {
+pub fn ok_cell() -> Cell {
     Ok("ok".into())
 }
 

@@ -1,15 +1,15 @@
 //! A device's entry in the configuration, and the device that results from merging in its profiles.
 
-use crate::address::{Address, is_word};
-use crate::condition::Condition;
+use crate::check_condition::Condition;
+use crate::device_hold::Hold;
 use crate::escalation_step::{self, LadderStep};
-use crate::hold::Hold;
+use crate::network_address::{Address, is_valid_identifier};
 use crate::pdu::Pdu;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::act::PAST_ACTS_MAX;
+use tiebeam_core::device_action::PAST_ACTS_MAX;
 use tiebeam_proto::RpcError;
 
 /// Fields that describe a single machine, and so are not allowed in a profile.
@@ -145,7 +145,7 @@ pub struct MachineIdentity {
 
 impl MachineIdentity {
     /// The identifying fields, as pairs of name and value.
-    pub fn facts(&self) -> [(&'static str, Option<&str>); 4] {
+    pub fn identity_fields(&self) -> [(&'static str, Option<&str>); 4] {
         let MachineIdentity { maker, model, serial, uuid } = self;
         [("serial", serial), ("uuid", uuid), ("model", model), ("maker", maker)]
             .map(|(name, fact)| (name, fact.as_deref()))
@@ -154,13 +154,15 @@ impl MachineIdentity {
     /// Describes the mismatch if `observed` is a different machine. Fields that either side lacks
     /// are ignored. New firmware may respell maker and model, so an equal serial number or UUID
     /// takes precedence over those.
-    pub fn mismatch(&self, observed: &MachineIdentity) -> Option<String> {
+    pub fn describe_mismatch(&self, observed: &MachineIdentity) -> Option<String> {
         let mut is_identified = false;
-        for ((name, noted), (_, seen)) in self.facts().into_iter().zip(observed.facts()) {
+        for ((name, noted), (_, seen)) in
+            self.identity_fields().into_iter().zip(observed.identity_fields())
+        {
             let Some((noted, seen)) = noted.zip(seen) else { continue };
             let is_unique = matches!(name, "serial" | "uuid");
             if noted.eq_ignore_ascii_case(seen) {
-                is_identified |= is_unique && !is_placeholder(noted);
+                is_identified |= is_unique && !is_placeholder_serial(noted);
             } else if is_unique || !is_identified {
                 return Some(format!("another machine answers: its {name} is {seen}, not {noted}"));
             }
@@ -170,7 +172,7 @@ impl MachineIdentity {
 }
 
 /// Whether a serial number or UUID is a factory placeholder.
-fn is_placeholder(fact: &str) -> bool {
+fn is_placeholder_serial(fact: &str) -> bool {
     let is_repeated = fact.trim_matches(['0', 'f', 'F', 'x', 'X', '-', '.', ' ']).is_empty();
     // "To be filled by O.E.M.", "Default string" and "N/A" have no digit.
     let is_prose = !fact.contains(|c: char| c.is_ascii_digit()) && fact.contains([' ', '/']);
@@ -245,7 +247,7 @@ pub struct Device {
 ///
 /// # Errors
 /// Returns an error that names the first field that is unknown or has the wrong type.
-pub fn read_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
+pub fn deserialize_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
     T::deserialize(fields).map_err(|error| {
         let mut each = fields.as_object().into_iter().flatten();
         let wrong = each.find(|(name, value)| T::deserialize(json!({*name: value})).is_err());
@@ -258,7 +260,8 @@ pub fn read_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
 /// # Errors
 /// Returns an error for `field` if the name is invalid.
 pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
-    tiebeam_inventory::name::check(name).map_err(|why| RpcError::invalid(field, why))
+    tiebeam_inventory::name_validation::validate_name(name)
+        .map_err(|why| RpcError::invalid(field, why))
 }
 
 impl DeviceEntry {
@@ -266,15 +269,15 @@ impl DeviceEntry {
     ///
     /// # Errors
     /// Returns an error that names the invalid field.
-    pub fn check(&self) -> Result<(), RpcError> {
+    pub fn validate(&self) -> Result<(), RpcError> {
         self.also.iter().try_for_each(|name| check_name("also", name))?;
         self.groups.iter().try_for_each(|name| check_name("groups", name))?;
         self.labels.keys().try_for_each(|name| check_name("labels", name))?;
-        if self.is.facts().iter().any(|(fact, _)| self.labels.contains_key(*fact)) {
+        if self.is.identity_fields().iter().any(|(fact, _)| self.labels.contains_key(*fact)) {
             let why = "maker, model, serial and uuid are what the BMC says; take another name";
             return Err(RpcError::invalid("labels", why));
         }
-        if self.ssh.iter().flat_map(|ssh| &ssh.user).any(|user| !is_word(user, 64)) {
+        if self.ssh.iter().flat_map(|ssh| &ssh.user).any(|user| !is_valid_identifier(user, 64)) {
             return Err(RpcError::invalid("ssh", "a user has letters, digits, `-`, `_` and `.`"));
         }
         if self.via.is_some() && self.via_selectors().is_empty() {
@@ -292,12 +295,12 @@ impl DeviceEntry {
     }
 
     /// The timeout in seconds for a shutdown or a change of the power state.
-    pub fn down_s(&self) -> u64 {
+    pub fn shutdown_timeout_s(&self) -> u64 {
         self.down_s.unwrap_or(60).into()
     }
 
     /// The boot timeout in seconds. Servers with a lot of memory need many minutes.
-    pub fn up_s(&self) -> u64 {
+    pub fn boot_timeout_s(&self) -> u64 {
         self.up_s.unwrap_or(900).into()
     }
 
@@ -313,7 +316,7 @@ impl DeviceEntry {
     }
 
     /// The steps of the device's restart ladder, or the default steps.
-    pub fn rungs(&self) -> Vec<LadderStep> {
+    pub fn escalation_steps(&self) -> Vec<LadderStep> {
         self.ladder.clone().unwrap_or_else(|| escalation_step::DEFAULT_LADDER.into())
     }
 
@@ -370,7 +373,7 @@ impl DeviceEntry {
 
 impl ProbeTarget {
     /// The names of the credentials that the device needs.
-    pub fn credentials(&self) -> impl Iterator<Item = &String> {
+    pub fn credential_names(&self) -> impl Iterator<Item = &String> {
         let of_bmc = self.bmc.iter().flat_map(|bmc| &bmc.credential);
         of_bmc.chain(self.ssh.iter().flat_map(|ssh| &ssh.credential))
     }
@@ -438,7 +441,7 @@ mod tests {
             ("Acme,X1,0123456789", "Acme,X2,0123456789", false),
         ] {
             assert_eq!(
-                identity(noted).mismatch(&identity(observed)).is_none(),
+                identity(noted).describe_mismatch(&identity(observed)).is_none(),
                 is_same,
                 "{observed}"
             );
@@ -447,8 +450,8 @@ mod tests {
 
     #[test]
     fn the_importer_knows_every_field() {
-        let error = read_fields::<DeviceEntry>(&json!({"unknown": 1})).unwrap_err().message;
+        let error = deserialize_fields::<DeviceEntry>(&json!({"unknown": 1})).unwrap_err().message;
         let expected = error.split_once("expected one of").unwrap().1.split('`').skip(1).step_by(2);
-        assert!(expected.eq(tiebeam_inventory::fields::NAMES), "{error}");
+        assert!(expected.eq(tiebeam_inventory::device_fields::NAMES), "{error}");
     }
 }

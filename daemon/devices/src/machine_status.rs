@@ -1,9 +1,9 @@
 //! A machine's status from one poll. Jobs record it, so the fields are a stored format.
 
-use crate::check::Check;
+use crate::check_kind::Check;
 use crate::check_result::{CheckFailure, CheckFailureKind};
+use crate::device_state::DeviceState;
 use crate::probe_protocol::DeviceReport;
-use crate::state::DeviceState;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ impl MachineStatus {
         let text = |check: Check, part: &str| match report.cells.get(&check) {
             Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
             Some(Err(failure)) => Err(failure.clone()),
-            _ => Err(CheckFailureKind::Skipped.with_reason(format!("the device has no {part}"))),
+            _ => Err(CheckFailureKind::Skipped.into_failure(format!("the device has no {part}"))),
         };
         // A poll that ran out of time gives the last known state.
         let is_fresh = !matches!(report.cells.get(&Check::State), Some(Err(_)));
@@ -51,7 +51,7 @@ impl MachineStatus {
     }
 
     /// Whether the BMC reports this power state.
-    pub fn has_power(&self, word: &str) -> bool {
+    pub fn has_power_state(&self, word: &str) -> bool {
         self.power.as_deref() == Ok(word)
     }
 

@@ -1,6 +1,6 @@
 //! Power distribution units: the SNMP objects of their outlets.
 
-use crate::address::Address;
+use crate::network_address::Address;
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::RpcError;
 
@@ -73,7 +73,7 @@ pub struct PowerFeed {
 
 impl Pdu {
     /// The SNMP objects that switch an outlet and report its status.
-    pub(crate) fn outlet_switches(&self, outlet: &str) -> Option<(SnmpSwitch, SnmpSwitch)> {
+    pub(crate) fn outlet_snmp_objects(&self, outlet: &str) -> Option<(SnmpSwitch, SnmpSwitch)> {
         let object = |column: &str| {
             let numbers = column.trim_matches('.').split('.').chain(outlet.split('.'));
             numbers.map(|n| n.parse::<u32>().ok().map(u64::from)).collect::<Option<Vec<_>>>()
@@ -84,7 +84,7 @@ impl Pdu {
         match self.kind? {
             PduKind::Apc => switch(APC_CONTROL, 1, 2).zip(switch(APC_CONTROL, 1, 2)),
             PduKind::Sentry3 if !outlet.contains('.') => {
-                self.outlet_switches(&format!("1.1.{outlet}"))
+                self.outlet_snmp_objects(&format!("1.1.{outlet}"))
             }
             PduKind::Sentry3 => switch(SENTRY_CONTROL, 1, 2).zip(switch(SENTRY_STATUS, 1, 0)),
             PduKind::Oid => {
@@ -105,13 +105,13 @@ impl Pdu {
     ///
     /// # Errors
     /// Returns an error that names the invalid field.
-    pub fn check(&self) -> Result<(), RpcError> {
+    pub fn validate(&self) -> Result<(), RpcError> {
         let form =
             "give `kind` and `credential`; with kind oid also a numeric `oid`, `on` and `off`";
         if self.kind != Some(PduKind::Oid) && (self.status.is_some() || self.off_oid.is_some()) {
             return Err(RpcError::invalid("pdu", "`status` and `off_oid` need `kind: oid`"));
         }
-        let is_complete = self.credential.is_some() && self.outlet_switches("1").is_some();
+        let is_complete = self.credential.is_some() && self.outlet_snmp_objects("1").is_some();
         if is_complete { Ok(()) } else { Err(RpcError::invalid("pdu", form)) }
     }
 }

@@ -3,12 +3,12 @@
 //! These types are sent as JSON between nodes of different versions, and to a probe binary that may
 //! be newer than the daemon. Fields may therefore only be added, each with a default.
 
-use crate::check::Check;
+use crate::check_kind::Check;
 use crate::check_result::{Cell, CheckFailure};
 use crate::device_config::{MachineIdentity, Pins, ProbeTarget};
-use crate::firmware::inventory::{Inventory, PollDepth};
-use crate::program::SiteProgram;
-use crate::state::DeviceState;
+use crate::device_state::DeviceState;
+use crate::firmware::bmc_inventory::{Inventory, PollDepth};
+use crate::site_program::SiteProgram;
 use crate::vcenter::VcenterHost;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -149,7 +149,7 @@ pub struct DeviceReport {
 
 impl DeviceReport {
     /// The report for a device that no node could poll. Every check has the same failure.
-    pub fn all_failed(checks: &[Check], failure: &CheckFailure) -> DeviceReport {
+    pub fn with_all_checks_failed(checks: &[Check], failure: &CheckFailure) -> DeviceReport {
         DeviceReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
             state: checks.contains(&Check::State).then_some(DeviceState::Unknown),
@@ -163,7 +163,7 @@ impl DeviceReport {
     }
 
     /// The value of a check; null if there is none.
-    pub fn value(&self, check: &Check) -> &Value {
+    pub fn check_value(&self, check: &Check) -> &Value {
         self.cells.get(check).and_then(|cell| cell.as_ref().ok()).unwrap_or(&Value::Null)
     }
 }

@@ -3,20 +3,20 @@
 //! A job reads a [`DeviceRegistry`], edits its copy, validates the result with
 //! [`DeviceRegistry::validate`], and writes the difference.
 
-use crate::check::{self, Check};
-use crate::device_config::{Device, DeviceEntry, read_fields};
-use crate::firmware::image_requests::RemoteVolume;
+use crate::check_kind::{self, Check};
+use crate::device_config::{Device, DeviceEntry, deserialize_fields};
+use crate::firmware::image_store_protocol::RemoteVolume;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
-use crate::program::SiteProgram;
+use crate::site_program::SiteProgram;
 use crate::vcenter::Vcenter;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::Tree;
-use tiebeam_core::tree::{merge_patch, sealed_text};
+use tiebeam_core::config_tree::{merge_patch, sealed_ciphertext};
 use tiebeam_proto::RpcError;
 
-pub use tiebeam_inventory::fields::STRING_FIELDS;
+pub use tiebeam_inventory::device_fields::STRING_FIELDS;
 
 /// Entries by name, as they are stored.
 pub type RegistrySection = BTreeMap<String, Value>;
@@ -57,11 +57,19 @@ pub fn find_entry<'a, T>(
 }
 
 /// The entries below a path, by name.
-pub fn parse_entries<T: DeserializeOwned>(config: &Tree, path: &[&str]) -> BTreeMap<String, T> {
-    let nodes =
-        config.at(path).and_then(|node| node.as_map()).into_iter().flat_map(|map| map.iter());
+pub fn parse_config_entries<T: DeserializeOwned>(
+    config: &Tree,
+    path: &[&str],
+) -> BTreeMap<String, T> {
+    let nodes = config
+        .get_by_segments(path)
+        .and_then(|node| node.as_map())
+        .into_iter()
+        .flat_map(|map| map.iter());
     nodes
-        .filter_map(|(name, node)| Some((name.to_string(), T::deserialize(node.to_value()).ok()?)))
+        .filter_map(|(name, node)| {
+            Some((name.to_string(), T::deserialize(node.to_redacted_value()).ok()?))
+        })
         .collect()
 }
 
@@ -74,22 +82,23 @@ impl DeviceRegistry {
     /// A registry with only this device, if `name` is a device's name. Parsing a whole fleet would
     /// be slow.
     pub fn for_device(config: &Tree, name: &str) -> DeviceRegistry {
-        let is_own = config.at(&["devices", name]).is_some();
+        let is_own = config.get_by_segments(&["devices", name]).is_some();
         DeviceRegistry::from_config_filtered(config, |device| !is_own || device == name)
     }
 
     fn from_config_filtered(config: &Tree, keeps: impl Fn(&str) -> bool) -> DeviceRegistry {
         let nodes = |section: &str| {
-            let map = config.at(&[section]).and_then(|node| node.as_map());
+            let map = config.get_by_segments(&[section]).and_then(|node| node.as_map());
             map.into_iter().flat_map(|map| map.iter()).map(|(name, node)| (name.to_string(), node))
         };
-        let values = |section| nodes(section).map(|(name, node)| (name, node.to_value())).collect();
+        let values =
+            |section| nodes(section).map(|(name, node)| (name, node.to_redacted_value())).collect();
         let credentials = nodes("credentials").map(|(name, node)| {
             let entry = node.to_sealed_value();
             let login = DeviceCredential {
                 user: node.string_field("user").unwrap_or_default().to_owned(),
                 // The secret is missing after a restore without keys.
-                secret: sealed_text(&entry["secret"]).unwrap_or_default().to_owned(),
+                secret: sealed_ciphertext(&entry["secret"]).unwrap_or_default().to_owned(),
                 ipmi: entry["ipmi"] == true,
                 revision: node.revision(),
             };
@@ -98,10 +107,10 @@ impl DeviceRegistry {
         DeviceRegistry {
             devices: nodes("devices")
                 .filter(|(name, _)| keeps(name))
-                .map(|(name, node)| (name, node.to_value()))
+                .map(|(name, node)| (name, node.to_redacted_value()))
                 .collect(),
-            vcenters: parse_entries(config, &["vcenters"]),
-            volumes: parse_entries(config, &["remote_volumes"]),
+            vcenters: parse_config_entries(config, &["vcenters"]),
+            volumes: parse_config_entries(config, &["remote_volumes"]),
             profiles: values("profiles"),
             programs: values("programs"),
             advice: values("advice"),
@@ -113,19 +122,19 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// There is no such device, or its fields do not fit together.
-    pub fn device(&self, name: &str) -> Result<Device, RpcError> {
+    pub fn resolve_device(&self, name: &str) -> Result<Device, RpcError> {
         let own = find_entry(&self.devices, ("devices", "device"), name)?;
         let profile = own["profile"].as_str();
         let profile = profile.map(|name| find_entry(&self.profiles, ("profile", "profile"), name));
         let layers = [self.profiles.get(DEFAULT_PROFILE), profile.transpose()?, Some(own)];
         let merge = |below, layer| merge_patch(Some(below), layer);
-        read_fields::<DeviceEntry>(&layers.into_iter().flatten().fold(json!({}), merge))?
+        deserialize_fields::<DeviceEntry>(&layers.into_iter().flatten().fold(json!({}), merge))?
             .into_device(name)
     }
 
     /// The program of this name.
-    pub fn program(&self, name: &str) -> Option<SiteProgram> {
-        read_fields(self.programs.get(name)?).ok()
+    pub fn find_program(&self, name: &str) -> Option<SiteProgram> {
+        deserialize_fields(self.programs.get(name)?).ok()
     }
 
     /// The names of the programs that act, or of those that do not.
@@ -139,9 +148,9 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// Returns an error for `field` if there is no such program.
-    pub fn action_program(&self, field: &str, name: &str) -> Result<SiteProgram, RpcError> {
+    pub fn find_action_program(&self, field: &str, name: &str) -> Result<SiteProgram, RpcError> {
         let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
-        self.program(name).filter(|program| program.acts).ok_or_else(none)
+        self.find_program(name).filter(|program| program.acts).ok_or_else(none)
     }
 
     /// The check of this name.
@@ -151,7 +160,7 @@ impl DeviceRegistry {
     pub fn resolve_check(&self, field: &str, name: &str) -> Result<Check, RpcError> {
         let check = Check::from_name(name);
         if matches!(check, Check::Program(_)) && !self.program_names(false).any(|own| own == name) {
-            let built_in = check::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
+            let built_in = check_kind::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
             let known = built_in.chain(["port:N", "df:/PATH", "mount:/PATH"]);
             let own = self.program_names(false);
             return Err(RpcError::no_such(field, "check", name, known.chain(own)));

@@ -55,23 +55,24 @@ impl<'a> RestartWatch<'a> {
 
     /// Processes a poll from `after_s` seconds after the request. Returns `None` if another poll is
     /// needed.
-    pub fn observe(&mut self, status: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
+    pub fn process_poll(&mut self, status: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
         let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
-        let is_silent = self.track_silence(status, after_s);
-        if is_silent || status.has_power("off") || is_same_boot == Some(false) {
+        let is_silent = self.track_unresponsive_polls(status, after_s);
+        if is_silent || status.has_power_state("off") || is_same_boot == Some(false) {
             self.down_after_s.get_or_insert(after_s);
         }
         let was_alive = self.is_alive(self.before);
         // An unchanged boot id outweighs any silence, because only the network was down then.
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
-        let (down_s, up_s) = (self.device.entry.down_s(), self.device.entry.up_s());
+        let (down_s, up_s) =
+            (self.device.entry.shutdown_timeout_s(), self.device.entry.boot_timeout_s());
         // If ssh is gone, the machine is restarting, and the next step would disturb it.
         let is_under_way = was_down || !self.is_alive(status);
         let is_unreachable = status.power.is_err() && !status.is_responsive();
         match () {
             () if self.may_be_off && is_unreachable => Some(RestartOutcome::Off),
-            () if self.has_cut_power && status.has_power("off") => Some(RestartOutcome::Off),
-            () if was_down && self.is_alive(status) && !status.has_power("off") => {
+            () if self.has_cut_power && status.has_power_state("off") => Some(RestartOutcome::Off),
+            () if was_down && self.is_alive(status) && !status.has_power_state("off") => {
                 Some(RestartOutcome::Up)
             }
             () if !is_under_way => (after_s >= down_s).then_some(RestartOutcome::NotDown),
@@ -86,11 +87,11 @@ impl<'a> RestartWatch<'a> {
         match (self.device.target.has_liveness_check(), self.before.is_responsive()) {
             (true, _) => status.is_up(),
             (false, true) => status.is_responsive(),
-            (false, false) => status.is_responsive() || status.has_power("on"),
+            (false, false) => status.is_responsive() || status.has_power_state("on"),
         }
     }
 
-    fn track_silence(&mut self, status: &MachineStatus, after_s: u64) -> bool {
+    fn track_unresponsive_polls(&mut self, status: &MachineStatus, after_s: u64) -> bool {
         if !self.before.is_responsive() || status.is_responsive() || status.state.is_none() {
             self.silence = None;
             return false;
@@ -105,7 +106,7 @@ impl<'a> RestartWatch<'a> {
 mod tests {
     use super::*;
     use crate::check_result::CheckFailureKind;
-    use crate::device_config::{DeviceEntry, read_fields};
+    use crate::device_config::{DeviceEntry, deserialize_fields};
     use serde_json::json;
 
     /// Parses a status from `state power boot`, with `-` for an unknown value.
@@ -113,17 +114,17 @@ mod tests {
         let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
         let mut next = || words.next().flatten();
         let state = serde_json::from_value(json!(next())).unwrap();
-        let power = next().ok_or(CheckFailureKind::Silent.with_reason(""));
+        let power = next().ok_or(CheckFailureKind::Silent.into_failure(""));
         MachineStatus { state, power, login: Ok(()), boot: next() }
     }
 
     /// The outcome for polls that are 5 s apart. The first poll precedes the request.
     fn outcome_of(checks: &[&str], polls: &str) -> Option<RestartOutcome> {
         let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
-        let device = read_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();
+        let device = deserialize_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();
         let polls: Vec<MachineStatus> = polls.split(", ").map(parse_status).collect();
         let mut watch = RestartWatch::new(&device, &polls[0]);
-        polls[1..].iter().zip(1..).find_map(|(seen, nth)| watch.observe(seen, 5 * nth))
+        polls[1..].iter().zip(1..).find_map(|(seen, nth)| watch.process_poll(seen, 5 * nth))
     }
 
     #[test]

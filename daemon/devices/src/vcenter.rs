@@ -1,9 +1,9 @@
 //! A vCenter, and the devices that are its hosts.
 
-use crate::address::Address;
 use crate::device_config::{
     BmcConnection, Device, DeviceEntry, MachineIdentity, Pins, ProbeTarget,
 };
+use crate::network_address::Address;
 use crate::registry::{DeviceRegistry, find_entry};
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::RpcError;
@@ -50,7 +50,7 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// Returns an error for `field` if the vCenter is unknown, or for the vCenter's invalid field.
-    pub fn vcenter_device(&self, field: &str, name: &str) -> Result<Device, RpcError> {
+    pub fn vcenter_as_device(&self, field: &str, name: &str) -> Result<Device, RpcError> {
         let Vcenter { address, credential, pin } =
             find_entry(&self.vcenters, (field, "vCenter"), name)?.clone();
         find_entry(&self.credentials, ("credential", "credential"), &credential)?;
@@ -66,10 +66,10 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// Returns an error if the value is malformed or its vCenter is invalid.
-    pub fn resolve_host(&self, host: &str) -> Result<(Device, String), RpcError> {
+    pub fn resolve_vcenter_host(&self, host: &str) -> Result<(Device, String), RpcError> {
         let parts = host.split_once('/').filter(|(_, name)| !name.is_empty());
         let (vcenter, name) =
             parts.ok_or_else(|| RpcError::invalid("host", "give VCENTER/HOST"))?;
-        Ok((self.vcenter_device("host", vcenter)?, name.to_owned()))
+        Ok((self.vcenter_as_device("host", vcenter)?, name.to_owned()))
     }
 }

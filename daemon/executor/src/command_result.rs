@@ -88,7 +88,7 @@ pub struct CommandEnd {
 
 impl CommandEnd {
     /// The result of a command that did not run, or for which no details are known.
-    pub fn without_run(result: CommandResult, evidence: String) -> CommandEnd {
+    pub fn without_run_details(result: CommandResult, evidence: String) -> CommandEnd {
         CommandEnd {
             result,
             status: None,

@@ -1,9 +1,9 @@
 //! Decides when a change counts as committed, and how long to wait for nodes.
-//! [`State::commit_status`] determines which nodes count.
+//! [`State::change_propagation_status`] determines which nodes count.
 
 use crate::Leadership;
-use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};
-use tiebeam_core::{State, settings};
+use tiebeam_core::change_propagation::{CommitStatus, MemberProgress};
+use tiebeam_core::{State, general_settings};
 
 pub trait MemberView {
     /// The progress of the member with this raft id.
@@ -18,7 +18,7 @@ impl<T: Fn(u64) -> MemberProgress> MemberView for T {
 
 /// The timeout for nodes to apply a change, in microseconds.
 pub fn commit_timeout_us(state: &State) -> u64 {
-    settings::integer_setting(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
+    general_settings::integer_setting(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
 }
 
 /// Whether the master `own` is in contact with a majority of the voters, including itself. A master
@@ -32,7 +32,7 @@ pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
 
 /// The highest index that all awaited online members have applied, as far as the master `own`
 /// knows. Returns 0 without a quorum.
-pub fn applied_by_all(state: &State, own: u32, members: &impl MemberView) -> u64 {
+pub fn lowest_applied_index(state: &State, own: u32, members: &impl MemberView) -> u64 {
     if !has_quorum(state, own, members) {
         return 0;
     }
@@ -43,7 +43,7 @@ pub fn applied_by_all(state: &State, own: u32, members: &impl MemberView) -> u64
 
 /// The log index of a job's change, while the job waits for the stage `committed`. `None` if the
 /// job has not ended, changed nothing, or is already committed.
-pub fn change_index(state: &State, id: &str) -> Option<u64> {
+pub fn uncommitted_change_index(state: &State, id: &str) -> Option<u64> {
     state.live_job(id).filter(|job| job.has_ended())?.change_index
 }
 
@@ -88,14 +88,16 @@ impl CommitWait {
         members: &impl MemberView,
     ) -> Option<CommitStatus> {
         let is_master = leadership.is_leader_in(self.term) && has_quorum(state, own, members);
-        is_master.then(|| state.commit_status(own, self.index, |raft_id| members.progress(raft_id)))
+        is_master.then(|| {
+            state.change_propagation_status(own, self.index, |raft_id| members.progress(raft_id))
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::state::Member;
+    use tiebeam_core::replicated_state::Member;
 
     fn cluster() -> State {
         let member = |node: u32| Member {
@@ -117,7 +119,7 @@ mod tests {
             12 => MemberProgress { applied: 7, online: true },
             _ => MemberProgress::default(),
         };
-        let reached = applied_by_all(&state, 11, &progress);
+        let reached = lowest_applied_index(&state, 11, &progress);
         assert_eq!(reached, 7);
         let wait = CommitWait::begin(&state, leadership, 8, 1_000);
         assert!(!wait.is_over(reached, 1_000));
@@ -146,7 +148,7 @@ mod tests {
         let leadership = Leadership { is_leader: true, term: 4 };
         let alone = |_| MemberProgress::default();
         let wait = CommitWait::begin(&state, leadership, 8, 0);
-        assert!(!wait.is_over(applied_by_all(&state, 11, &alone), 0), "it goes on waiting");
+        assert!(!wait.is_over(lowest_applied_index(&state, 11, &alone), 0), "it goes on waiting");
         assert!(wait.status(&state, 11, leadership, &alone).is_none());
         let one = |raft_id| match raft_id {
             12 => MemberProgress { applied: 9, online: true },

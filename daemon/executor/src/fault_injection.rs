@@ -25,7 +25,7 @@ pub enum SkippableStep {
 
 pub trait FaultInjector: Copy {
     /// Whether `step` is left out.
-    fn skips(&self, step: SkippableStep) -> bool;
+    fn should_skip_step(&self, step: SkippableStep) -> bool;
 }
 
 /// No step is left out.
@@ -33,7 +33,7 @@ pub trait FaultInjector: Copy {
 pub struct NoFaults;
 
 impl FaultInjector for NoFaults {
-    fn skips(&self, _: SkippableStep) -> bool {
+    fn should_skip_step(&self, _: SkippableStep) -> bool {
         false
     }
 }

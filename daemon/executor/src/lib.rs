@@ -5,22 +5,22 @@
 //! without clocks, threads, files or randomness. The two drivers are the daemon and the simulation.
 //! A driver performs the requested actions and reports their results, but makes no decisions.
 //!
-//! On the master, [`submit`] admits a call, [`scheduler`] starts due jobs, [`job_runner`] drives
-//! one job function, [`command`] handles that function's commands, and [`commit_wait`] waits for
-//! the nodes to apply a change. On each node, [`agent`] runs the commands, [`journal`] records
+//! On the master, [`job_admission`] admits a call, [`scheduler`] starts due jobs, [`job_function_driver`] drives
+//! one job function, [`node_command_steps`] handles that function's commands, and [`commit_wait`] waits for
+//! the nodes to apply a change. On each node, [`command_agent`] runs the commands, [`command_journal`] records
 //! their progress, and [`command_result`] describes their results. [`fault_injection`] lets a test
 //! skip a step.
 
-pub mod agent;
-pub mod command;
+pub mod command_agent;
+pub mod command_journal;
 pub mod command_result;
 pub mod commit_wait;
-pub mod expiry;
+pub mod device_request_expiry;
 pub mod fault_injection;
-pub mod job_runner;
-pub mod journal;
+pub mod job_admission;
+pub mod job_function_driver;
+pub mod node_command_steps;
 pub mod scheduler;
-pub mod submit;
 
 use tiebeam_core::State;
 

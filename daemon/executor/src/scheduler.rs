@@ -10,8 +10,8 @@ use crate::commit_wait::{self, MemberView};
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::commit_wait::CommitStatus;
-use tiebeam_core::proposal::{Body, Cancel, Committed, Schedule};
+use tiebeam_core::change_propagation::CommitStatus;
+use tiebeam_core::raft_proposal::{Body, Cancel, Committed, Schedule};
 use tiebeam_proto::time::Time;
 
 /// The longest delay before a change is marked as committed, in microseconds.
@@ -111,7 +111,7 @@ impl<F: FaultInjector> Scheduler<F> {
     }
 
     /// Returns the actions that are due, and the time of the next step.
-    pub fn step(
+    pub fn next_actions(
         &mut self,
         input: SchedulerInput<'_>,
         members: &impl MemberView,
@@ -123,17 +123,19 @@ impl<F: FaultInjector> Scheduler<F> {
                 wakeup: NextWakeup::OnNotify(POLL_INTERVAL_US),
             };
         }
-        let due = input.state.due();
+        let due = input.state.due_jobs();
         let mut actions = Vec::new();
-        if !self.faults.skips(SkippableStep::ScheduleWaiting) {
+        if !self.faults.should_skip_step(SkippableStep::ScheduleWaiting) {
             actions.extend(
-                self.overdue(input).into_iter().map(|job| SchedulerAction::TimeOut { job }),
+                self.scan_overdue_jobs(input)
+                    .into_iter()
+                    .map(|job| SchedulerAction::TimeOut { job }),
             );
             actions.extend(due.schedule.into_iter().map(SchedulerAction::Schedule));
         }
         let new = due.run.into_iter().filter(|job| self.running.insert(*job));
         actions.extend(new.map(SchedulerAction::Run));
-        actions.extend(self.commit_actions(input, &due.commit, members));
+        actions.extend(self.mark_committed_actions(input, &due.commit, members));
         let waits = !due.commit.is_empty();
         let wakeup = if waits {
             NextWakeup::After(COMMIT_EVERY_US)
@@ -144,7 +146,7 @@ impl<F: FaultInjector> Scheduler<F> {
     }
 
     /// The waiting jobs that are past their deadline. The queue is scanned only periodically.
-    fn overdue(&mut self, input: SchedulerInput<'_>) -> Vec<u64> {
+    fn scan_overdue_jobs(&mut self, input: SchedulerInput<'_>) -> Vec<u64> {
         if input.now_us < self.next_check_us {
             return Vec::new();
         }
@@ -163,7 +165,7 @@ impl<F: FaultInjector> Scheduler<F> {
 
     /// The actions that mark changes as committed, once the awaited members have applied them or
     /// the wait has timed out. Changes with the same pending members share an entry.
-    fn commit_actions(
+    fn mark_committed_actions(
         &mut self,
         input: SchedulerInput<'_>,
         changes: &[(u64, u64)],
@@ -174,8 +176,9 @@ impl<F: FaultInjector> Scheduler<F> {
         let mut groups: BTreeMap<CommitStatus, Vec<u64>> = BTreeMap::new();
         for (job, index) in changes.iter().take(COMMITTED_MAX) {
             let since = *self.first_seen_us.entry(*job).or_insert(input.now_us);
-            let status =
-                input.state.commit_status(input.own, *index, |raft_id| members.progress(raft_id));
+            let status = input
+                .state
+                .change_propagation_status(input.own, *index, |raft_id| members.progress(raft_id));
             let lagging = status.pending.iter().any(|(_, why)| why == "lagging");
             let waited = input.now_us.saturating_sub(since) >= wait_us;
             if !lagging || waited {

@@ -36,7 +36,7 @@ pub struct ConnectionLimits {
     sources: Mutex<HashMap<IpAddr, SourceHandshakes>>,
     bodies_bytes: AtomicUsize,
     /// The memory that large calls and responses use, by user.
-    pub open_calls: Arc<crate::open_calls::OpenCalls>,
+    pub open_calls: Arc<crate::call_memory_limit::CallMemoryTracker>,
 }
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Drop for SourceGuard {
 
 /// The key by which a source is limited. IPv6 addresses are reduced to their /64, because one host
 /// controls at least that many.
-fn source_key(address: IpAddr) -> IpAddr {
+fn rate_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64)),
         v4 => v4,
@@ -103,7 +103,7 @@ impl ConnectionLimits {
 
     /// Acquires a reserve permit, for use when the connection limit is reached. The connection must
     /// then identify as a cluster peer at once.
-    pub fn try_acquire_reserve(&self) -> Option<OwnedSemaphorePermit> {
+    pub fn try_acquire_peer_reserve(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.peer_reserve).try_acquire_owned().ok()
     }
 
@@ -130,7 +130,7 @@ impl ConnectionLimits {
     }
 
     fn register_source(self: &Arc<Self>, address: IpAddr) -> (Arc<Semaphore>, SourceGuard) {
-        let source = source_key(address);
+        let source = rate_limit_key(address);
         let turns = {
             let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
             let entry = sources.entry(source).or_insert_with(|| SourceHandshakes {
@@ -144,7 +144,7 @@ impl ConnectionLimits {
     }
 
     /// An empty permit for a body that is about to be read.
-    pub fn body_permit(self: &Arc<Self>) -> BodyPermit {
+    pub fn new_body_permit(self: &Arc<Self>) -> BodyPermit {
         BodyPermit { admission: Arc::clone(self), bytes: 0 }
     }
 }
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn addresses_of_one_ipv6_network_are_one_source() {
-        let of = |text: &str| text.parse().map(source_key).ok();
+        let of = |text: &str| text.parse().map(rate_limit_key).ok();
         assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
         assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
         assert_eq!(of("::ffff:10.0.0.1"), of("10.0.0.1"));
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn bodies_together_are_bounded() {
         let admission = ConnectionLimits::new();
-        let (mut one, mut two) = (admission.body_permit(), admission.body_permit());
+        let (mut one, mut two) = (admission.new_body_permit(), admission.new_body_permit());
         assert!(one.try_add(BODIES_BYTES_MAX - 10));
         assert!(!two.try_add(11));
         assert!(two.try_add(10));

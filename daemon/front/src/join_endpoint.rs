@@ -4,12 +4,12 @@
 //! the master handles it, so that wrong tokens are counted and throttled in one place. Other nodes
 //! redirect to the master. Called by `http`.
 
-use super::body;
-use super::connection::Connection;
-use super::http::{body_error_response, drain_and_respond};
-use super::request_facts::request_facts;
-use super::response::{self, HttpResponse};
-use super::service::{JoinCall, Routing};
+use super::http_connection::Connection;
+use super::http_response::{self, HttpResponse};
+use super::request_body;
+use super::request_metadata::request_facts;
+use super::request_router::{body_error_response, drain_and_respond};
+use super::service_trait::{JoinCall, Routing};
 use http::request::Parts;
 use hyper::body::Incoming;
 use std::sync::Arc;
@@ -27,13 +27,16 @@ pub async fn handle_join(
     let shared = &connection.shared;
     match shared.service.routing() {
         Routing::Here => {}
-        Routing::NoMaster => return drain_and_respond(&parts, body, response::no_master()).await,
+        Routing::NoMaster => {
+            return drain_and_respond(&parts, body, http_response::no_master()).await;
+        }
         Routing::Master { address } => {
-            let redirect = response::redirect(&format!("https://{address}/join"));
+            let redirect = http_response::redirect(&format!("https://{address}/join"));
             return drain_and_respond(&parts, body, redirect).await;
         }
     }
-    let read = body::read_body(&mut body, &mut parts, BODY_BYTES_MAX, &shared.admission).await;
+    let read =
+        request_body::read_body(&mut body, &mut parts, BODY_BYTES_MAX, &shared.admission).await;
     let mut charged = match read {
         Ok(charged) => charged,
         Err(error) => return body_error_response(&parts, body, &error, BODY_BYTES_MAX).await,
@@ -46,6 +49,6 @@ pub async fn handle_join(
         source: peer.login_source(),
         stop: shared.drain.stop_token().clone(),
     };
-    let (status, value) = shared.service.join(call).await;
-    response::json(status, &value)
+    let (status, value) = shared.service.handle_join_request(call).await;
+    http_response::json(status, &value)
 }

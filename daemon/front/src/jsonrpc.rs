@@ -6,8 +6,8 @@
 //!
 //! Used by `http` and `ws`, which differ in how they run a single call.
 
+use super::http_response;
 use super::method_table::{MethodReply, error_reply};
-use super::response;
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use std::future::Future;
@@ -46,7 +46,7 @@ pub struct Reply {
 }
 
 /// Parses a body, enforcing the nesting and batch size limits.
-pub fn parse(body: &[u8]) -> Message {
+pub fn parse_message(body: &[u8]) -> Message {
     match parse_json(body) {
         Ok(value) => message_from_value(value),
         Err(error) => Message::Refused(error),
@@ -79,13 +79,13 @@ fn message_from_value(value: Value) -> Message {
         Value::Array(members) if members.len() > BATCH_MAX => {
             refused(ErrorCode::TooLarge, &format!("a batch has at most {BATCH_MAX} calls"))
         }
-        Value::Array(members) => Message::Batch(members.into_iter().map(parse_item).collect()),
-        other => Message::Single(parse_item(other)),
+        Value::Array(members) => Message::Batch(members.into_iter().map(parse_call).collect()),
+        other => Message::Single(parse_call(other)),
     }
 }
 
 /// Parses one call from its JSON value.
-pub fn parse_item(value: Value) -> BatchItem {
+pub fn parse_call(value: Value) -> BatchItem {
     let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut call) = value else {
         return BatchItem { id: Some(Value::Null), call: invalid("a call is an object") };
@@ -98,13 +98,13 @@ pub fn parse_item(value: Value) -> BatchItem {
             return BatchItem { id: Some(Value::Null), call };
         }
     };
-    let call = method_and_params(call);
+    let call = extract_method_and_params(call);
     // An invalid call is not a notification, so it gets a response with the id null.
     let id = if call.is_err() { Some(id.unwrap_or_default()) } else { id };
     BatchItem { id, call }
 }
 
-fn method_and_params(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
+fn extract_method_and_params(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
     let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     if call.get("jsonrpc").and_then(Value::as_str) != Some("2.0") {
         return invalid("`jsonrpc` must be \"2.0\"");
@@ -123,7 +123,7 @@ fn method_and_params(mut call: Map<String, Value>) -> Result<(String, Params), R
 
 impl Message {
     /// The calls that can be run.
-    pub fn calls(&self) -> impl Iterator<Item = &(String, Params)> {
+    pub fn valid_calls(&self) -> impl Iterator<Item = &(String, Params)> {
         let members: &[BatchItem] = match self {
             Message::Single(member) => std::slice::from_ref(member),
             Message::Batch(members) => members,
@@ -134,13 +134,13 @@ impl Message {
 
     /// Runs every call with `run` and combines the responses. `run` returns `None` if it has sent
     /// the response itself.
-    pub async fn run<F, R>(self, run: F) -> Reply
+    pub async fn run_calls<F, R>(self, run: F) -> Reply
     where
         F: Fn(Value, String, Params) -> R,
         R: Future<Output = Option<MethodReply>>,
     {
         match self {
-            Message::Refused(error) => reply(Some(error_reply(&Value::Null, &error))),
+            Message::Refused(error) => into_reply(Some(error_reply(&Value::Null, &error))),
             Message::Single(member) => run_item(member, &run).await,
             Message::Batch(members) => {
                 let running = members.into_iter().map(|member| run_item(member, &run));
@@ -161,11 +161,11 @@ where
         Err(error) => Some(error_reply(&id, &error)),
         Ok((method, params)) => run(id, method, params).await,
     };
-    let Reply { json, common_error: every } = reply(answered);
+    let Reply { json, common_error: every } = into_reply(answered);
     Reply { json: json.filter(|_text| !is_notification), common_error: every }
 }
 
-fn reply(answered: Option<MethodReply>) -> Reply {
+fn into_reply(answered: Option<MethodReply>) -> Reply {
     answered
         .map_or_else(Reply::default, |one| Reply { json: Some(one.json), common_error: one.code })
 }
@@ -178,13 +178,15 @@ fn combine_replies(replies: Vec<Reply>) -> Reply {
     Reply { json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))), common_error }
 }
 
-impl From<Reply> for response::HttpResponse {
-    fn from(reply: Reply) -> response::HttpResponse {
+impl From<Reply> for http_response::HttpResponse {
+    fn from(reply: Reply) -> http_response::HttpResponse {
         match reply.json {
-            Some(json) => {
-                response::with_body(http::StatusCode::OK, response::JSON, json.into_bytes())
-            }
-            None => response::no_content(),
+            Some(json) => http_response::with_body(
+                http::StatusCode::OK,
+                http_response::JSON,
+                json.into_bytes(),
+            ),
+            None => http_response::no_content(),
         }
     }
 }
@@ -209,7 +211,7 @@ mod tests {
             (notification("lost"), Some(ErrorCode::NoMaster)),
             (notification("done"), None),
         ] {
-            let reply = parse(body.as_bytes()).run(run).await;
+            let reply = parse_message(body.as_bytes()).run_calls(run).await;
             assert_eq!(reply.common_error, every, "{body}");
             assert_eq!(reply.json.is_some(), body.contains(lost), "{body}");
         }

@@ -1,12 +1,12 @@
 //! The daemon's front: connections, TLS, HTTP and the protocols on it, up to the call of a method.
 //!
-//! A request passes through these modules. `listen` or `unix` accepts the connection and
-//! `connection_limits` admits it. `handshake` sets up TLS with the configuration from `tls`.
-//! `connection` runs hyper with the timers of `idle`. `http` checks `origin`, `login` and `body` in
-//! a fixed order. `rpc_body` selects the protocol: `jsonrpc`, `xmlrpc` or `rest`. The other
-//! endpoints are in `ws`, `api_v1` and `health`. `dispatch` and `method_table` pass the call to
-//! [`service::Service`]. `request_facts` collects the details for its record, and `response` builds
-//! the response. `drain` shuts everything down.
+//! A request passes through these modules. `tcp_listener` or `unix_listener` accepts the connection and
+//! `connection_limits` admits it. `tls_handshake` sets up TLS with the configuration from `tls_config`.
+//! `http_connection` runs hyper with the timers of `idle_timeout`. `request_router` checks `origin_check`, `request_credentials` and `request_body` in
+//! a fixed order. `rpc_body` selects the protocol: `jsonrpc`, `xmlrpc` or `confd_rest`. The other
+//! endpoints are in `websocket`, `api_v1` and `status_endpoints`. `rpc_dispatch` and `method_table` pass the call to
+//! [`service::Service`]. `request_metadata` collects the details for its record, and `http_response` builds
+//! the response. `graceful_shutdown` shuts everything down.
 //!
 //! Connections from other nodes go to the peer acceptor right after the ClientHello.
 //!
@@ -14,46 +14,46 @@
 //! panics on a request.
 
 mod api_v1;
-pub mod body;
-pub mod connection;
+pub mod call_memory_limit;
+pub mod confd_rest;
 pub mod connection_limits;
-pub mod console;
-pub mod dispatch;
-pub mod drain;
-pub mod handshake;
-pub mod health;
-pub mod http;
-pub mod idle;
+pub mod graceful_shutdown;
+pub mod http_connection;
+pub mod http_response;
+pub mod idle_timeout;
 pub mod join_endpoint;
 mod jsonrpc;
-pub mod listen;
-pub mod login;
 pub mod method_table;
-pub mod open_calls;
-mod origin;
-pub mod request_facts;
-pub mod response;
-pub mod rest;
+mod origin_check;
+pub mod request_body;
+pub mod request_credentials;
+pub mod request_metadata;
+pub mod request_router;
 pub mod rpc_body;
-pub mod service;
-pub mod tls;
-pub mod unix;
-pub mod ws;
+pub mod rpc_dispatch;
+pub mod service_trait;
+pub mod status_endpoints;
+pub mod tcp_listener;
+pub mod tls_config;
+pub mod tls_handshake;
+pub mod unix_listener;
+pub mod web_console;
+pub mod websocket;
 pub mod xmlrpc;
 
 #[cfg(test)]
 mod tests;
 
-use connection::ConnectionTimeouts;
 use connection_limits::ConnectionLimits;
-use drain::Drain;
-use handshake::PeerAcceptor;
+use graceful_shutdown::Drain;
+use http_connection::ConnectionTimeouts;
 use method_table::MethodTable;
-use service::{MethodClass, Service};
+use service_trait::{MethodClass, Service};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use tls::TlsState;
+use tls_config::TlsState;
+use tls_handshake::PeerAcceptor;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -82,8 +82,8 @@ impl FrontShared {
     }
 
     /// Whether this is the name of an RPC method.
-    pub fn is_method(&self, name: &str) -> bool {
-        dispatch::BUILTIN_METHODS.contains(&name)
+    pub fn is_rpc_method(&self, name: &str) -> bool {
+        rpc_dispatch::BUILTIN_METHODS.contains(&name)
             || self.service.method_class(name) != MethodClass::Unknown
     }
 }
@@ -102,10 +102,10 @@ pub enum FrontError {
     Methods(#[source] jsonrpsee::core::RegisterMethodError),
     /// The unix socket cannot be created.
     #[error("the unix socket cannot be served")]
-    Socket(#[source] unix::SocketError),
+    Socket(#[source] unix_listener::SocketError),
 }
 
-/// The front of one daemon. It serves from the first listener given to it until [`Front::drain`].
+/// The front of one daemon. It serves from the first listener given to it until [`Front::shut_down_gracefully`].
 #[derive(Debug)]
 pub struct Front {
     shared: Arc<FrontShared>,
@@ -130,7 +130,7 @@ impl ListenerHandle {
     }
 
     /// Completes when the listener's task has ended, also by a panic.
-    pub fn ended(&self) -> impl Future<Output = ()> + use<> {
+    pub fn wait_until_ended(&self) -> impl Future<Output = ()> + use<> {
         self.ended.clone().cancelled_owned()
     }
 }
@@ -142,7 +142,7 @@ impl Front {
     ///
     /// If the service names a method twice.
     pub fn new(service: Arc<dyn Service>) -> Result<Front, FrontError> {
-        Front::with_timers(service, ConnectionTimeouts::default())
+        Front::with_timeouts(service, ConnectionTimeouts::default())
     }
 
     /// Creates a front with custom timeouts, for tests.
@@ -150,11 +150,11 @@ impl Front {
     /// # Errors
     ///
     /// As [`Front::new`].
-    pub fn with_timers(
+    pub fn with_timeouts(
         service: Arc<dyn Service>,
         timers: ConnectionTimeouts,
     ) -> Result<Front, FrontError> {
-        let table = MethodTable::new(&service.methods()).map_err(FrontError::Methods)?;
+        let table = MethodTable::new(&service.method_names()).map_err(FrontError::Methods)?;
         let shared = FrontShared {
             service,
             table,
@@ -178,18 +178,23 @@ impl Front {
     /// Serves clients on `listener` with the TLS state, which may be replaced at any time. Like the
     /// other `serve_` methods, this must be called inside a tokio runtime.
     pub fn serve_tls(&self, listener: TcpListener, tls: Arc<TlsState>) -> ListenerHandle {
-        self.accept(listener, listen::ListenerKind::Tls(tls))
+        self.spawn_accept_loop(listener, tcp_listener::ListenerKind::Tls(tls))
     }
 
     /// Serves `GET /metrics` without TLS or login. The caller must ensure that `listener` is bound
     /// to a loopback address.
     pub fn serve_metrics(&self, listener: TcpListener) -> ListenerHandle {
-        self.accept(listener, listen::ListenerKind::Metrics)
+        self.spawn_accept_loop(listener, tcp_listener::ListenerKind::Metrics)
     }
 
-    fn accept(&self, listener: TcpListener, kind: listen::ListenerKind) -> ListenerHandle {
+    fn spawn_accept_loop(
+        &self,
+        listener: TcpListener,
+        kind: tcp_listener::ListenerKind,
+    ) -> ListenerHandle {
         let close = self.shared.drain.listener_token();
-        let work = listen::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
+        let work =
+            tcp_listener::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
         ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) }
     }
 
@@ -199,10 +204,10 @@ impl Front {
     ///
     /// If the socket cannot be made.
     pub fn serve_unix(&self, path: &Path) -> Result<ListenerHandle, FrontError> {
-        let listener = unix::bind(path).map_err(FrontError::Socket)?;
+        let listener = unix_listener::bind(path).map_err(FrontError::Socket)?;
         let close = self.shared.drain.listener_token();
         let shared = Arc::clone(&self.shared);
-        let work = unix::accept_loop(listener, path.to_owned(), shared, close.clone());
+        let work = unix_listener::accept_loop(listener, path.to_owned(), shared, close.clone());
         Ok(ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) })
     }
 
@@ -214,7 +219,7 @@ impl Front {
     /// Shuts down gracefully. Listeners and idle connections close, open requests are answered, and
     /// [`service::Call::stop`] fires for waiting calls. Returns when the last connection has
     /// closed.
-    pub async fn drain(&self) {
-        self.shared.drain.finish().await;
+    pub async fn shut_down_gracefully(&self) {
+        self.shared.drain.shut_down_and_wait().await;
     }
 }

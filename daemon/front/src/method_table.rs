@@ -8,8 +8,8 @@
 //! non-negative integers, so other ids get a placeholder and the envelope is rewritten afterwards.
 //! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
-use super::dispatch::{BUILTIN_METHODS, RequestContext, unknown_method};
-use super::service::{Caller, Events, LoginStatus};
+use super::rpc_dispatch::{BUILTIN_METHODS, RequestContext, unknown_method_error};
+use super::service_trait::{Caller, Events, LoginStatus};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
 use jsonrpsee::core::id_providers::RandomIntegerIdProvider;
@@ -79,7 +79,7 @@ impl MethodTable {
                 let frame =
                     extensions.get::<Arc<CallExtension>>().ok_or_else(missing_context_error)?;
                 let params = frame.take_params();
-                frame.context.call(method, params).await.map_err(|error| to_jsonrpsee(&error))
+                frame.context.call(method, params).await.map_err(|error| to_jsonrpsee_error(&error))
             })?;
         }
         let mut subscriptions = RpcModule::new(());
@@ -101,11 +101,12 @@ impl MethodTable {
         params: Params,
     ) -> MethodReply {
         let Some(MethodCallback::Async(callback)) = self.calls.method(method) else {
-            return error_reply(id, &unknown_method(method));
+            return error_reply(id, &unknown_method_error(method));
         };
         let raw = RawParams::new(None);
-        let extensions = extensions(context, params);
-        let response = callback(native_id(id), raw, ConnectionId(0), usize::MAX, extensions).await;
+        let extensions = build_call_extensions(context, params);
+        let response =
+            callback(to_jsonrpsee_id(id), raw, ConnectionId(0), usize::MAX, extensions).await;
         to_method_reply(response, id)
     }
 
@@ -132,18 +133,18 @@ impl MethodTable {
                     subscription_permit,
                 };
                 let sink = MethodSink::new(id_restoring_sender(&subscriber.out, id));
-                let extensions = extensions(context, params);
-                callback(native_id(id), RawParams::new(None), sink, state, extensions).await;
+                let extensions = build_call_extensions(context, params);
+                callback(to_jsonrpsee_id(id), RawParams::new(None), sink, state, extensions).await;
                 None
             }
             Some(MethodCallback::Unsubscription(callback)) => {
                 let raw = unsubscribe_argument(params).to_string();
                 let raw = RawParams::new(Some(&raw));
                 let response =
-                    callback(native_id(id), raw, connection, usize::MAX, Extensions::new());
+                    callback(to_jsonrpsee_id(id), raw, connection, usize::MAX, Extensions::new());
                 Some(to_method_reply(response, id))
             }
-            _ => Some(error_reply(id, &unknown_method(method))),
+            _ => Some(error_reply(id, &unknown_method_error(method))),
         }
     }
 }
@@ -154,19 +155,19 @@ pub fn error_reply(id: &Value, error: &RpcError) -> MethodReply {
     MethodReply { json, code: Some(error.code) }
 }
 
-fn extensions(context: &Arc<RequestContext>, params: Params) -> Extensions {
+fn build_call_extensions(context: &Arc<RequestContext>, params: Params) -> Extensions {
     let frame = CallExtension { context: Arc::clone(context), params: Mutex::new(Some(params)) };
     let mut extensions = Extensions::new();
     extensions.insert(Arc::new(frame));
     extensions
 }
 
-fn to_jsonrpsee(error: &RpcError) -> ErrorObjectOwned {
+fn to_jsonrpsee_error(error: &RpcError) -> ErrorObjectOwned {
     ErrorObjectOwned::owned(error.code.number(), error.message.clone(), Some(error.data()))
 }
 
 fn missing_context_error() -> ErrorObjectOwned {
-    to_jsonrpsee(&RpcError::new(ErrorCode::Internal, "the call lost its context"))
+    to_jsonrpsee_error(&RpcError::new(ErrorCode::Internal, "the call lost its context"))
 }
 
 /// Serves one subscription until its events, its connection or the daemon end.
@@ -184,13 +185,13 @@ async fn serve_subscription(pending: PendingSubscriptionSink, extensions: Extens
         Params::Named(map) => Value::Object(map),
     };
     let Some(caller) = context.caller.clone() else {
-        pending.reject(to_jsonrpsee(&login_ended_error())).await;
+        pending.reject(to_jsonrpsee_error(&login_ended_error())).await;
         return Close::None;
     };
     match context.shared.service.subscribe(Arc::clone(&caller), filter).await {
         Ok(events) => forward_events(pending, events, context, &caller).await,
         Err(error) => {
-            pending.reject(to_jsonrpsee(&error)).await;
+            pending.reject(to_jsonrpsee_error(&error)).await;
             Close::None
         }
     }
@@ -238,7 +239,7 @@ fn unsubscribe_argument(params: Params) -> Value {
 
 /// Converts an id to jsonrpsee's type. An id that the type cannot represent becomes the placeholder
 /// 0.
-fn native_id(id: &Value) -> Id<'static> {
+fn to_jsonrpsee_id(id: &Value) -> Id<'static> {
     match id {
         Value::Null => Id::Null,
         Value::String(text) => Id::Str(text.clone().into()),
@@ -246,7 +247,7 @@ fn native_id(id: &Value) -> Id<'static> {
     }
 }
 
-fn is_native_id(id: &Value) -> bool {
+fn is_jsonrpsee_id(id: &Value) -> bool {
     id.is_null() || id.is_string() || id.is_u64()
 }
 
@@ -255,13 +256,16 @@ fn to_method_reply(response: MethodResponse, id: &Value) -> MethodReply {
         .as_error_code()
         .map(|number| ErrorCode::from_number(i64::from(number)).unwrap_or(ErrorCode::Internal));
     let json = response.into_json();
-    let json =
-        if is_native_id(id) { String::from(Box::<str>::from(json)) } else { replace_id(&json, id) };
+    let json = if is_jsonrpsee_id(id) {
+        String::from(Box::<str>::from(json))
+    } else {
+        replace_response_id(&json, id)
+    };
     MethodReply { json, code }
 }
 
 /// Rewrites a response's envelope with the id that the client sent.
-fn replace_id(response: &RawValue, id: &Value) -> String {
+fn replace_response_id(response: &RawValue, id: &Value) -> String {
     #[derive(Deserialize)]
     struct Envelope<'a> {
         #[serde(borrow)]
@@ -287,7 +291,7 @@ fn id_restoring_sender(
     out: &mpsc::Sender<Box<RawValue>>,
     id: &Value,
 ) -> mpsc::Sender<Box<RawValue>> {
-    if is_native_id(id) {
+    if is_jsonrpsee_id(id) {
         return out.clone();
     }
     let (sender, mut messages) = mpsc::channel::<Box<RawValue>>(1);
@@ -301,7 +305,7 @@ fn id_restoring_sender(
             };
             let Some(mut message) = message else { return };
             if std::mem::take(&mut first)
-                && let Ok(renamed) = RawValue::from_string(replace_id(&message, &id))
+                && let Ok(renamed) = RawValue::from_string(replace_response_id(&message, &id))
             {
                 message = renamed;
             }

@@ -2,10 +2,10 @@
 //! to know none.
 
 use super::FrontShared;
-use super::dispatch::{self, RequestContext, is_login_method};
-use super::response::HttpResponse;
-use super::service::MethodClass;
-use super::{jsonrpc, rest, xmlrpc};
+use super::http_response::HttpResponse;
+use super::rpc_dispatch::{self, RequestContext, is_login_method};
+use super::service_trait::MethodClass;
+use super::{confd_rest, jsonrpc, xmlrpc};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params};
 
@@ -17,7 +17,7 @@ pub enum RpcMessage {
     /// XML-RPC.
     Xml(xmlrpc::Message),
     /// One of the forms of `/rest`.
-    Rest(rest::Message),
+    Rest(confd_rest::Message),
 }
 
 impl RpcMessage {
@@ -30,17 +30,17 @@ impl RpcMessage {
         match without_bom.iter().find(|byte| !byte.is_ascii_whitespace()) {
             Some(b'<') => RpcMessage::Xml(xmlrpc::parse(body)),
             _ if is_utf16 => RpcMessage::Xml(xmlrpc::parse(body)),
-            _ => RpcMessage::Json(jsonrpc::parse(without_bom)),
+            _ => RpcMessage::Json(jsonrpc::parse_message(without_bom)),
         }
     }
 
     /// Reads a body of `/rest`.
     pub fn parse_rest(body: &[u8], shared: &FrontShared) -> RpcMessage {
-        RpcMessage::Rest(rest::parse(body, shared))
+        RpcMessage::Rest(confd_rest::parse(body, shared))
     }
 
     /// The protocol's name in the record.
-    pub const fn protocol(&self) -> &'static str {
+    pub const fn protocol_name(&self) -> &'static str {
         match self {
             RpcMessage::Json(_) => "json-rpc",
             RpcMessage::Xml(_) => "xml-rpc",
@@ -49,19 +49,19 @@ impl RpcMessage {
     }
 
     /// The class of the strictest call. A message without a valid call is answered on this node.
-    pub fn class(&self, shared: &FrontShared) -> MethodClass {
+    pub fn strictest_method_class(&self, shared: &FrontShared) -> MethodClass {
         let class_of =
-            |(method, params): &(String, Params)| dispatch::call_class(shared, method, params);
+            |(method, params): &(String, Params)| rpc_dispatch::call_class(shared, method, params);
         let strictest = match self {
-            RpcMessage::Json(message) => message.calls().map(class_of).max(),
+            RpcMessage::Json(message) => message.valid_calls().map(class_of).max(),
             RpcMessage::Xml(message) => message.as_ref().ok().map(class_of),
-            RpcMessage::Rest(message) => message.call().map(class_of),
+            RpcMessage::Rest(message) => message.parsed_call().map(class_of),
         };
         strictest.unwrap_or(MethodClass::Here)
     }
 
     /// Whether the body is a single call of a method that needs no login.
-    pub fn is_login(&self) -> bool {
+    pub fn is_login_call(&self) -> bool {
         self.single_call().is_some_and(|(method, _params)| is_login_method(method))
     }
 
@@ -71,7 +71,7 @@ impl RpcMessage {
             RpcMessage::Json(jsonrpc::Message::Single(member)) => member.call.as_ref().ok(),
             RpcMessage::Json(_) => None,
             RpcMessage::Xml(message) => message.as_ref().ok(),
-            RpcMessage::Rest(message) => message.call(),
+            RpcMessage::Rest(message) => message.parsed_call(),
         }
     }
 
@@ -84,7 +84,7 @@ impl RpcMessage {
             RpcMessage::Json(message) => {
                 let context = &context;
                 let reply = message
-                    .run(|id, method, params| async move {
+                    .run_calls(|id, method, params| async move {
                         let table = &context.shared.table;
                         Some(table.call(context, &id, &method, params).await)
                     })

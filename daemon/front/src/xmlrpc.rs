@@ -1,8 +1,8 @@
 //! XML-RPC: one call in, a response or a fault out. The codec is `proto`'s; the methods are the
 //! same as JSON-RPC's. Used by `http`.
 
-use super::dispatch::RequestContext;
-use super::response::{self, HttpResponse};
+use super::http_response::{self, HttpResponse};
+use super::rpc_dispatch::RequestContext;
 use http::StatusCode;
 use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
@@ -55,5 +55,5 @@ fn without_nulls(value: Value) -> Value {
 }
 
 fn xml_response(bytes: Vec<u8>) -> HttpResponse {
-    response::with_body(StatusCode::OK, response::XML, bytes)
+    http_response::with_body(StatusCode::OK, http_response::XML, bytes)
 }

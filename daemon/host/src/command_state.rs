@@ -6,23 +6,23 @@
 
 use super::{
     CommandEnd, CommandResult, CommandState, HostError, HostInner,
-    capture::read_excerpt,
-    command::JournalEndLine,
-    journal::{CommandDir, Journal, JournalLine, JournalSummary},
-    process::ProcessIdentity,
+    command_journal::{CommandDir, Journal, JournalLine, JournalSummary},
+    command_spec::JournalEndLine,
+    output_capture::read_excerpt,
+    process_identity::ProcessIdentity,
     process_tree::ProcessTree,
-    shim::wall_us,
+    shim_supervisor::wall_clock_us,
 };
 use std::{
     fs,
     path::{Path, PathBuf},
 };
-use tiebeam_executor::journal::JournalStatus;
+use tiebeam_executor::command_journal::JournalStatus;
 use tiebeam_proto::report;
-use tiebeamd_store::durable::sync_folder_io;
+use tiebeamd_store::durable_file::sync_folder_io;
 
 /// The command's state. Appends `lost` to the journal if its shim vanished.
-pub(super) fn resolve_state(
+pub(super) fn resolve_command_state(
     inner: &HostInner,
     dir: &CommandDir,
 ) -> Result<CommandState, HostError> {
@@ -35,8 +35,8 @@ pub(super) fn resolve_state(
     if let Some(state) = recorded_state(inner, dir, &journal.summary)? {
         return Ok(state);
     }
-    let evidence = kill_leftovers(&journal.summary);
-    journal.append(JournalLine::Lost { evidence: evidence.clone(), at_us: wall_us() })?;
+    let evidence = kill_leftover_processes(&journal.summary);
+    journal.append(JournalLine::Lost { evidence: evidence.clone(), at_us: wall_clock_us() })?;
     Ok(CommandState::Unknown { evidence })
 }
 
@@ -52,7 +52,7 @@ fn recorded_state(
         JournalStatus::Starting => CommandState::Starting,
         JournalStatus::Running => CommandState::Running,
         JournalStatus::Ended(end) => {
-            CommandState::Ended(build_command_end(inner, dir, summary, end)?.into())
+            CommandState::Ended(build_command_result(inner, dir, summary, end)?.into())
         }
         JournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
         JournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
@@ -60,7 +60,7 @@ fn recorded_state(
 }
 
 /// Kills the processes that a vanished shim left behind, and returns the evidence text.
-fn kill_leftovers(summary: &JournalSummary) -> String {
+fn kill_leftover_processes(summary: &JournalSummary) -> String {
     let Some((shim, cgroup, _)) = &summary.running else {
         return String::new();
     };
@@ -75,7 +75,7 @@ fn kill_leftovers(summary: &JournalSummary) -> String {
         Some(cgroup) => {
             let tree = ProcessTree::from_cgroup(Some(cgroup.clone()));
             let (killed, survivors) = tree.kill_and_reap();
-            tree.remove();
+            tree.delete_cgroup();
             match survivors {
                 0 => format!("{killed} processes of it were killed"),
                 _ => format!("{killed} processes of it were killed, {survivors} did not die"),
@@ -87,30 +87,30 @@ fn kill_leftovers(summary: &JournalSummary) -> String {
 }
 
 /// The result of a command whose end is unknown: the evidence, and the output that was captured.
-pub(super) fn indeterminate_end(
+pub(super) fn build_indeterminate_result(
     dir: &CommandDir,
     evidence: String,
 ) -> Result<CommandEnd, HostError> {
     let (path, summary) = (dir.output_path(), dir.read_summary()?);
     let bytes = fs::metadata(&path).map_or(0, |found| found.len());
     let (output, truncated) = read_excerpt(&path, &dir.output_tail_path(), bytes, bytes)
-        .map_err(HostError::file("read", &path))?;
+        .map_err(HostError::wrap_file_error("read", &path))?;
     Ok(CommandEnd {
         started_us: summary.running.map_or(0, |(_, _, at_us)| at_us),
         output,
         output_bytes: bytes,
         truncated,
-        ..CommandEnd::without_run(CommandResult::Indeterminate, evidence)
+        ..CommandEnd::without_run_details(CommandResult::Indeterminate, evidence)
     })
 }
 
 /// Voids an attempt that no shim has taken over. Only a daemon that has just started may do this.
-pub(super) fn void_orphan(dir: &CommandDir) -> Result<(), HostError> {
-    if dir.read_summary()?.orphaned_attempt().is_none() {
+pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), HostError> {
+    if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
     }
     let mut journal = Journal::lock(dir)?;
-    match journal.summary.orphaned_attempt().map(str::to_owned) {
+    match journal.summary.orphaned_attempt_nonce().map(str::to_owned) {
         Some(nonce) => {
             let why = "the daemon ended before the shim began".to_owned();
             journal.append(JournalLine::Void { nonce, why })
@@ -120,7 +120,7 @@ pub(super) fn void_orphan(dir: &CommandDir) -> Result<(), HostError> {
 }
 
 /// Builds the command's result with an excerpt of its output. A long output becomes a blob.
-fn build_command_end(
+fn build_command_result(
     inner: &HostInner,
     dir: &CommandDir,
     summary: &JournalSummary,
@@ -129,7 +129,7 @@ fn build_command_end(
     remove_stale_cgroup(summary);
     let excerpt_of = |path: &Path| {
         read_excerpt(path, &dir.output_tail_path(), end.kept_bytes, end.output_bytes)
-            .map_err(HostError::file("read", path))
+            .map_err(HostError::wrap_file_error("read", path))
     };
     let own = dir.output_path();
     let (mut output, mut truncated) = excerpt_of(&own)?;
@@ -137,7 +137,7 @@ fn build_command_end(
     // An output becomes a blob only if the record lacks a part of it: it was truncated, or is not
     // UTF-8. A missing file was moved earlier.
     if truncated || output.contains(char::REPLACEMENT_CHARACTER) || !own.exists() {
-        let (path, is_blob) = store_output(inner, dir, end)?;
+        let (path, is_blob) = move_output_to_blobs(inner, dir, end)?;
         (output, truncated) = excerpt_of(&path)?;
         blob = is_blob;
     }
@@ -166,13 +166,13 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
     {
         let tree = ProcessTree::from_cgroup(Some(cgroup.clone()));
         tree.kill_and_reap();
-        tree.remove();
+        tree.delete_cgroup();
     }
 }
 
 /// Moves an output that does not fit in the record to the blob store. Returns its path and whether
 /// it is a blob. The shim has already synced the file. Idempotent.
-fn store_output(
+fn move_output_to_blobs(
     inner: &HostInner,
     dir: &CommandDir,
     end: &JournalEndLine,
@@ -192,7 +192,7 @@ fn store_output(
         Err(error) => return Err(HostError::Blob(error)),
     };
     if needs_move {
-        sync_folder_io(&dir.folder).map_err(HostError::file("sync", &dir.folder))?;
+        sync_folder_io(&dir.folder).map_err(HostError::wrap_file_error("sync", &dir.folder))?;
     }
     Ok((blob, is_blob))
 }
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
     use crate::{CommandHost, ExecPolicy};
     use sha2::{Digest, Sha256};
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[test]
     fn incomplete_excerpt_makes_the_output_a_blob() {
@@ -226,8 +226,8 @@ mod tests {
                 evidence: None,
             };
             Journal::lock(&dir).unwrap().append(JournalLine::Ended(Box::new(end))).unwrap();
-            let first = resolve_state(&host.inner, &dir).unwrap();
-            assert_eq!(resolve_state(&host.inner, &dir).unwrap(), first, "asked again");
+            let first = resolve_command_state(&host.inner, &dir).unwrap();
+            assert_eq!(resolve_command_state(&host.inner, &dir).unwrap(), first, "asked again");
             let CommandState::Ended(end) = &first else { panic!("{first:?}") };
             assert_eq!(
                 end.blob,

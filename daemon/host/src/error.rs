@@ -117,7 +117,7 @@ pub enum HostError {
 
 impl HostError {
     /// Makes a [`HostError::File`] of an I/O error.
-    pub(crate) fn file(
+    pub(crate) fn wrap_file_error(
         operation: &'static str,
         path: &Path,
     ) -> impl FnOnce(io::Error) -> HostError + use<> {
@@ -126,7 +126,7 @@ impl HostError {
     }
 
     /// The error with its sources on one line, for evidence and for the shim's last message.
-    pub fn chain(&self) -> String {
+    pub fn format_with_sources(&self) -> String {
         report::chain(self)
     }
 }

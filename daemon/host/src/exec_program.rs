@@ -8,8 +8,8 @@
 //! from a program that exits with 127, even on a full disk.
 
 use super::{
-    command::{LaunchSpec, read_frame},
-    journal::CommandDir,
+    command_journal::CommandDir,
+    command_spec::{LaunchSpec, read_shim_frame},
 };
 use nix::{
     sys::{
@@ -34,9 +34,9 @@ const EXIT_LAUNCH_FAILED: u8 = 127;
 const OOM_SCORE_ADJUST: &str = "500";
 
 /// Replaces this process with the program. Returns only on failure.
-pub(crate) fn run(dir: &CommandDir) -> ExitCode {
+pub(crate) fn exec_or_report_error(dir: &CommandDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
-    super::shim::close_inherited_fds();
+    super::shim_supervisor::close_inherited_fds();
     // The error overwrites a blank line, so it needs no new disk space.
     let Ok(mut error_file) = OpenOptions::new().write(true).open(dir.launch_error_path()) else {
         return ExitCode::from(EXIT_LAUNCH_FAILED);
@@ -48,12 +48,12 @@ pub(crate) fn run(dir: &CommandDir) -> ExitCode {
 
 fn exec_program() -> Result<std::convert::Infallible, String> {
     let mut input =
-        io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(context("stdin"))?;
+        io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(error_context("stdin"))?;
     let (launch, _): (LaunchSpec, usize) =
-        read_frame(&mut input).map_err(context("the launch order"))?;
+        read_shim_frame(&mut input).map_err(error_context("the launch order"))?;
     drop(input);
-    SigSet::empty().thread_set_mask().map_err(context("the signal mask"))?;
-    setsid().map_err(context("setsid"))?;
+    SigSet::empty().thread_set_mask().map_err(error_context("the signal mask"))?;
+    setsid().map_err(error_context("setsid"))?;
     if let Some(cgroup) = &launch.cgroup {
         // If joining the cgroup fails, the shim finds the processes by ancestry.
         let _ = fs::write(cgroup.join("cgroup.procs"), "0");
@@ -64,25 +64,26 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJUST);
     umask(Mode::from_bits_truncate(0o022));
     if let Some(limit) = launch.open_files_max {
-        super::open_files::lower_limit(limit).map_err(context("the limit of open files"))?;
+        super::open_file_limit::lower_limit(limit)
+            .map_err(error_context("the limit of open files"))?;
     }
     change_user(&launch)?;
     // Prevent setuid programs (sudo, or ping without capabilities) from granting privileges to a
     // command.
-    prctl::set_no_new_privs().map_err(context("no_new_privs"))?;
+    prctl::set_no_new_privs().map_err(error_context("no_new_privs"))?;
     // Set this after changing the user, which clears it. If the shim has already exited the signal
     // never comes, so check the parent next.
-    prctl::set_pdeathsig(Signal::SIGKILL).map_err(context("the parent-death signal"))?;
+    prctl::set_pdeathsig(Signal::SIGKILL).map_err(error_context("the parent-death signal"))?;
     if getppid().as_raw() != launch.parent {
         return Err("the shim has gone".to_owned());
     }
     let cwd = launch.cwd.as_deref().unwrap_or("/".as_ref());
     std::env::set_current_dir(cwd)
-        .map_err(context(&format!("the working directory {}", cwd.display())))?;
+        .map_err(error_context(&format!("the working directory {}", cwd.display())))?;
     let error = build_command(&launch).exec();
     let name = format!("the program {}", launch.program.display());
     Err(explain_missing_interpreter(&launch.program, &error)
-        .map_or_else(|| context(&name)(error), |why| format!("{name}: {why}")))
+        .map_or_else(|| error_context(&name)(error), |why| format!("{name}: {why}")))
 }
 
 /// Explains "not found" for a script that exists: its interpreter is missing.
@@ -127,15 +128,15 @@ fn change_user(launch: &LaunchSpec) -> Result<(), String> {
     if !account.change {
         return Ok(());
     }
-    let name = CString::new(account.name.as_str()).map_err(context("the user's name"))?;
+    let name = CString::new(account.name.as_str()).map_err(error_context("the user's name"))?;
     let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
-    initgroups(&name, gid).map_err(context("the user's groups"))?;
-    setresgid(gid, gid, gid).map_err(context("the user's group"))?;
-    setresuid(uid, uid, uid).map_err(context("the user"))
+    initgroups(&name, gid).map_err(error_context("the user's groups"))?;
+    setresgid(gid, gid, gid).map_err(error_context("the user's group"))?;
+    setresuid(uid, uid, uid).map_err(error_context("the user"))
 }
 
 /// Returns a closure that prefixes an error with `what`.
-fn context<E: std::fmt::Display>(what: &str) -> impl FnOnce(E) -> String {
+fn error_context<E: std::fmt::Display>(what: &str) -> impl FnOnce(E) -> String {
     let what = what.to_owned();
     move |error| format!("{what}: {error}")
 }

@@ -22,34 +22,34 @@
 //! and may start another. After step 4 only an `ended` line in the journal counts as a result. If
 //! the shim exits without writing one, the command's result is reported as unknown.
 
-mod capture;
-mod command;
+mod command_journal;
+mod command_spec;
 mod command_state;
 mod error;
+mod exec_policy;
 mod exec_program;
-mod journal;
-pub mod open_files;
-mod policy;
-mod process;
+pub mod open_file_limit;
+mod output_capture;
+mod process_identity;
 mod process_tree;
-mod shim;
-mod start;
-mod stdin;
+mod shim_supervisor;
+mod start_command;
+mod stdin_writer;
 #[cfg(test)]
 mod tests;
 
-pub use capture::EXCERPT_BYTES;
-pub use command::{
+pub use command_spec::{
     CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, FenceResult,
     OUTPUT_BYTES_MAX, ProgramOrigin, STDIN_BYTES_MAX, STOP_GRACE_US,
 };
 pub use error::HostError;
-pub use policy::ExecPolicy;
-pub use shim::{SHIM_ARGUMENT, shim_main};
+pub use exec_policy::ExecPolicy;
+pub use output_capture::EXCERPT_BYTES;
+pub use shim_supervisor::{SHIM_ARGUMENT, shim_main};
 pub use tiebeamd_store::crash_point::crash_point;
 
 use arc_swap::ArcSwap;
-use journal::{CommandDir, Journal, JournalLine, list_subdirs, make_folder};
+use command_journal::{CommandDir, Journal, JournalLine, create_private_dir, list_subdirs};
 use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
@@ -60,13 +60,13 @@ use std::{
     time::Duration,
 };
 use tiebeamd_store::blobs::BlobStore;
-use tiebeamd_store::durable::sync_folder_io;
+use tiebeamd_store::durable_file::sync_folder_io;
 
 /// Maximum number of concurrent commands on a node. Each costs a shim, a program and two pipes.
 pub const COMMANDS_MAX: usize = 256;
 /// Retention time of an archived job's journals, in microseconds.
 pub const JOURNAL_RETENTION_US: i64 = 7 * 24 * 3600 * 1_000_000;
-/// Maximum number of bytes that one [`CommandHost::tail`] returns.
+/// Maximum number of bytes that one [`CommandHost::read_output_from`] returns.
 pub const TAIL_BYTES: usize = 64 << 10;
 /// Interval for polling a command whose shim has not started it yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -148,7 +148,8 @@ impl CommandHost {
         policy: ExecPolicy,
     ) -> Result<(CommandHost, Vec<RecoveredCommand>), HostError> {
         // Use an absolute path, because the shim has a different working directory.
-        let data = &std::path::absolute(data).map_err(HostError::file("resolve", data))?;
+        let data =
+            &std::path::absolute(data).map_err(HostError::wrap_file_error("resolve", data))?;
         let inner = HostInner {
             journal: data.join("journal"),
             blobs: BlobStore::new(data),
@@ -158,10 +159,11 @@ impl CommandHost {
             orphans: Mutex::default(),
         };
         for folder in [inner.journal.as_path(), inner.blobs.folder()] {
-            make_folder(folder).map_err(HostError::file("create the directory", folder))?;
+            create_private_dir(folder)
+                .map_err(HostError::wrap_file_error("create the directory", folder))?;
         }
-        inner.blobs.clear_unfinished().map_err(HostError::Blob)?;
-        let found = inner.recover_all()?;
+        inner.blobs.remove_temp_files().map_err(HostError::Blob)?;
+        let found = inner.recover_all_commands()?;
         Ok((CommandHost { inner: Arc::new(inner) }, found))
     }
 
@@ -171,7 +173,7 @@ impl CommandHost {
     }
 
     /// The daemon's own binary.
-    pub fn own_program(&self) -> &Path {
+    pub fn daemon_binary_path(&self) -> &Path {
         &self.inner.shim
     }
 
@@ -194,7 +196,7 @@ impl CommandHost {
     /// # Errors
     /// The command did not run after every error but [`HostError::Unknown`].
     pub async fn start(&self, command: CommandStart) -> Result<(), HostError> {
-        self.run_blocking(move |inner| start::start_command(inner, &command)).await
+        self.run_blocking(move |inner| start_command::start_command(inner, &command)).await
     }
 
     /// Waits until a command ends, even if an earlier daemon started it. A refused command, or one
@@ -205,14 +207,16 @@ impl CommandHost {
     pub async fn wait(&self, job: &str, key: &str) -> Result<CommandEnd, HostError> {
         let dir = self.command_dir(job, key)?;
         loop {
-            match self.state(dir.clone()).await? {
+            match self.read_command_state(dir.clone()).await? {
                 CommandState::Ended(end) => return Ok(*end),
                 CommandState::Refused { why } => {
-                    return Ok(CommandEnd::without_run(CommandResult::Refused, why));
+                    return Ok(CommandEnd::without_run_details(CommandResult::Refused, why));
                 }
                 CommandState::Unknown { evidence } => {
                     return self
-                        .run_blocking(move |_| command_state::indeterminate_end(&dir, evidence))
+                        .run_blocking(move |_| {
+                            command_state::build_indeterminate_result(&dir, evidence)
+                        })
                         .await;
                 }
                 CommandState::NotStarted => {
@@ -230,7 +234,7 @@ impl CommandHost {
         };
         let pid = shim.pid;
         let watch = |source| HostError::Process { operation: "watch", pid, source };
-        shim.exited().await.map_err(watch)
+        shim.wait_for_exit().await.map_err(watch)
     }
 
     /// Returns a command's state, and detects a vanished shim. For a start attempt that an earlier
@@ -239,18 +243,20 @@ impl CommandHost {
     pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, HostError> {
         let dir = self.command_dir(job, key)?;
         loop {
-            let state = self.state(dir.clone()).await?;
-            if state != CommandState::Starting || !self.inner.orphans().contains(&dir.folder) {
+            let state = self.read_command_state(dir.clone()).await?;
+            if state != CommandState::Starting
+                || !self.inner.lock_orphaned_attempts().contains(&dir.folder)
+            {
                 return Ok(state);
             }
             tokio::time::sleep(VOID_RETRY_DELAY).await;
         }
     }
 
-    async fn state(&self, dir: CommandDir) -> Result<CommandState, HostError> {
+    async fn read_command_state(&self, dir: CommandDir) -> Result<CommandState, HostError> {
         self.run_blocking(move |inner| {
-            inner.retry_void(&dir);
-            command_state::resolve_state(inner, &dir)
+            inner.retry_voiding_attempt(&dir);
+            command_state::resolve_command_state(inner, &dir)
         })
         .await
     }
@@ -279,12 +285,17 @@ impl CommandHost {
     }
 
     /// New output from an offset on, at most [`TAIL_BYTES`]; nothing if there is none yet.
-    pub async fn tail(&self, job: &str, key: &str, offset: u64) -> Result<OutputChunk, HostError> {
+    pub async fn read_output_from(
+        &self,
+        job: &str,
+        key: &str,
+        offset: u64,
+    ) -> Result<OutputChunk, HostError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
-            let bytes = capture::read_range(&path, offset, TAIL_BYTES)
-                .map_err(HostError::file("read", &path))?;
+            let bytes = output_capture::read_file_range(&path, offset, TAIL_BYTES)
+                .map_err(HostError::wrap_file_error("read", &path))?;
             Ok(OutputChunk { offset: offset + bytes.len() as u64, bytes })
         })
         .await
@@ -303,8 +314,8 @@ impl CommandHost {
             let path = inner.output_path(&dir, &dir.read_summary()?);
             let stored = fs::metadata(&path).map_or(0, |file| file.len());
             let from = stored.saturating_sub(bytes_max as u64);
-            let bytes = capture::read_range(&path, from, bytes_max)
-                .map_err(HostError::file("read", &path))?;
+            let bytes = output_capture::read_file_range(&path, from, bytes_max)
+                .map_err(HostError::wrap_file_error("read", &path))?;
             Ok(OutputChunk { offset: from + bytes.len() as u64, bytes })
         })
         .await
@@ -320,28 +331,28 @@ impl CommandHost {
         archived_us: impl Fn(&str) -> Option<i64>,
     ) -> Result<usize, HostError> {
         let journal = &self.inner.journal;
-        let jobs = list_subdirs(journal).map_err(HostError::file("list", journal))?;
+        let jobs = list_subdirs(journal).map_err(HostError::wrap_file_error("list", journal))?;
         let mut dropped = 0;
-        for job in jobs.iter().filter(|job| journal::is_job_id(job)) {
+        for job in jobs.iter().filter(|job| command_journal::is_job_id(job)) {
             let old =
                 archived_us(job).is_some_and(|at| now_us.saturating_sub(at) > JOURNAL_RETENTION_US);
-            match old.then(|| self.inner.drop_job(job)) {
+            match old.then(|| self.inner.remove_job_journals(job)) {
                 Some(Ok(true)) => dropped += 1,
                 Some(Err(error)) => {
-                    tracing::warn!(job, error = %error.chain(), "an old command journal stays");
+                    tracing::warn!(job, error = %error.format_with_sources(), "an old command journal stays");
                 }
                 Some(Ok(false)) | None => {}
             }
         }
         if dropped > 0 {
-            sync_folder_io(journal).map_err(HostError::file("sync", journal))?;
+            sync_folder_io(journal).map_err(HostError::wrap_file_error("sync", journal))?;
         }
         Ok(dropped)
     }
 
     /// When something was last written to the journals of this job, in microseconds since 1970;
     /// `None` if it has none. Blocks on the disk.
-    pub fn last_write_us(&self, job: &str) -> Option<i64> {
+    pub fn last_journal_write_us(&self, job: &str) -> Option<i64> {
         let folder = self.inner.journal.join(job);
         let keys = list_subdirs(&folder).ok()?;
         let journals =
@@ -364,11 +375,13 @@ impl CommandHost {
 }
 
 impl HostInner {
-    fn recover_all(&self) -> Result<Vec<RecoveredCommand>, HostError> {
+    fn recover_all_commands(&self) -> Result<Vec<RecoveredCommand>, HostError> {
         let mut found = Vec::new();
-        for job in list_subdirs(&self.journal).map_err(HostError::file("list", &self.journal))? {
+        for job in list_subdirs(&self.journal)
+            .map_err(HostError::wrap_file_error("list", &self.journal))?
+        {
             let folder = self.journal.join(&job);
-            for key in list_subdirs(&folder).map_err(HostError::file("list", &folder))? {
+            for key in list_subdirs(&folder).map_err(HostError::wrap_file_error("list", &folder))? {
                 let Ok(dir) = CommandDir::new(&self.journal, &job, &key) else {
                     tracing::warn!(folder = %folder.display(), key, "not a command's directory");
                     continue;
@@ -376,7 +389,7 @@ impl HostInner {
                 // A full disk or one bad file must not prevent startup. The command's state is read
                 // again when it is queried.
                 let (epoch, state) = self.recover_command(&dir).unwrap_or_else(|error| {
-                    let evidence = error.chain();
+                    let evidence = error.format_with_sources();
                     tracing::warn!(job, key, evidence, "what became of a command is not known");
                     (0, RecoveredState::Unknown { evidence })
                 });
@@ -387,24 +400,24 @@ impl HostInner {
     }
 
     fn recover_command(&self, dir: &CommandDir) -> Result<(u64, RecoveredState), HostError> {
-        command_state::void_orphan(dir).inspect_err(|_| {
-            self.orphans().insert(dir.folder.clone());
+        command_state::void_orphaned_attempt(dir).inspect_err(|_| {
+            self.lock_orphaned_attempts().insert(dir.folder.clone());
         })?;
         let summary = dir.read_summary()?;
         let epoch = summary.intent.as_ref().map_or(0, |intent| intent.1);
         Ok((epoch, self.recovered_state(dir, &summary)?))
     }
 
-    fn orphans(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+    fn lock_orphaned_attempts(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
         self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Retries voiding an attempt that could not be voided at startup.
-    fn retry_void(&self, dir: &CommandDir) {
+    fn retry_voiding_attempt(&self, dir: &CommandDir) {
         // Hold the lock throughout, so that a new attempt by this daemon is never voided by
         // mistake.
-        let mut orphans = self.orphans();
-        if orphans.contains(&dir.folder) && command_state::void_orphan(dir).is_ok() {
+        let mut orphans = self.lock_orphaned_attempts();
+        if orphans.contains(&dir.folder) && command_state::void_orphaned_attempt(dir).is_ok() {
             orphans.remove(&dir.folder);
         }
     }
@@ -412,13 +425,13 @@ impl HostInner {
     fn recovered_state(
         &self,
         dir: &CommandDir,
-        summary: &journal::JournalSummary,
+        summary: &command_journal::JournalSummary,
     ) -> Result<RecoveredState, HostError> {
         if summary.ended.is_some() {
             command_state::remove_stale_cgroup(summary);
             return Ok(RecoveredState::Ended);
         }
-        Ok(match command_state::resolve_state(self, dir)? {
+        Ok(match command_state::resolve_command_state(self, dir)? {
             CommandState::NotStarted | CommandState::Starting => RecoveredState::NotStarted,
             CommandState::Running => RecoveredState::Running,
             CommandState::Ended(_) => RecoveredState::Ended,
@@ -429,11 +442,11 @@ impl HostInner {
 
     /// Removes a job's journals. Returns false, and removes nothing, if one of its shims is still
     /// running.
-    fn drop_job(&self, job: &str) -> Result<bool, HostError> {
+    fn remove_job_journals(&self, job: &str) -> Result<bool, HostError> {
         let runs = self.has_running_shim(job)?;
         if !runs {
             let folder = self.journal.join(job);
-            fs::remove_dir_all(&folder).map_err(HostError::file("remove", &folder))?;
+            fs::remove_dir_all(&folder).map_err(HostError::wrap_file_error("remove", &folder))?;
         }
         Ok(!runs)
     }
@@ -441,7 +454,7 @@ impl HostInner {
     /// Whether any shim of this job is still running.
     fn has_running_shim(&self, job: &str) -> Result<bool, HostError> {
         let folder = self.journal.join(job);
-        for key in list_subdirs(&folder).map_err(HostError::file("list", &folder))? {
+        for key in list_subdirs(&folder).map_err(HostError::wrap_file_error("list", &folder))? {
             let Ok(dir) = CommandDir::new(&self.journal, job, &key) else {
                 continue;
             };
@@ -453,7 +466,7 @@ impl HostInner {
     }
 
     /// The path of a command's output, in its directory or in the blob store.
-    fn output_path(&self, dir: &CommandDir, summary: &journal::JournalSummary) -> PathBuf {
+    fn output_path(&self, dir: &CommandDir, summary: &command_journal::JournalSummary) -> PathBuf {
         let own = dir.output_path();
         let digest = summary.ended.as_ref().and_then(|end| end.output_sha256.as_ref());
         match digest {
@@ -465,7 +478,7 @@ impl HostInner {
 
 fn stop_command(dir: &CommandDir) -> Result<(), HostError> {
     let summary = dir.read_summary()?;
-    if !summary.may_stop() {
+    if !summary.has_active_attempt() {
         return Ok(());
     }
     // Write the marker before reading the journal. A starting shim writes the journal before
@@ -478,7 +491,7 @@ fn stop_command(dir: &CommandDir) -> Result<(), HostError> {
         let signal = |source| HostError::Process { operation: "signal", pid: shim.pid, source };
         shim.signal(Signal::TERM).map(drop).map_err(signal)?;
     }
-    marker.map(drop).map_err(HostError::file("write", &path))
+    marker.map(drop).map_err(HostError::wrap_file_error("write", &path))
 }
 
 fn fence_command(
@@ -490,11 +503,15 @@ fn fence_command(
     dir.create()?;
     {
         let mut journal = Journal::lock(dir)?;
-        if journal.summary.may_refuse() {
-            journal.append(JournalLine::Refused { epoch, why, at_us: shim::wall_us() })?;
+        if journal.summary.can_fence_command() {
+            journal.append(JournalLine::Refused {
+                epoch,
+                why,
+                at_us: shim_supervisor::wall_clock_us(),
+            })?;
         }
     }
-    Ok(match command_state::resolve_state(inner, dir)? {
+    Ok(match command_state::resolve_command_state(inner, dir)? {
         CommandState::Ended(end) => FenceResult::Ended(end),
         CommandState::Unknown { evidence } => FenceResult::Unknown { evidence },
         CommandState::Running => FenceResult::Started,

@@ -5,7 +5,7 @@
 //! descendants until none is left. Both methods find a child that called `setsid`. Only the shim's
 //! descendants and the members of its cgroup are ever signalled.
 
-use super::process::{descendants, read_stat};
+use super::process_identity::{read_proc_stat, running_descendants};
 use nix::{
     errno::Errno,
     sys::{
@@ -48,14 +48,14 @@ impl ProcessTree {
     /// The tree of this process's descendants, with a cgroup path if cgroup v2 is available. The
     /// cgroup is not created yet. The journal must record its path first, so that a crash cannot
     /// leak an unknown cgroup.
-    pub fn below_self(name: &str) -> ProcessTree {
+    pub fn for_own_descendants(name: &str) -> ProcessTree {
         let reaper = nix::unistd::getpid().as_raw();
         ProcessTree { cgroup: child_cgroup_path(name), reaper }
     }
 
     /// Creates the cgroup. On failure the tree continues without one.
     pub fn create_cgroup(&mut self) {
-        self.cgroup = self.cgroup.take().filter(|cgroup| make_cgroup(cgroup));
+        self.cgroup = self.cgroup.take().filter(|cgroup| try_create_cgroup(cgroup));
     }
 
     /// The processes that a vanished shim left, found by its cgroup.
@@ -66,10 +66,11 @@ impl ProcessTree {
     }
 
     /// The processes that still run.
-    pub fn members(&self) -> Vec<i32> {
-        let mut members = if self.reaper == 0 { Vec::new() } else { descendants(self.reaper) };
+    pub fn running_pids(&self) -> Vec<i32> {
+        let mut members =
+            if self.reaper == 0 { Vec::new() } else { running_descendants(self.reaper) };
         if let Some(cgroup) = &self.cgroup {
-            cgroup_members(cgroup, &mut members);
+            collect_cgroup_pids(cgroup, &mut members);
         }
         members.sort_unstable();
         members.dedup();
@@ -79,7 +80,7 @@ impl ProcessTree {
 
     /// Signals every process once.
     pub fn signal(&self, signal: Signal) {
-        for pid in self.members() {
+        for pid in self.running_pids() {
             // Ignore errors, because a process that has already exited needs no signal.
             let _ = kill(Pid::from_raw(pid), signal);
         }
@@ -98,15 +99,15 @@ impl ProcessTree {
     /// survivors.
     pub fn kill_and_reap(&self) -> (usize, usize) {
         let begun = Instant::now();
-        let mut found = self.members();
+        let mut found = self.running_pids();
         let mut left = found.clone();
         while !left.is_empty() && begun.elapsed() < KILL_TIMEOUT {
             self.kill();
             std::thread::sleep(POLL_INTERVAL);
             if self.reaper != 0 {
-                reap();
+                reap_exited_children();
             }
-            left = self.members();
+            left = self.running_pids();
             found.extend(&left);
         }
         found.sort_unstable();
@@ -118,7 +119,7 @@ impl ProcessTree {
     /// holds the shim, and their OOM score adjustment is reset.
     pub fn detach(&self) {
         let above = self.cgroup.as_ref().and_then(|cgroup| cgroup.parent());
-        for pid in self.members() {
+        for pid in self.running_pids() {
             let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
             if let Some(above) = above {
                 // A process that has ended meanwhile need not be moved.
@@ -129,7 +130,7 @@ impl ProcessTree {
 
     /// Removes the cgroup, killing any process that has just joined it. The cgroup remains if a
     /// process does not die.
-    pub fn remove(&self) {
+    pub fn delete_cgroup(&self) {
         let Some(cgroup) = &self.cgroup else { return };
         let begun = Instant::now();
         remove_cgroup(cgroup);
@@ -142,7 +143,7 @@ impl ProcessTree {
 }
 
 /// Collects every child of this process that has ended, adopted ones too.
-pub(crate) fn reap() -> Vec<ChildExit> {
+pub(crate) fn reap_exited_children() -> Vec<ChildExit> {
     let mut exits = Vec::new();
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -164,11 +165,11 @@ pub(crate) fn reap() -> Vec<ChildExit> {
 fn child_cgroup_path(name: &str) -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
-    Some(own_cgroup(&mounts, &own)?.join(name))
+    Some(parse_cgroup_dir(&mounts, &own)?.join(name))
 }
 
 /// Makes a cgroup; false where there is no right to it, or no `cgroup.kill` (before Linux 5.14).
-fn make_cgroup(cgroup: &Path) -> bool {
+fn try_create_cgroup(cgroup: &Path) -> bool {
     match fs::create_dir(cgroup) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return false,
         _ => {}
@@ -181,7 +182,7 @@ fn make_cgroup(cgroup: &Path) -> bool {
 }
 
 /// The folder of the version 2 cgroup of a process, by its `mountinfo` and its `cgroup`.
-fn own_cgroup(mounts: &str, own: &str) -> Option<PathBuf> {
+fn parse_cgroup_dir(mounts: &str, own: &str) -> Option<PathBuf> {
     let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
     let (root, mount) = mounts.lines().find_map(|line| {
         let (fields, kind) = line.split_once(" - ")?;
@@ -196,13 +197,13 @@ fn own_cgroup(mounts: &str, own: &str) -> Option<PathBuf> {
 }
 
 /// Adds the members of a cgroup and of all cgroups below it.
-fn cgroup_members(cgroup: &Path, members: &mut Vec<i32>) {
+fn collect_cgroup_pids(cgroup: &Path, members: &mut Vec<i32>) {
     let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
-    let runs = |pid: &i32| read_stat(*pid).is_some_and(|stat| stat.is_running());
+    let runs = |pid: &i32| read_proc_stat(*pid).is_some_and(|stat| stat.is_running());
     members.extend(text.lines().filter_map(|line| line.parse().ok()).filter(runs));
     for entry in fs::read_dir(cgroup).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            cgroup_members(&entry.path(), members);
+            collect_cgroup_pids(&entry.path(), members);
         }
     }
 }
@@ -218,7 +219,7 @@ fn remove_cgroup(cgroup: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::own_cgroup;
+    use super::parse_cgroup_dir;
     use std::path::PathBuf;
 
     #[test]
@@ -228,12 +229,12 @@ mod tests {
                       41 31 0:38 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw\n";
         let own = "8:pids:/\n0::/system.slice/tiebeamd.service\n";
         let expected = "/sys/fs/cgroup/unified/system.slice/tiebeamd.service";
-        assert_eq!(own_cgroup(hybrid, own), Some(PathBuf::from(expected)));
+        assert_eq!(parse_cgroup_dir(hybrid, own), Some(PathBuf::from(expected)));
         let part = "41 31 0:38 /system.slice /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n";
-        assert_eq!(own_cgroup(part, own), Some("/sys/fs/cgroup/tiebeamd.service".into()));
+        assert_eq!(parse_cgroup_dir(part, own), Some("/sys/fs/cgroup/tiebeamd.service".into()));
         let elsewhere = "41 31 0:38 /user.slice /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n";
-        assert_eq!(own_cgroup(elsewhere, own), None);
-        assert_eq!(own_cgroup("31 23 0:28 / /sys rw - sysfs sysfs rw\n", own), None);
-        assert_eq!(own_cgroup(hybrid, "8:pids:/\n"), None);
+        assert_eq!(parse_cgroup_dir(elsewhere, own), None);
+        assert_eq!(parse_cgroup_dir("31 23 0:28 / /sys rw - sysfs sysfs rw\n", own), None);
+        assert_eq!(parse_cgroup_dir(hybrid, "8:pids:/\n"), None);
     }
 }

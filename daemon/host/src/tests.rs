@@ -6,8 +6,8 @@
 use super::{
     CommandEnd, CommandHost, CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy,
     FenceResult, HostError, ProgramOrigin, RecoveredCommand, RecoveredState,
-    journal::{CommandDir, Journal, JournalLine},
-    process::{ProcessIdentity, read_stat},
+    command_journal::{CommandDir, Journal, JournalLine},
+    process_identity::{ProcessIdentity, read_proc_stat},
 };
 use rustix::process::Signal;
 use sha2::{Digest, Sha256};
@@ -108,7 +108,7 @@ async fn wait_for_pids(path: &Path) -> Vec<i32> {
 }
 
 fn is_running(pid: i32) -> bool {
-    read_stat(pid).is_some_and(|stat| stat.is_running())
+    read_proc_stat(pid).is_some_and(|stat| stat.is_running())
 }
 
 #[tokio::test]
@@ -210,7 +210,7 @@ async fn large_stdin_arrives_intact_and_unread_stdin_does_not_block() {
     assert!(end.blob && end.truncated);
     let blob = data.folder.join("blobs").join(end.output_sha256.unwrap());
     assert!(fs::read(blob).unwrap() == input);
-    let tail = host.tail(JOB, "echo", 999_990).await.unwrap();
+    let tail = host.read_output_from(JOB, "echo", 999_990).await.unwrap();
     assert_eq!((tail.bytes.as_slice(), tail.offset), (&input[999_990..], 1_000_000));
     assert_eq!(host.latest_output(JOB, "echo", 10).await.unwrap(), tail);
     let mut spec = CommandSpec::new(["/bin/sh", "-c", "exit 0"]);
@@ -328,7 +328,7 @@ async fn a_stop_ends_the_whole_tree_and_a_later_one_changes_nothing() {
     let polite = shell("polite", "trap 'echo bye; exit 0' TERM; echo up; sleep 1000 & wait");
     host.start(polite).await.unwrap();
     eventually_async("the command prints", async || {
-        !host.tail(JOB, "polite", 0).await.unwrap().bytes.is_empty()
+        !host.read_output_from(JOB, "polite", 0).await.unwrap().bytes.is_empty()
     })
     .await;
     host.stop(JOB, "polite").await.unwrap();
@@ -414,8 +414,8 @@ async fn unsafe_names_are_rejected_and_old_journals_are_swept() {
     }
     run(&host, shell("old", "true")).await;
     // The shim exits shortly after it writes the result to the journal.
-    data.shim_process("old").exited().await.unwrap();
-    assert!(host.last_write_us(JOB) > Some(0));
+    data.shim_process("old").wait_for_exit().await.unwrap();
+    assert!(host.last_journal_write_us(JOB) > Some(0));
     let week = super::JOURNAL_RETENTION_US;
     assert_eq!(host.prune_journals(week + 1, |_| None).unwrap(), 0);
     assert_eq!(host.prune_journals(week + 1, |_| Some(1)).unwrap(), 0);
@@ -423,6 +423,6 @@ async fn unsafe_names_are_rejected_and_old_journals_are_swept() {
     let bad = CommandDir::new(&data.folder.join("journal"), "11.1", "bad").unwrap();
     fs::create_dir_all(bad.journal_path()).unwrap();
     assert_eq!(host.prune_journals(week + 2, |_| Some(1)).unwrap(), 1);
-    assert_eq!(host.last_write_us(JOB), None);
+    assert_eq!(host.last_journal_write_us(JOB), None);
     assert_eq!(host.status(JOB, "old").await.unwrap(), CommandState::NotStarted);
 }

@@ -1,9 +1,9 @@
 //! The list of all jobs.
 
-use crate::job::Job;
-use tiebeam_core::declaration::{Declaration, Params, Principal};
-use tiebeam_core::proposal::RequiredRights;
-use tiebeam_core::{State, level};
+use crate::job_definition::Job;
+use tiebeam_core::job_declaration::{Declaration, Params, Principal};
+use tiebeam_core::raft_proposal::RequiredRights;
+use tiebeam_core::{State, feature_level};
 
 /// Every job, in the order of names.
 pub static JOBS: &[&Job] = &[
@@ -128,7 +128,7 @@ pub fn jobs_at_level(level: u32) -> impl Iterator<Item = &'static Job> {
 }
 
 /// The job of this name, if a cluster at this feature level has it.
-pub fn find_at_level(name: &str, level: u32) -> Option<&'static Job> {
+pub fn find_job_at_level(name: &str, level: u32) -> Option<&'static Job> {
     find_job(name).filter(|job| job.declaration.since_level <= level)
 }
 
@@ -147,13 +147,13 @@ pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredRi
 
 /// The rights that a job requires, including the scope that the caller's permits are checked
 /// against.
-pub fn scoped_rights(
+pub fn rights_with_permit_scope(
     state: &State,
     caller: Principal<'_>,
     declaration: &Declaration,
     params: &Params,
 ) -> RequiredRights {
-    let scope = declaration.scope.filter(|_| state.feature_level >= level::ACTS);
+    let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);
     let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
     RequiredRights { scope, ..declared_rights(declaration, params) }
 }

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 use std::ops::RangeInclusive;
-use tiebeam_core::declaration::Params;
-use tiebeam_core::job::CommandRefusal;
-use tiebeam_core::schema::ConfigViolation;
-use tiebeam_core::tree::TreeError;
+use tiebeam_core::config_tree::TreeError;
+use tiebeam_core::config_validation::ConfigViolation;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::live_job::CommandRefusal;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
 /// The error of a job function. The message is shown to the caller. It names the problem and the
@@ -63,7 +63,7 @@ impl JobError {
     }
 
     /// The job's output despite the error.
-    pub fn output(&self) -> Option<&Value> {
+    pub fn partial_output(&self) -> Option<&Value> {
         match self {
             JobError::Partly { output, .. } => Some(output),
             _ => None,
@@ -71,7 +71,7 @@ impl JobError {
     }
 
     /// The error with which a cancelled or timed-out job ends.
-    pub fn stop_reason(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
+    pub fn if_job_stopped(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
         if let Some(by) = &job.cancel {
             return Some(JobError::Cancelled(format!("cancelled by {by}")));
         }
@@ -110,7 +110,7 @@ impl From<TreeError> for JobError {
         if matches!(error, TreeError::TreeTooLarge { .. }) {
             return JobError::Failed(format!(
                 "{error}; {}",
-                tiebeam_core::size_limit::FULL_CONFIG_HINT
+                tiebeam_core::config_size_limit::FULL_CONFIG_HINT
             ));
         }
         JobError::Failed(error.to_string())
@@ -125,12 +125,12 @@ impl From<ConfigViolation> for JobError {
 
 /// Creates the error that rejects a parameter before a job exists. The error never contains the
 /// parameter's value.
-pub(crate) fn invalid(field: impl Into<String>, message: impl Into<String>) -> RpcError {
+pub(crate) fn invalid_param(field: impl Into<String>, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
 }
 
 /// Refuses an integer parameter that is given and out of bounds.
-pub(crate) fn check_range(
+pub(crate) fn check_param_range(
     params: &Params,
     name: &str,
     bounds: RangeInclusive<i64>,
@@ -138,7 +138,7 @@ pub(crate) fn check_range(
     match params.get(name).and_then(Value::as_i64) {
         Some(number) if !bounds.contains(&number) => {
             let (least, most) = bounds.into_inner();
-            Err(invalid(name, format!("`{name}` must be from {least} to {most}")))
+            Err(invalid_param(name, format!("`{name}` must be from {least} to {most}")))
         }
         _ => Ok(()),
     }

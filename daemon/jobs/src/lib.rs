@@ -6,11 +6,10 @@
 //! functions access files, clocks and the network only through the [`world::World`]. To add a job,
 //! write its file and list it in [`JOBS`]. The tests of this crate check everything else.
 //!
-//! Jobs of every group may use `node_selector` to choose nodes and `batch` to work on many nodes.
-//! `reserved` lists the names of future jobs. Groups are meant to be independent of each other,
+//! Jobs of every group may use `node_selector` to choose nodes and `node_batches` to work on many nodes.
+//! `reserved_names` lists the names of future jobs. Groups are meant to be independent of each other,
 //! although `firmware` and `storage` build on `devices`.
 
-mod batch;
 mod catalogue;
 mod certificates;
 mod cluster;
@@ -21,28 +20,29 @@ pub mod error;
 mod feeds;
 mod firmware;
 mod history;
-mod job;
+pub mod job_context;
+mod job_definition;
 mod jobs;
+mod node_batches;
 mod node_selector;
 mod nodes;
-pub mod reserved;
-pub mod run;
+pub mod reserved_names;
 mod storage;
 mod users;
-pub mod world;
+pub mod world_traits;
 
 pub use catalogue::{
-    JOBS, declared_rights, find_at_level, find_job, find_job_or_internal, jobs_at_level,
-    scoped_rights,
+    JOBS, declared_rights, find_job, find_job_at_level, find_job_or_internal, jobs_at_level,
+    rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
 pub use error::JobError;
 pub use feeds::feed_config as feed;
 pub use history::reader;
-pub use job::{Job, JobFn};
-pub use run::Run;
+pub use job_context::Run;
+pub use job_definition::{Job, JobFn};
 pub use users::user_init::USER_INIT;
-pub use world::{CommandRequest, World};
+pub use world_traits::{CommandRequest, World};
 
 #[cfg(test)]
 mod tests;

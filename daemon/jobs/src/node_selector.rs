@@ -7,7 +7,7 @@ use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
 
 /// The prefix of a group selector.
 const GROUP_PREFIX: &str = "group:";
@@ -23,23 +23,27 @@ pub(crate) const REQUIRED_NODES_HELP: &str =
 const GROUP_LABEL: &str = "group";
 
 /// The nodes that the parameter `field` names, in the order of ids; all if it is not given.
-pub(crate) fn find_nodes(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
+pub(crate) fn nodes_from_param(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
     match run.param(field) {
-        Some(wanted) => resolve(run, field, wanted),
-        None => Ok(node_entries(run).into_keys().collect()),
+        Some(wanted) => nodes_from_selectors(run, field, wanted),
+        None => Ok(node_config_entries(run).into_keys().collect()),
     }
 }
 
 /// The nodes that a list of selectors names, in the order of ids; an error names `field`.
-pub(crate) fn resolve(run: &Run, field: &str, wanted: &Value) -> Result<Vec<u32>, JobError> {
-    resolve_selectors(&node_entries(run), wanted)
+pub(crate) fn nodes_from_selectors(
+    run: &Run,
+    field: &str,
+    wanted: &Value,
+) -> Result<Vec<u32>, JobError> {
+    resolve_selectors(&node_config_entries(run), wanted)
         .map_err(|why| JobError::Failed(format!("`{field}`: {why}")))
 }
 
 /// Resolves selectors against this State. Returns `None` if they select all nodes or cannot be
 /// resolved.
-pub(crate) fn resolve_subset(state: &State, wanted: &Value) -> Option<Vec<u32>> {
-    let members = node_entries_in(state);
+pub(crate) fn resolve_node_subset(state: &State, wanted: &Value) -> Option<Vec<u32>> {
+    let members = node_entries_from_state(state);
     resolve_selectors(&members, wanted).ok().filter(|chosen| chosen.len() < members.len())
 }
 
@@ -55,7 +59,7 @@ fn resolve_selectors(members: &BTreeMap<u32, Value>, wanted: &Value) -> Result<V
 }
 
 /// Whether the selectors match at most one node, regardless of the configuration.
-pub(crate) fn is_single_node(wanted: Option<&Value>) -> bool {
+pub(crate) fn selects_single_node(wanted: Option<&Value>) -> bool {
     let selectors = wanted.and_then(Value::as_array).map(Vec::as_slice);
     let Some([Value::String(only)]) = selectors else { return false };
     only != "all" && !only.contains('=') && !only.starts_with(GROUP_PREFIX)
@@ -64,17 +68,17 @@ pub(crate) fn is_single_node(wanted: Option<&Value>) -> bool {
 /// Returns the nodes that the parameter `field` selects, except suspended ones. Warns about the
 /// nodes that it skips.
 pub(crate) fn select_active_nodes(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
-    let nodes = find_nodes(run, field)?;
+    let nodes = nodes_from_param(run, field)?;
     let (suspended, active): (Vec<u32>, Vec<u32>) =
         nodes.into_iter().partition(|node| is_suspended(run, *node));
     if active.is_empty() {
-        let text = format!("{} suspended and runs no commands", format_nodes_are(&suspended));
+        let text = format!("{} suspended and runs no commands", format_nodes_with_verb(&suspended));
         return Err(JobError::Failed(text));
     }
     if !suspended.is_empty() {
         run.warn(format!(
             "skipped: {} suspended and runs no commands",
-            format_nodes_are(&suspended)
+            format_nodes_with_verb(&suspended)
         ));
     }
     Ok(active)
@@ -83,16 +87,16 @@ pub(crate) fn select_active_nodes(run: &Run, field: &str) -> Result<Vec<u32>, Jo
 /// Whether the configuration says that a node is suspended.
 pub(crate) fn is_suspended(run: &Run, node: u32) -> bool {
     let at = State::node_path(node).child("suspended");
-    run.state().config.value(&at) == Some(Value::Bool(true))
+    run.state().config.redacted_value(&at) == Some(Value::Bool(true))
 }
 
 /// The configuration's entries of all nodes, by id.
-pub(crate) fn node_entries(run: &Run) -> BTreeMap<u32, Value> {
-    node_entries_in(&run.state())
+pub(crate) fn node_config_entries(run: &Run) -> BTreeMap<u32, Value> {
+    node_entries_from_state(&run.state())
 }
 
-fn node_entries_in(state: &State) -> BTreeMap<u32, Value> {
-    let nodes = state.config.value(&path(&["nodes"]));
+fn node_entries_from_state(state: &State) -> BTreeMap<u32, Value> {
+    let nodes = state.config.redacted_value(&path(&["nodes"]));
     let nodes = nodes.as_ref().and_then(Value::as_object).into_iter().flatten();
     nodes.filter_map(|(id, entry)| Some((id.parse().ok()?, entry.clone()))).collect()
 }
@@ -105,7 +109,7 @@ pub(crate) fn format_nodes(nodes: &[u32]) -> String {
 }
 
 /// Formats nodes with a verb: `node 11 is` or `nodes 11, 12 are each`.
-pub(crate) fn format_nodes_are(nodes: &[u32]) -> String {
+pub(crate) fn format_nodes_with_verb(nodes: &[u32]) -> String {
     let verb = if nodes.len() == 1 { "is" } else { "are each" };
     format!("{} {verb}", format_nodes(nodes))
 }

@@ -15,8 +15,8 @@ mod world;
 use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
 use cluster::{Cluster, command_record};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, ExecutionMode, ParamType, Secrecy};
-use tiebeam_core::validate_call::check_params;
+use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, ParamType, Secrecy};
 use tiebeam_proto::{Kind, Outcome, RpcError};
 
 fn all_jobs() -> Vec<&'static Job> {
@@ -54,7 +54,7 @@ fn every_declaration_is_complete() {
         for param in d.params {
             let named = format!("{}.{}", d.name, param.name);
             assert!(!param.about.is_empty(), "{named} is not explained");
-            let known = param.substitutes.iter().all(|other| d.param(other).is_some());
+            let known = param.substitutes.iter().all(|other| d.find_param(other).is_some());
             assert!(known, "{named}: a substitute is no parameter");
             let sensitive_names = ["password", "secret", "key", "stdin", "env", "params"];
             let is_sensitive = sensitive_names.contains(&param.name);

@@ -21,10 +21,10 @@ pub fn client_builder(url: &str, authority: Option<&str>) -> Result<ClientBuilde
     // Plain HTTP must also work on a machine that has no CA certificates.
     let Some(pem) = authority.or((!is_secure).then_some("")) else { return Ok(builder) };
     let roots = Certificate::from_pem_bundle(tiebeam_proto::pem::text(pem.as_bytes()).as_bytes());
-    Ok(builder.tls_certs_only(roots.map_err(error_message)?))
+    Ok(builder.tls_certs_only(roots.map_err(error_without_url)?))
 }
 
 /// Formats an error without its URL, which may contain a signature or a token.
-pub fn error_message(error: reqwest::Error) -> String {
+pub fn error_without_url(error: reqwest::Error) -> String {
     tiebeam_proto::report::chain(&error.without_url())
 }

@@ -1,34 +1,34 @@
 //! The probe: `tiebeamd device`, the process in which a member talks to devices.
 //!
 //! A separate process isolates raft from untrusted firmware responses and from hundreds of child
-//! processes. A node runs one long-lived probe for surveys (`serve`), so all callers share its
-//! `limits` and its `cache`. For an `act`, the exec shim starts a separate probe. Secrets are
+//! processes. A node runs one long-lived probe for surveys (`request_loop`), so all callers share its
+//! `concurrency_limits` and its `result_cache`. For an `device_action`, the exec shim starts a separate probe. Secrets are
 //! passed only on standard input.
 //!
-//! `survey` splits a request by device, and `checks` collects the cells of one device from `ping`,
-//! `net`, `ssh`, `bmc` and `program`. `slurm` queries the scheduler. A `power_cycle` uses `bmc` or
-//! `snmp`. Nothing is sent after the [`deadline`].
+//! `survey` splits a request by device, and `device_checker` collects the cells of one device from `ping`,
+//! `net`, `ssh`, `bmc` and `site_program`. `slurm` queries the scheduler. A `power_cycle` uses `bmc` or
+//! `snmp_outlet`. Nothing is sent after the [`action_deadline`].
 //!
 //! This crate is on the request path. A bad response from a device may fail one cell, but must
 //! never cause a panic.
 
-mod act;
+pub mod action_deadline;
+mod action_output;
 mod bmc;
-mod cache;
-mod checks;
-mod credential;
-pub mod deadline;
+mod concurrency_limits;
+mod credential_lookup;
+mod device_action;
+mod device_checker;
 pub mod http_client;
 mod image_import;
-mod limits;
 mod net;
 mod ping;
 mod power_cycle;
-mod program;
-mod report;
-mod serve;
+mod request_loop;
+mod result_cache;
+mod site_program;
 mod slurm;
-mod snmp;
+mod snmp_outlet;
 mod ssh;
 mod subprocess;
 mod survey;
@@ -65,12 +65,12 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("tiebeamd: the probe cannot start: {error}");
-            return ExitCode::from(tiebeam_devices::act::NOT_SENT);
+            return ExitCode::from(tiebeam_devices::action_request::NOT_SENT);
         }
     };
     let code = match std::env::args().nth(2).as_deref() {
-        Some(SURVEY) => runtime.block_on(serve::serve()),
-        Some(ACT) => runtime.block_on(act::main()),
+        Some(SURVEY) => runtime.block_on(request_loop::serve_stdin_requests()),
+        Some(ACT) => runtime.block_on(device_action::main()),
         Some(LOAD) => runtime.block_on(image_import::main()),
         _ => {
             eprintln!("tiebeamd: the daemon starts this itself; see `tiebeam devices --help`");

@@ -1,6 +1,6 @@
 //! Name resolution, TCP connections and datagrams, with errors classified for the device table.
 
-use crate::limits::with_socket;
+use crate::concurrency_limits::with_socket_permit;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,7 +17,7 @@ const DATAGRAM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All IP addresses of a host. IPv4 comes first, because BMCs often have an IPv6 address without a
 /// route to it.
-pub async fn addresses(host: &str) -> Vec<IpAddr> {
+pub async fn resolve_all_addresses(host: &str) -> Vec<IpAddr> {
     let found = timeout(DNS_TIMEOUT, lookup_host((host, 0))).await.into_iter().flatten().flatten();
     let mut all: Vec<IpAddr> = found.map(|address| address.ip()).collect();
     all.sort_by_key(IpAddr::is_ipv6);
@@ -26,26 +26,26 @@ pub async fn addresses(host: &str) -> Vec<IpAddr> {
 
 /// Resolves a host to its first address. An unknown name gives `failed`, because it reveals nothing
 /// about the device.
-pub async fn resolve(host: &str, port: u16) -> Result<SocketAddr, CheckFailure> {
-    let first = addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
+pub async fn resolve_first_address(host: &str, port: u16) -> Result<SocketAddr, CheckFailure> {
+    let first = resolve_all_addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
     first.ok_or_else(|| {
-        CheckFailureKind::Failed.with_reason(format!("the name {host} cannot be resolved"))
+        CheckFailureKind::Failed.into_failure(format!("the name {host} cannot be resolved"))
     })
 }
 
 /// Opens a connection.
-pub async fn connect(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
+pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected.map_err(io::Error::from).flatten().map_err(|error| {
         let port = address.port();
         match error.kind() {
             ErrorKind::ConnectionRefused => {
-                CheckFailureKind::Refused.with_reason(format!("port {port} is closed"))
+                CheckFailureKind::Refused.into_failure(format!("port {port} is closed"))
             }
             ErrorKind::TimedOut | ErrorKind::HostUnreachable => {
-                CheckFailureKind::Silent.with_reason(format!("no answer on port {port}"))
+                CheckFailureKind::Silent.into_failure(format!("no answer on port {port}"))
             }
-            _ => send_failure(&error),
+            _ => local_send_failure(&error),
         }
     })?;
     let _ = stream.set_nodelay(true);
@@ -53,24 +53,24 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
 }
 
 /// The failure for a request that this node could not send.
-pub fn send_failure(error: &io::Error) -> CheckFailure {
+pub fn local_send_failure(error: &io::Error) -> CheckFailure {
     CheckFailureKind::Failed
-        .with_reason(format!("this node cannot send to that address (see `via`): {error}"))
+        .into_failure(format!("this node cannot send to that address (see `via`): {error}"))
 }
 
 /// Checks that a TCP port accepts connections.
 pub async fn check_port(host: &str, port: u16) -> Cell {
-    let address = resolve(host, port).await?;
-    with_socket(connect(address)).await.and(check_result::ok())
+    let address = resolve_first_address(host, port).await?;
+    with_socket_permit(connect_tcp(address)).await.and(check_result::ok_cell())
 }
 
 /// Sends a datagram up to twice, and returns whether a matching reply arrived.
-pub async fn probe_datagram(
+pub async fn has_datagram_reply(
     socket: &UdpSocket,
     (address, request): (SocketAddr, &[u8]),
     is_reply: impl Fn(&[u8]) -> bool,
 ) -> Result<bool, CheckFailure> {
-    socket.connect(address).await.map_err(|error| send_failure(&error))?;
+    socket.connect(address).await.map_err(|error| local_send_failure(&error))?;
     let mut buffer = [0; 256];
     for _ in 0..2 {
         let exchange = async {
@@ -91,7 +91,7 @@ pub async fn probe_datagram(
             Ok(Err(error))
                 if error.raw_os_error() == Some(rustix::io::Errno::NOBUFS.raw_os_error()) =>
             {
-                return Err(send_failure(&error));
+                return Err(local_send_failure(&error));
             }
             _ => {}
         }

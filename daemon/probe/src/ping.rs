@@ -1,6 +1,6 @@
 //! ICMP echo, with one connected socket for each ping.
 
-use crate::limits::with_socket;
+use crate::concurrency_limits::with_socket_permit;
 use crate::net;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
 use tiebeam_devices::check_result::{self, Cell, CheckFailureKind};
@@ -14,21 +14,21 @@ const REQUEST_V6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0x74, 0x62];
 
 /// Whether the host answers one of two requests.
 pub async fn ping(host: &str) -> Cell {
-    let address = net::resolve(host, 0).await?;
+    let address = net::resolve_first_address(host, 0).await?;
     let (request, reply) = if address.is_ipv4() { (REQUEST_V4, 0) } else { (REQUEST_V6, 129) };
     // Read the reply from the end of the packet, because a raw IPv4 socket also receives the IP
     // header.
     let is_reply = |packet: &[u8]| {
         packet.last_chunk::<8>().is_some_and(|icmp| icmp[0] == reply && icmp[6..] == request[6..])
     };
-    with_socket(async {
+    with_socket_permit(async {
         let socket = open_icmp_socket(address.is_ipv4()).map_err(|error| {
             let help = "give the daemon CAP_NET_RAW, or add its group to net.ipv4.ping_group_range";
-            CheckFailureKind::Failed.with_reason(format!("{help}: {error}"))
+            CheckFailureKind::Failed.into_failure(format!("{help}: {error}"))
         })?;
-        match net::probe_datagram(&socket, (address, &request), is_reply).await? {
-            true => check_result::ok(),
-            false => Err(CheckFailureKind::Silent.with_reason("no answer to two pings")),
+        match net::has_datagram_reply(&socket, (address, &request), is_reply).await? {
+            true => check_result::ok_cell(),
+            false => Err(CheckFailureKind::Silent.into_failure("no answer to two pings")),
         }
     })
     .await

@@ -2,12 +2,12 @@
 //! between the two. The BMC's own power cycle is never used, because reading "on" afterwards would
 //! not prove that the power was off.
 
+use crate::action_output::{ActCompletion, print_progress};
 use crate::bmc::{self, BmcOperation};
-use crate::report::{ActCompletion, print_line};
-use crate::{deadline, snmp};
+use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
-use tiebeam_devices::act::{DeviceAction, POWER_ON_RESERVE_S, PowerRequest};
+use tiebeam_devices::action_request::{DeviceAction, POWER_ON_RESERVE_S, PowerRequest};
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::pdu::PowerFeed;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,12 +34,12 @@ pub struct PowerSwitch<'a> {
 
 impl PowerSwitch<'_> {
     /// Power-cycles the machine. Returns true if the power was confirmed off and then on.
-    pub async fn cycle(&self, down_s: u64) -> ActCompletion {
+    pub async fn power_cycle(&self, down_s: u64) -> ActCompletion {
         // Read first and fail early, because an unreadable outlet could never confirm that it is on
         // again.
         let mut is_off = self.has_power_state(PowerRequest::Off).await?;
         if !is_off {
-            self.switch(PowerRequest::Off, down_s + POWER_ON_RESERVE_S).await?;
+            self.send_power_request(PowerRequest::Off, down_s + POWER_ON_RESERVE_S).await?;
             is_off = self.wait_for_power(PowerRequest::Off, down_s).await;
             let pause_s = if self.feeds.is_empty() { PAUSE_S.0 } else { PAUSE_S.1 };
             sleep(Duration::from_secs(if is_off { pause_s } else { 0 })).await;
@@ -50,7 +50,7 @@ impl PowerSwitch<'_> {
     /// Switches the power on. Returns true if a read confirmed it.
     pub async fn power_on(&self) -> bool {
         for _ in 0..ON_TRIES {
-            self.send_on().await;
+            self.send_power_on().await;
             if self.wait_for_power(PowerRequest::On, ON_WITHIN_S).await {
                 return true;
             }
@@ -60,34 +60,39 @@ impl PowerSwitch<'_> {
 
     /// Sends "on" and retries on failure. That is safe, because a BMC that is busy or denies the
     /// login has received no request.
-    async fn send_on(&self) {
+    async fn send_power_on(&self) {
         let began = Instant::now();
-        while let Err(failure) = self.switch(PowerRequest::On, 0).await {
+        while let Err(failure) = self.send_power_request(PowerRequest::On, 0).await {
             let is_hopeless =
                 matches!(failure.fault, CheckFailureKind::Late | CheckFailureKind::Changed);
             if is_hopeless || began.elapsed() >= SEND_ON_WITHIN {
-                return print_line(failure);
+                return print_progress(failure);
             }
             sleep(SEND_ON_EVERY).await;
         }
     }
 
-    async fn switch(&self, to: PowerRequest, needed_s: u64) -> Result<(), CheckFailure> {
+    async fn send_power_request(
+        &self,
+        to: PowerRequest,
+        needed_s: u64,
+    ) -> Result<(), CheckFailure> {
         let DeviceAction { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let report =
                 bmc::run_operation(target, logins, BmcOperation::Switch { to, needed_s }).await?;
-            print_line(format!("sent {}", report.sent));
+            print_progress(format!("sent {}", report.sent));
             return Ok(());
         }
-        deadline::ensure_time_left(needed_s)?;
+        action_deadline::ensure_time_left(needed_s)?;
         let answers =
-            join_all(self.feeds.iter().map(|feed| snmp::switch_outlet(feed, logins, to))).await;
+            join_all(self.feeds.iter().map(|feed| snmp_outlet::switch_outlet(feed, logins, to)))
+                .await;
         for (feed, answer) in self.feeds.iter().zip(answers) {
-            print_line(
-                answer
-                    .map_or_else(|m| m.why, |()| format!("sent {} to {}", to.as_str(), feed.name)),
-            );
+            print_progress(answer.map_or_else(
+                |m| m.why,
+                |()| format!("sent {} to {}", to.resulting_power_state(), feed.name),
+            ));
         }
         Ok(())
     }
@@ -98,10 +103,13 @@ impl PowerSwitch<'_> {
         if self.feeds.is_empty() {
             let systems =
                 bmc::run_operation(target, logins, BmcOperation::ReadStatus).await?.systems;
-            return Ok(systems.iter().any(|one| one.power.as_deref() == Some(power.as_str())));
+            return Ok(systems
+                .iter()
+                .any(|one| one.power.as_deref() == Some(power.resulting_power_state())));
         }
         let all =
-            try_join_all(self.feeds.iter().map(|feed| snmp::read_outlet(feed, logins))).await?;
+            try_join_all(self.feeds.iter().map(|feed| snmp_outlet::read_outlet(feed, logins)))
+                .await?;
         Ok(all.iter().all(|read| *read == power))
     }
 
@@ -112,7 +120,11 @@ impl PowerSwitch<'_> {
             }
         };
         let is_read = timeout(Duration::from_secs(within_s), wait).await.is_ok();
-        print_line(format!("{} {}", if is_read { "read" } else { "never read" }, power.as_str()));
+        print_progress(format!(
+            "{} {}",
+            if is_read { "read" } else { "never read" },
+            power.resulting_power_state()
+        ));
         is_read
     }
 }

@@ -1,15 +1,15 @@
 //! Slurm: one `sinfo` and one `squeue` for all of its nodes, and `scontrol` to change one.
 
-use crate::report::{ActCompletion, print_line};
-use crate::{deadline, subprocess};
+use crate::action_output::{ActCompletion, print_progress};
+use crate::{action_deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::act::{DrainRequest, NOT_RESPONDING, REASON_KEPT};
-use tiebeam_devices::check::Check;
+use tiebeam_devices::action_request::{DrainRequest, NOT_RESPONDING, REASON_KEPT};
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind};
 use tiebeam_devices::probe_protocol::{DeviceReport, SurveyResult};
-use tiebeam_devices::{hostlist, slurm};
+use tiebeam_devices::{hostlist, slurm_node_state};
 
 /// The timeout of a Slurm command. Without a controller, Slurm's programs retry for minutes.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,26 +24,26 @@ const RECORD_SEPARATOR: char = '\u{1e}';
 
 /// Runs one of Slurm's programs and returns its output.
 async fn run_slurm_command(program: &str, arguments: &[&str]) -> Result<String, CheckFailure> {
-    let mut command = subprocess::command(program);
+    let mut command = subprocess::new_command(program);
     command.args(arguments).env("TZ", "UTC");
-    let ended = subprocess::run(
+    let ended = subprocess::run_with_limits(
         command,
         if program == "squeue" { SQUEUE_TIMEOUT } else { TIMEOUT },
         OUTPUT_BYTES_MAX,
     )
     .await?;
     if ended.timed_out || ended.errors.contains("Unable to contact slurm controller") {
-        return Err(CheckFailureKind::Silent.with_reason("Slurm's controller does not answer"));
+        return Err(CheckFailureKind::Silent.into_failure("Slurm's controller does not answer"));
     }
     match ended.status {
         Some(0) => Ok(ended.output),
         _ => Err(CheckFailureKind::Failed
-            .with_reason(format!("{program} failed: {}", ended.last_error_line()))),
+            .into_failure(format!("{program} failed: {}", ended.last_error_line()))),
     }
 }
 
 /// Queries the cells `slurm`, `reason` and `since`, keyed by Slurm's node names.
-pub async fn sinfo() -> SurveyResult {
+pub async fn query_nodes() -> SurveyResult {
     let format = format!("{RECORD_SEPARATOR}%N|%T|%H|%E");
     Ok(parse_sinfo(
         &run_slurm_command("sinfo", &["--noheader", "--all", "--Node", "--format", &format])
@@ -53,9 +53,9 @@ pub async fn sinfo() -> SurveyResult {
 
 /// Queries the nodes, and counts their jobs for the cell `jobs`. This needs `squeue`, because a
 /// node's state does not show suspended jobs.
-pub async fn sinfo_with_jobs() -> SurveyResult {
-    let mut nodes = sinfo().await?;
-    let counts = count_jobs().await;
+pub async fn query_nodes_with_jobs() -> SurveyResult {
+    let mut nodes = query_nodes().await?;
+    let counts = count_jobs_per_node().await;
     for (name, report) in &mut nodes {
         let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
         report.cells.insert(Check::Jobs, count.map_err(CheckFailure::clone));
@@ -63,63 +63,67 @@ pub async fn sinfo_with_jobs() -> SurveyResult {
     Ok(nodes)
 }
 
-async fn count_jobs() -> Result<BTreeMap<String, u64>, CheckFailure> {
+async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, CheckFailure> {
     // By default `squeue` lists every job that has not ended. A pending job has no nodes.
     let queue = run_slurm_command("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
     let mut counts = BTreeMap::new();
     for list in queue.lines() {
         let names = hostlist::expand(list);
         let names =
-            names.map_err(|why| CheckFailureKind::Failed.with_reason(format!("squeue: {why}")))?;
+            names.map_err(|why| CheckFailureKind::Failed.into_failure(format!("squeue: {why}")))?;
         names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
     }
     Ok(counts)
 }
 
 /// Drains or resumes a node. A drain that a person has set is never overwritten or lifted.
-pub async fn change_drain(change: DrainRequest, node: &str, our_reason: &str) -> ActCompletion {
-    let found = sinfo().await?.remove(node);
+pub async fn drain_or_resume(change: DrainRequest, node: &str, our_reason: &str) -> ActCompletion {
+    let found = query_nodes().await?.remove(node);
     let found =
-        found.ok_or_else(|| CheckFailureKind::Failed.with_reason("Slurm has no such node"))?;
-    let state = found.value(&Check::Slurm).as_str().unwrap_or_default();
-    let reason = found.value(&Check::Reason).as_str();
+        found.ok_or_else(|| CheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
+    let state = found.check_value(&Check::Slurm).as_str().unwrap_or_default();
+    let reason = found.check_value(&Check::Reason).as_str();
     let reason_arg = format!("Reason={our_reason}");
     let same_reason = format!("Reason={}", reason.unwrap_or_default());
-    let is_ours = |reason: &str| slurm::drain_job_id(reason) == slurm::drain_job_id(our_reason);
+    let is_ours = |reason: &str| {
+        slurm_node_state::parse_drain_job_id(reason)
+            == slurm_node_state::parse_drain_job_id(our_reason)
+    };
     let update: &[&str] = match (change, reason) {
         (DrainRequest::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &reason_arg],
-        (DrainRequest::Drain, Some(reason)) if slurm::is_in_service(state) => {
-            &["State=DRAIN", &format!("Reason={}", slurm::with_former_reason(our_reason, reason))]
-        }
+        (DrainRequest::Drain, Some(reason)) if slurm_node_state::is_in_service(state) => &[
+            "State=DRAIN",
+            &format!("Reason={}", slurm_node_state::append_former_reason(our_reason, reason)),
+        ],
         // Keep the existing reason. It may belong to a manual drain that the state name does not
         // show.
-        (DrainRequest::Drain, Some(_)) if !slurm::is_out_of_service(state) => {
+        (DrainRequest::Drain, Some(_)) if !slurm_node_state::is_out_of_service(state) => {
             &["State=DRAIN", &same_reason]
         }
         (DrainRequest::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
-        (DrainRequest::Resume, Some(reason)) if slurm::is_restart_reason(reason) => {
+        (DrainRequest::Resume, Some(reason)) if slurm_node_state::is_restart_reason(reason) => {
             &["State=RESUME"]
         }
         (_, None) => return Ok(true),
         (_, Some(reason)) => {
-            print_line(format!("{REASON_KEPT}{reason}"));
+            print_progress(format!("{REASON_KEPT}{reason}"));
             return Ok(true);
         }
     };
-    deadline::ensure_time_left(2 * TIMEOUT.as_secs())?;
+    action_deadline::ensure_time_left(2 * TIMEOUT.as_secs())?;
     if change == DrainRequest::Resume && state.starts_with("drained") {
         // Set the node down first, because Slurm expects a restart of a node that is resumed from
         // down. Otherwise Slurm would report an unexpected reboot if slurmd starts after sshd.
-        update_node(node, &["State=DOWN", &reason_arg]).await;
+        run_scontrol_update(node, &["State=DOWN", &reason_arg]).await;
     }
-    Ok(update_node(node, update).await)
+    Ok(run_scontrol_update(node, update).await)
 }
 
-async fn update_node(node: &str, update: &[&str]) -> bool {
+async fn run_scontrol_update(node: &str, update: &[&str]) -> bool {
     let result =
         run_slurm_command("scontrol", &[&["update", &format!("NodeName={node}")], update].concat())
             .await;
-    print_line(
+    print_progress(
         result.as_ref().map_or_else(CheckFailure::to_string, |_| format!("sent {}", update[0])),
     );
     result.is_ok()

@@ -1,6 +1,6 @@
 //! Running another program, with a limit on its time and on its output.
 
-use crate::limits::with_child;
+use crate::concurrency_limits::with_process_permit;
 use rustix::fs::{MemfdFlags, Mode, fchmod, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsStr;
@@ -46,14 +46,14 @@ impl Drop for ProcessGroupGuard {
 }
 
 /// Creates a command with no stdin and the `C.UTF-8` locale, so that its messages are in English.
-pub fn command(program: impl AsRef<OsStr>) -> Command {
+pub fn new_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.env("LC_ALL", "C.UTF-8").stdin(Stdio::null());
     command
 }
 
 /// Creates an in-memory file as input for a program, so that secrets never reach a disk.
-pub fn memory_file(content: &str) -> Result<File, CheckFailure> {
+pub fn create_memory_file(content: &str) -> Result<File, CheckFailure> {
     let make = || -> std::io::Result<File> {
         let file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
         fchmod(&file, Mode::RUSR)?;
@@ -61,21 +61,21 @@ pub fn memory_file(content: &str) -> Result<File, CheckFailure> {
         Ok(file)
     };
     make().map_err(|error| {
-        CheckFailureKind::Failed.with_reason(format!("cannot make a file in memory: {error}"))
+        CheckFailureKind::Failed.into_failure(format!("cannot make a file in memory: {error}"))
     })
 }
 
 /// Runs a program; `limit` counts from its start.
-pub async fn run(
+pub async fn run_with_limits(
     mut command: Command,
     limit: Duration,
     bytes_max: u64,
 ) -> Result<SubprocessOutput, CheckFailure> {
-    with_child(async {
+    with_process_permit(async {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         let mut child = command.spawn().map_err(|error| {
             let program = command.as_std().get_program().display();
-            CheckFailureKind::Failed.with_reason(format!("install {program} on the node: {error}"))
+            CheckFailureKind::Failed.into_failure(format!("install {program} on the node: {error}"))
         })?;
         let mut group =
             ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));

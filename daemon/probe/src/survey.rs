@@ -1,14 +1,14 @@
 //! Runs one survey, with one task per device and a shared deadline.
 
 use crate::bmc::{self, BmcOperation};
-use crate::cache::{Freshness, ResultCache};
-use crate::checks::{self, DeviceChecker};
+use crate::device_checker::{self, DeviceChecker};
+use crate::result_cache::{Freshness, ResultCache};
 use crate::survey_context::SurveyContext;
 use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_devices::check::Check;
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::{self, CheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::{DeviceReport, ProbeRequest, SurveyKind, SurveyResult};
@@ -17,19 +17,23 @@ use tokio::time::Instant;
 static SLURM: ResultCache<SurveyResult> = ResultCache::new();
 
 /// Runs the requested survey and returns a report for each device.
-pub async fn run(ProbeRequest { mut survey, grants, .. }: ProbeRequest) -> SurveyResult {
+pub async fn run_probe_request(
+    ProbeRequest { mut survey, grants, .. }: ProbeRequest,
+) -> SurveyResult {
     let mut targets = std::mem::take(&mut survey.targets);
     let fresh = Freshness { began: Instant::now(), max_age: Duration::from_secs(survey.max_age_s) };
     let scope = Arc::new(SurveyContext { survey, grants, fresh });
     if scope.survey.question == SurveyKind::Slurm {
         if scope.survey.counts_jobs {
-            return scope.with_deadline(SLURM.get("jobs", fresh, slurm::sinfo_with_jobs())).await;
+            return scope
+                .with_deadline(SLURM.get_or_compute("jobs", fresh, slurm::query_nodes_with_jobs()))
+                .await;
         }
-        return scope.with_deadline(SLURM.get("", fresh, slurm::sinfo())).await;
+        return scope.with_deadline(SLURM.get_or_compute("", fresh, slurm::query_nodes())).await;
     }
     // Start with the least recently checked devices, so that those that a timed-out survey missed
     // come first in the next one.
-    targets.sort_by_cached_key(|(target, _)| checks::last_state_time(&target.name));
+    targets.sort_by_cached_key(|(target, _)| device_checker::last_state_time(&target.name));
     let start = |(target, checks): (ProbeTarget, Vec<Check>)| {
         let scope = scope.clone();
         (
@@ -41,7 +45,7 @@ pub async fn run(ProbeRequest { mut survey, grants, .. }: ProbeRequest) -> Surve
     for (name, task) in targets.into_iter().map(start).collect::<Vec<_>>() {
         findings.insert(
             name,
-            task.await.map_err(|_| CheckFailureKind::Failed.with_reason("the probe failed"))?,
+            task.await.map_err(|_| CheckFailureKind::Failed.into_failure("the probe failed"))?,
         );
     }
     Ok(findings)
@@ -54,7 +58,7 @@ impl SurveyContext {
                 DeviceChecker { context: self, target, checks }.run_checks().await
             }
             SurveyKind::Machine => {
-                let addresses = net::addresses(&target.address.host).await;
+                let addresses = net::resolve_all_addresses(&target.address.host).await;
                 DeviceReport {
                     addresses,
                     ..Box::pin(self.query_bmc(target, BmcOperation::Identify)).await
@@ -66,12 +70,14 @@ impl SurveyContext {
             SurveyKind::Hosts(name) => {
                 let ask =
                     Box::pin(vcenter::query_hosts(target, &self.survey.logins, name.as_deref()));
-                self.with_deadline(ask)
-                    .await
-                    .unwrap_or_else(|failure| DeviceReport::all_failed(checks, &failure))
+                self.with_deadline(ask).await.unwrap_or_else(|failure| {
+                    DeviceReport::with_all_checks_failed(checks, &failure)
+                })
             }
-            SurveyKind::Trust => Box::pin(self.fetch_pins(target)).await,
-            SurveyKind::Discover(credentials) => Box::pin(self.discover(target, credentials)).await,
+            SurveyKind::Trust => Box::pin(self.fetch_keys_to_pin(target)).await,
+            SurveyKind::Discover(credentials) => {
+                Box::pin(self.discover_bmc_credential(target, credentials)).await
+            }
         }
     }
 
@@ -82,26 +88,30 @@ impl SurveyContext {
         }
         let report =
             self.with_deadline(bmc::run_operation(target, &self.survey.logins, operation)).await;
-        let cells = [(Check::Bmc, report.clone().and(check_result::ok()))].into();
+        let cells = [(Check::Bmc, report.clone().and(check_result::ok_cell()))].into();
         let bmc::BmcReport { pins, systems, firmware, .. } = report.unwrap_or_default();
         DeviceReport { cells, pins, systems, firmware, ..DeviceReport::default() }
     }
 
-    async fn fetch_pins(&self, target: &ProbeTarget) -> DeviceReport {
+    async fn fetch_keys_to_pin(&self, target: &ProbeTarget) -> DeviceReport {
         let host_key = async {
             target.ssh.as_ref()?;
-            Some(self.with_deadline(ssh::host_key(target)).await)
+            Some(self.with_deadline(ssh::fetch_host_key(target)).await)
         };
         let (mut finding, host_key) =
             tokio::join!(self.query_bmc(target, BmcOperation::Trust), host_key);
         if let Some(host_key) = host_key {
             finding.pins.ssh = host_key.clone().ok();
-            finding.cells.insert(Check::Ssh, host_key.and(check_result::ok()));
+            finding.cells.insert(Check::Ssh, host_key.and(check_result::ok_cell()));
         }
         finding
     }
 
-    async fn discover(&self, target: &ProbeTarget, credentials: &[String]) -> DeviceReport {
+    async fn discover_bmc_credential(
+        &self,
+        target: &ProbeTarget,
+        credentials: &[String],
+    ) -> DeviceReport {
         let (mut target, mut finding) = (target.clone(), DeviceReport::default());
         for name in credentials {
             let credential = Some(name.clone());
@@ -110,7 +120,7 @@ impl SurveyContext {
                 credential,
                 ..self.query_bmc(&target, BmcOperation::Discover).await
             };
-            if !finding.failures().any(check_result::CheckFailure::is_denial) {
+            if !finding.failures().any(check_result::CheckFailure::is_login_denied) {
                 break;
             }
         }

@@ -1,6 +1,6 @@
 //! The request and the deadline that the checks of one survey share.
 
-use crate::cache::Freshness;
+use crate::result_cache::Freshness;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
@@ -17,7 +17,7 @@ pub struct SurveyContext {
 
 /// The failure reported for a check that did not finish before the survey's deadline.
 pub fn deadline_failure() -> CheckFailure {
-    CheckFailureKind::Late.with_reason("no time; ask for fewer devices, or raise timeout_s")
+    CheckFailureKind::Late.into_failure("no time; ask for fewer devices, or raise timeout_s")
 }
 
 impl SurveyContext {

@@ -30,7 +30,7 @@ pub struct DurableRange {
 }
 
 #[derive(Clone, Debug)]
-pub struct Compaction {
+pub struct CompactionPlanner {
     own_id: u64,
     /// Snapshots that the log has not been compacted to yet, oldest first. The log always reaches
     /// back to the second newest.
@@ -39,12 +39,12 @@ pub struct Compaction {
     durable_ranges: BTreeMap<u64, DurableRange>,
 }
 
-impl Compaction {
+impl CompactionPlanner {
     /// Creates the compaction state for a log that begins after `floor`. The `snapshot` from before
     /// the start is counted, because otherwise a node that restarts often would never compact its
     /// log.
-    pub fn new(own_id: u64, floor: u64, snapshot: SnapshotPosition) -> Compaction {
-        Compaction {
+    pub fn new(own_id: u64, floor: u64, snapshot: SnapshotPosition) -> CompactionPlanner {
+        CompactionPlanner {
             own_id,
             positions: VecDeque::from([snapshot]),
             compacted_to: floor,
@@ -80,7 +80,7 @@ impl Compaction {
     pub fn next_target(&mut self, voters: &BTreeSet<u64>) -> Option<SnapshotPosition> {
         let older = self.positions.len().saturating_sub(1);
         let nth = (0..older).rev().find(|nth| {
-            self.positions.get(*nth).is_some_and(|place| self.is_on_majority(place, voters))
+            self.positions.get(*nth).is_some_and(|place| self.is_durable_on_majority(place, voters))
         })?;
         let position = self.positions.drain(..=nth).next_back()?;
         self.compacted_to = self.compacted_to.max(position.index);
@@ -88,7 +88,7 @@ impl Compaction {
     }
 
     /// Number of entries that are retained only because no majority has their records yet.
-    pub fn blocked_entries(&self) -> u64 {
+    pub fn blocked_entry_count(&self) -> u64 {
         let older = self.positions.len().checked_sub(2).and_then(|nth| self.positions.get(nth));
         older.map_or(0, |place| place.index.saturating_sub(self.compacted_to))
     }
@@ -98,7 +98,7 @@ impl Compaction {
     /// Only a snapshot install leaves a gap, so all gaps of this node lie before its first log
     /// entry. A member therefore need not have records that are older than this node's newest
     /// contiguous range, since the log prefix could not supply them.
-    fn is_on_majority(&self, position: &SnapshotPosition, voters: &BTreeSet<u64>) -> bool {
+    fn is_durable_on_majority(&self, position: &SnapshotPosition, voters: &BTreeSet<u64>) -> bool {
         let own_from = self.durable_ranges.get(&self.own_id).map(|held| held.from);
         let has = |voter: &&u64| {
             let held = self.durable_ranges.get(voter).copied().unwrap_or_default();
@@ -117,50 +117,50 @@ mod tests {
         SnapshotPosition { index, record }
     }
 
-    fn report_ranges(prefix: &mut Compaction, held: [(u64, u64, u64); 3]) {
+    fn report_ranges(prefix: &mut CompactionPlanner, held: [(u64, u64, u64); 3]) {
         prefix.on_durable_ranges(
             held.into_iter().map(|(id, from, to)| (id, DurableRange { from, to })).collect(),
         );
     }
 
-    fn compact(prefix: &mut Compaction, voters: &BTreeSet<u64>) -> Option<u64> {
+    fn compact(prefix: &mut CompactionPlanner, voters: &BTreeSet<u64>) -> Option<u64> {
         prefix.next_target(voters).map(|place| place.index)
     }
 
     #[test]
     fn a_prefix_is_dropped_when_a_majority_has_its_records() {
         let voters = BTreeSet::from([1, 2, 3]);
-        let mut prefix = Compaction::new(1, 5, position_at(10, 4));
+        let mut prefix = CompactionPlanner::new(1, 5, position_at(10, 4));
         assert_eq!(
-            (compact(&mut prefix, &voters), prefix.blocked_entries()),
+            (compact(&mut prefix, &voters), prefix.blocked_entry_count()),
             (None, 0),
             "two are kept"
         );
         prefix.on_snapshot_taken(position_at(20, 8));
         assert_eq!(
-            (compact(&mut prefix, &voters), prefix.blocked_entries()),
+            (compact(&mut prefix, &voters), prefix.blocked_entry_count()),
             (None, 5),
             "nobody said a word"
         );
         report_ranges(&mut prefix, [(1, 1, 8), (2, 1, 3), (3, 0, 0)]);
         assert_eq!(
-            (compact(&mut prefix, &voters), prefix.blocked_entries()),
+            (compact(&mut prefix, &voters), prefix.blocked_entry_count()),
             (None, 5),
             "3 of 4 records"
         );
         prefix.on_snapshot_taken(position_at(30, 9));
-        assert_eq!(prefix.blocked_entries(), 15);
+        assert_eq!(prefix.blocked_entry_count(), 15);
         report_ranges(&mut prefix, [(1, 1, 9), (2, 1, 4), (3, 0, 0)]);
-        assert_eq!((compact(&mut prefix, &voters), prefix.blocked_entries()), (Some(10), 10));
+        assert_eq!((compact(&mut prefix, &voters), prefix.blocked_entry_count()), (Some(10), 10));
         report_ranges(&mut prefix, [(1, 1, 9), (2, 1, 8), (3, 1, 9)]);
-        assert_eq!((compact(&mut prefix, &voters), prefix.blocked_entries()), (Some(20), 0));
+        assert_eq!((compact(&mut prefix, &voters), prefix.blocked_entry_count()), (Some(20), 0));
         assert_eq!(compact(&mut prefix, &voters), None, "once");
     }
 
     #[test]
     fn a_member_with_a_gap_counts_when_it_has_what_this_node_has() {
         let voters = BTreeSet::from([1, 2, 3]);
-        let mut prefix = Compaction::new(1, 0, position_at(10, 4));
+        let mut prefix = CompactionPlanner::new(1, 0, position_at(10, 4));
         prefix.on_snapshot_taken(position_at(20, 8));
         report_ranges(&mut prefix, [(1, 1, 8), (2, 3, 8), (3, 5, 8)]);
         assert_eq!(
@@ -181,14 +181,14 @@ mod tests {
     /// previous snapshot.
     #[test]
     fn a_repeated_snapshot_counts_once() {
-        let mut prefix = Compaction::new(1, 0, position_at(10, 4));
+        let mut prefix = CompactionPlanner::new(1, 0, position_at(10, 4));
         prefix.on_snapshot_taken(position_at(10, 4));
         assert_eq!(compact(&mut prefix, &BTreeSet::from([1])), None);
     }
 
     #[test]
     fn a_single_voter_compacts_alone_and_learners_do_not_count() {
-        let mut prefix = Compaction::new(1, 0, position_at(10, 4));
+        let mut prefix = CompactionPlanner::new(1, 0, position_at(10, 4));
         prefix.on_snapshot_taken(position_at(20, 8));
         report_ranges(&mut prefix, [(1, 1, 8), (2, 1, 8), (3, 1, 8)]);
         assert_eq!(compact(&mut prefix, &BTreeSet::from([1, 4, 5])), None, "2 and 3 are learners");
@@ -197,12 +197,12 @@ mod tests {
 
     #[test]
     fn pending_snapshot_positions_are_bounded() {
-        let mut prefix = Compaction::new(1, 0, position_at(0, 0));
+        let mut prefix = CompactionPlanner::new(1, 0, position_at(0, 0));
         for index in 1..10_000 {
             prefix.on_snapshot_taken(position_at(index, index));
         }
         assert!(prefix.positions.len() <= POSITIONS_MAX);
-        assert_eq!(prefix.blocked_entries(), 9_998);
+        assert_eq!(prefix.blocked_entry_count(), 9_998);
         assert_eq!(compact(&mut prefix, &BTreeSet::from([1])), Some(9_998));
     }
 }

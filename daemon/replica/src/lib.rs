@@ -14,16 +14,17 @@
 //! log, and the apply thread owns the state. Connected by queues, they form this loop:
 //!
 //! ```
-//! use tiebeam_replica::log::LogSettings;
-//! use tiebeam_replica::recovery::{bootstrap, first_snapshot, recover};
-//! use tiebeam_replica::env::mem::{MemDisk, SeededRng};
+//! use tiebeam_replica::raft_log::LogSettings;
+//! use tiebeam_replica::recovery::{bootstrap, initial_snapshot_meta, recover};
+//! use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 //! use tiebeam_replica::{EntryKind, Input, Node, NodeSettings, Output};
 //!
 //! let disk = MemDisk::new();
 //! let rng = || Box::new(SeededRng::new(7));
 //! let me = 11;
 //! // `init`, once: a snapshot of the first state, and a log behind it.
-//! bootstrap(disk.clone(), LogSettings::default(), rng(), first_snapshot(me), b"state")?;
+//! let snapshot = initial_snapshot_meta(me);
+//! bootstrap(disk.clone(), LogSettings::default(), rng(), snapshot, b"state")?;
 //! // Every start: the state is at `found.start.snapshot`, the node goes on from there.
 //! let found = recover(disk, LogSettings::default(), rng())?;
 //! let mut log = found.log;
@@ -53,7 +54,7 @@
 //!         }
 //!     }
 //!     for input in inputs.drain(..) {
-//!         node.receive(input); // drain the queue first: what waits together shares a group
+//!         node.receive_input(input); // inputs that wait together share a group
 //!     }
 //!     outputs = node.ready();
 //! }
@@ -72,7 +73,7 @@
 //! send `ConfApplied` before the `Applied` that covers it.
 //!
 //! Make a snapshot durable before sending `SnapshotTaken`. Compact the log only after that, and no
-//! further than [`compaction::Compaction`] and [`snapshot::oldest_kept`] allow.
+//! further than [`compaction::CompactionPlanner`] and [`snapshot::oldest_retained_index`] allow.
 //!
 //! Submit proposals only while [`Node::accepts_proposals`] is true. Proposals that arrive in
 //! between form the next round.
@@ -83,16 +84,19 @@
 //! Exit the process if a node or a log panics, because its memory may contradict its log.
 
 pub mod compaction;
-pub mod entry;
-pub mod env;
-pub mod log;
-mod logger;
+pub mod io_traits;
+pub mod log_types;
 pub mod membership;
-pub mod node;
+pub mod raft_log;
+pub mod raft_node;
 pub mod recovery;
+mod slog_bridge;
 pub mod snapshot;
 #[cfg(test)]
 mod test_driver;
 
-pub use entry::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
-pub use node::{Envelope, Halt, Input, Node, NodeSettings, Output, Refusal, Role, RoleReport};
+pub use log_types::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
+pub use raft_node::{
+    HaltReason, Input, Node, NodeSettings, OutgoingRaftMessage, Output, RaftRefusalReason, Role,
+    RoleReport,
+};

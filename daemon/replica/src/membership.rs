@@ -25,7 +25,7 @@ pub struct Membership {
 
 /// One change of membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum RaftMemberChange {
     /// Adds a voter, or promotes a learner.
     AddVoter(u64),
     /// Adds a learner, or demotes a voter.
@@ -73,21 +73,23 @@ impl Membership {
     }
 
     /// The members after `change`.
-    pub fn with_change(&self, change: Change) -> Result<Membership, ChangeError> {
+    pub fn with_change(&self, change: RaftMemberChange) -> Result<Membership, ChangeError> {
         let mut next = self.clone();
         match change {
-            Change::AddVoter(0) | Change::AddLearner(0) | Change::Remove(0) => {
+            RaftMemberChange::AddVoter(0)
+            | RaftMemberChange::AddLearner(0)
+            | RaftMemberChange::Remove(0) => {
                 return Err(ChangeError::InvalidId);
             }
-            Change::AddVoter(id) => {
+            RaftMemberChange::AddVoter(id) => {
                 next.learners.remove(&id);
                 next.voters.insert(id);
             }
-            Change::AddLearner(id) => {
+            RaftMemberChange::AddLearner(id) => {
                 next.voters.remove(&id);
                 next.learners.insert(id);
             }
-            Change::Remove(id) => {
+            RaftMemberChange::Remove(id) => {
                 next.voters.remove(&id);
                 next.learners.remove(&id);
             }
@@ -107,7 +109,7 @@ impl Membership {
         Ok(next)
     }
 
-    pub(crate) fn conf_state(&self) -> ConfState {
+    pub(crate) fn to_conf_state(&self) -> ConfState {
         let voters: Vec<u64> = self.voters.iter().copied().collect();
         let learners: Vec<u64> = self.learners.iter().copied().collect();
         ConfState::from((voters, learners))
@@ -121,19 +123,21 @@ impl Membership {
     }
 }
 
-impl Change {
+impl RaftMemberChange {
     /// The member that the change is about.
-    pub fn member(self) -> u64 {
-        let (Change::AddVoter(id) | Change::AddLearner(id) | Change::Remove(id)) = self;
+    pub fn member_id(self) -> u64 {
+        let (RaftMemberChange::AddVoter(id)
+        | RaftMemberChange::AddLearner(id)
+        | RaftMemberChange::Remove(id)) = self;
         id
     }
 
-    pub(crate) fn to_raft(self, context: Bytes) -> ConfChangeV2 {
-        let mut single = ConfChangeSingle { node_id: self.member(), ..Default::default() };
+    pub(crate) fn to_conf_change(self, context: Bytes) -> ConfChangeV2 {
+        let mut single = ConfChangeSingle { node_id: self.member_id(), ..Default::default() };
         single.set_change_type(match self {
-            Change::AddVoter(_) => ConfChangeType::AddNode,
-            Change::AddLearner(_) => ConfChangeType::AddLearnerNode,
-            Change::Remove(_) => ConfChangeType::RemoveNode,
+            RaftMemberChange::AddVoter(_) => ConfChangeType::AddNode,
+            RaftMemberChange::AddLearner(_) => ConfChangeType::AddLearnerNode,
+            RaftMemberChange::Remove(_) => ConfChangeType::RemoveNode,
         });
         ConfChangeV2 { changes: vec![single].into(), context, ..Default::default() }
     }
@@ -141,13 +145,13 @@ impl Change {
 
 /// Decodes the payload of an entry of kind [`crate::EntryKind::Conf`] into the change and the
 /// proposer's context bytes.
-pub fn decode_change(payload: &Bytes) -> Result<(Change, Bytes), ChangeError> {
+pub fn decode_change(payload: &Bytes) -> Result<(RaftMemberChange, Bytes), ChangeError> {
     let raw = decode_raw_change(payload)?;
     let [single] = raw.get_changes() else { return Err(ChangeError::Unreadable) };
     let change = match single.get_change_type() {
-        ConfChangeType::AddNode => Change::AddVoter(single.node_id),
-        ConfChangeType::AddLearnerNode => Change::AddLearner(single.node_id),
-        ConfChangeType::RemoveNode => Change::Remove(single.node_id),
+        ConfChangeType::AddNode => RaftMemberChange::AddVoter(single.node_id),
+        ConfChangeType::AddLearnerNode => RaftMemberChange::AddLearner(single.node_id),
+        ConfChangeType::RemoveNode => RaftMemberChange::Remove(single.node_id),
     };
     Ok((change, raw.context))
 }
@@ -165,17 +169,24 @@ mod tests {
     #[test]
     fn changes_respect_the_limits_and_round_trip() {
         let one = Membership::from_voters([11]);
-        assert_eq!(one.with_change(Change::Remove(11)), Err(ChangeError::NoVoters));
-        assert_eq!(one.with_change(Change::AddLearner(11)), Err(ChangeError::NoVoters));
-        assert_eq!(one.with_change(Change::Remove(9)), Err(ChangeError::Unchanged));
-        assert_eq!(one.with_change(Change::AddVoter(0)), Err(ChangeError::InvalidId));
+        assert_eq!(one.with_change(RaftMemberChange::Remove(11)), Err(ChangeError::NoVoters));
+        assert_eq!(one.with_change(RaftMemberChange::AddLearner(11)), Err(ChangeError::NoVoters));
+        assert_eq!(one.with_change(RaftMemberChange::Remove(9)), Err(ChangeError::Unchanged));
+        assert_eq!(one.with_change(RaftMemberChange::AddVoter(0)), Err(ChangeError::InvalidId));
         let seven = Membership::from_voters(1..=7);
-        assert_eq!(seven.with_change(Change::AddVoter(8)), Err(ChangeError::TooManyVoters));
-        let learner = seven.with_change(Change::AddLearner(7)).unwrap();
+        assert_eq!(
+            seven.with_change(RaftMemberChange::AddVoter(8)),
+            Err(ChangeError::TooManyVoters)
+        );
+        let learner = seven.with_change(RaftMemberChange::AddLearner(7)).unwrap();
         assert_eq!((learner.voters.len(), learner.learners.len()), (6, 1));
-        assert_eq!(learner.with_change(Change::AddVoter(7)).unwrap(), seven);
-        for change in [Change::AddVoter(3), Change::AddLearner(4), Change::Remove(5)] {
-            let raw = change.to_raft(Bytes::from_static(b"record"));
+        assert_eq!(learner.with_change(RaftMemberChange::AddVoter(7)).unwrap(), seven);
+        for change in [
+            RaftMemberChange::AddVoter(3),
+            RaftMemberChange::AddLearner(4),
+            RaftMemberChange::Remove(5),
+        ] {
+            let raw = change.to_conf_change(Bytes::from_static(b"record"));
             let payload = Bytes::from(raw.write_to_bytes().unwrap());
             let read = decode_change(&payload).unwrap();
             assert_eq!(read, (change, Bytes::from_static(b"record")));

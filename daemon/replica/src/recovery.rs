@@ -4,10 +4,12 @@
 //! at startup by the daemon or a simulation, and by `tiebeamd check` ([`verify`]). It never
 //! guesses. An inconsistency is an error that names the files, and the node then does not vote.
 
-use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
-use crate::env::{Disk, Rng};
-use crate::log::{self, Damage, Finding, Log, LogError, LogOpenResult, LogSettings, Recovered};
+use crate::io_traits::{Disk, Rng};
+use crate::log_types::{Entry, HardState, LogPosition, WriteBatch};
 use crate::membership::Membership;
+use crate::raft_log::{
+    self, Finding, Log, LogCorruption, LogError, LogOpenResult, LogSettings, RecoveredLog,
+};
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 
 /// Folder of the log's segments, inside the data folder.
@@ -55,7 +57,7 @@ pub enum RecoveryError {
     Empty,
     /// Acknowledged data is lost. The node must not vote.
     #[error("the log is damaged: {damage}")]
-    Damaged { damage: Damage, intact: Box<Recovered> },
+    Damaged { damage: LogCorruption, intact: Box<RecoveredLog> },
     /// There is a snapshot but no log, so this node's acknowledged entries and its vote are lost.
     #[error("the log is gone, the newest snapshot is at index {snapshot}")]
     LogLost {
@@ -110,7 +112,7 @@ pub fn bootstrap<D: Disk + Clone>(
 }
 
 /// The snapshot metadata of a new single-node cluster, as `init` creates it.
-pub fn first_snapshot(raft_id: u64) -> SnapshotMeta {
+pub fn initial_snapshot_meta(raft_id: u64) -> SnapshotMeta {
     SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters([raft_id]) }
 }
 
@@ -120,7 +122,8 @@ pub fn recover<D: Disk + Clone>(
     settings: LogSettings,
     rng: Box<dyn Rng>,
 ) -> Result<Recovery<D>, RecoveryError> {
-    let loaded = snapshot::load(&mut disk, SNAPSHOT_FOLDER).map_err(RecoveryError::Snapshot)?;
+    let loaded = snapshot::load_newest_intact(&mut disk, SNAPSHOT_FOLDER)
+        .map_err(RecoveryError::Snapshot)?;
     let opened = Log::open(disk.clone(), LOG_FOLDER, settings, rng).map_err(RecoveryError::Log)?;
     let (mut log, found) = match opened {
         LogOpenResult::Intact(log, found) => (log, found),
@@ -144,21 +147,21 @@ pub fn recover<D: Disk + Clone>(
         return Err(RecoveryError::SnapshotLost { floor, findings });
     }
     let torn_bytes = found.torn_bytes;
-    let start = align_log(&mut disk, &mut log, found, snapshot.meta)?;
+    let start = align_log_with_snapshot(&mut disk, &mut log, found, snapshot.meta)?;
     Ok(Recovery { log, start, body: snapshot.body, torn_bytes, findings })
 }
 
 /// Resets the log if it does not contain the snapshot's position. A leader's snapshot is made
 /// durable before the log is reset, so a crash in between leaves the reset to be done here. The
 /// snapshot's name may not be durable either, so its directory is synced first.
-fn align_log<D: Disk>(
+fn align_log_with_snapshot<D: Disk>(
     disk: &mut D,
     log: &mut Log<D>,
-    found: Recovered,
+    found: RecoveredLog,
     snapshot: SnapshotMeta,
 ) -> Result<NodeStartState, RecoveryError> {
     let position = snapshot.position;
-    let Recovered { mut hard_state, floor, entries, .. } = found;
+    let RecoveredLog { mut hard_state, floor, entries, .. } = found;
     let in_log = match position.index - floor.index {
         0 => Some(floor),
         nth => entries.get(nth as usize - 1).map(Entry::position),
@@ -186,12 +189,12 @@ fn align_log<D: Disk>(
 
 /// Durably writes a log with `content` into a directory that has none, for the offline repair of a
 /// single entry. The caller then replaces the old log with it.
-pub fn write_log<D: Disk>(
+pub fn write_replacement_log<D: Disk>(
     disk: D,
     folder: &str,
     settings: LogSettings,
     rng: Box<dyn Rng>,
-    content: &Recovered,
+    content: &RecoveredLog,
 ) -> Result<(), RecoveryError> {
     let mut log = match Log::open(disk, folder, settings, rng).map_err(RecoveryError::Log)? {
         LogOpenResult::Intact(log, _) => log,
@@ -219,15 +222,15 @@ pub fn write_log<D: Disk>(
 /// Checks the log and all snapshots of a data directory without modifying them. The node can start
 /// if there are no findings other than notes and a torn tail.
 pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<Finding>, RecoveryError> {
-    let mut findings = log::verify(disk, LOG_FOLDER).map_err(RecoveryError::Log)?;
-    let names = disk.list(SNAPSHOT_FOLDER).map_err(|source| {
+    let mut findings = raft_log::verify(disk, LOG_FOLDER).map_err(RecoveryError::Log)?;
+    let names = disk.list_files(SNAPSHOT_FOLDER).map_err(|source| {
         let path = SNAPSHOT_FOLDER.to_owned();
         RecoveryError::Snapshot(SnapshotError::Read { path, source })
     })?;
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
-        match snapshot::read(disk, &format!("{SNAPSHOT_FOLDER}/{name}")) {
+        match snapshot::read_and_verify(disk, &format!("{SNAPSHOT_FOLDER}/{name}")) {
             Ok(_) => {}
-            Err(error) => match error.finding() {
+            Err(error) => match error.to_finding() {
                 Some(finding) => findings.push(finding),
                 None => return Err(RecoveryError::Snapshot(error)),
             },
@@ -239,9 +242,9 @@ pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<Finding>, RecoveryError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::EntryKind;
-    use crate::env::mem::{CrashMode, MemDisk, SeededRng};
-    use crate::log::FindingKind;
+    use crate::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
+    use crate::log_types::EntryKind;
+    use crate::raft_log::FindingKind;
     use crate::snapshot::{save, snapshot_path};
     use bytes::Bytes;
 
@@ -258,13 +261,14 @@ mod tests {
     }
 
     fn meta(index: u64, term: u64) -> SnapshotMeta {
-        SnapshotMeta { position: LogPosition { index, term }, ..first_snapshot(65_537) }
+        SnapshotMeta { position: LogPosition { index, term }, ..initial_snapshot_meta(65_537) }
     }
 
     /// A bootstrapped disk whose log has the entries 2 to 10 of term 1.
     fn disk_with_entries() -> MemDisk {
         let disk = MemDisk::new();
-        bootstrap(disk.clone(), settings(), rng(), first_snapshot(65_537), b"first").unwrap();
+        bootstrap(disk.clone(), settings(), rng(), initial_snapshot_meta(65_537), b"first")
+            .unwrap();
         let mut log = recover(disk.clone(), settings(), rng()).unwrap().log;
         let payload = Bytes::from_static(b"x");
         let entry =
@@ -280,7 +284,10 @@ mod tests {
         assert!(matches!(empty, Err(RecoveryError::Empty)));
         let found = recover(disk_with_entries(), settings(), rng()).unwrap();
         assert_eq!((found.start.floor, found.start.entries.len()), (FIRST_POSITION, 9));
-        assert_eq!((found.start.snapshot, found.body), (first_snapshot(65_537), b"first".to_vec()));
+        assert_eq!(
+            (found.start.snapshot, found.body),
+            (initial_snapshot_meta(65_537), b"first".to_vec())
+        );
         assert!(verify(&mut disk_with_entries()).unwrap().is_empty());
     }
 
@@ -288,10 +295,10 @@ mod tests {
     fn a_bootstrap_cut_short_anywhere_can_be_repeated() {
         for calls in 0..30 {
             let disk = MemDisk::new();
-            disk.crash_after(calls);
-            let first = first_snapshot(65_537);
+            disk.crash_after_mutations(calls);
+            let first = initial_snapshot_meta(65_537);
             let done = bootstrap(disk.clone(), settings(), rng(), first.clone(), b"first").is_ok();
-            disk.restart(CrashMode::Random(calls));
+            disk.crash_and_restart(CrashMode::Random(calls));
             match recover(disk.clone(), settings(), rng()) {
                 Ok(_) => continue,
                 Err(RecoveryError::Empty) if !done => {}
@@ -306,11 +313,11 @@ mod tests {
     fn the_snapshot_used_by_recovery_survives_a_later_power_cut() {
         for calls in 0..30 {
             let disk = disk_with_entries();
-            disk.crash_after(calls);
+            disk.crash_after_mutations(calls);
             let taken = save(disk.clone(), SNAPSHOT_FOLDER, meta(50, 2), b"fifty").is_ok();
-            disk.restart(CrashMode::Kill);
+            disk.crash_and_restart(CrashMode::Kill);
             let first = recover(disk.clone(), settings(), rng()).unwrap().body;
-            disk.restart(CrashMode::LoseAll);
+            disk.crash_and_restart(CrashMode::LoseAll);
             let again = recover(disk.clone(), settings(), rng());
             let again = again.unwrap_or_else(|error| panic!("after {calls} calls: {error}")).body;
             assert!(first == again || !taken, "after {calls} calls");
@@ -320,11 +327,11 @@ mod tests {
     #[test]
     fn a_rewritten_log_has_the_given_content() {
         let mut disk = disk_with_entries();
-        let (mut content, damage) = log::read(&mut disk, LOG_FOLDER).unwrap();
+        let (mut content, damage) = raft_log::read_intact_prefix(&mut disk, LOG_FOLDER).unwrap();
         assert_eq!((content.entries.len(), damage), (9, None));
         content.entries[3].payload = Bytes::from_static(b"other");
-        write_log(disk.clone(), "log-new", settings(), rng(), &content).unwrap();
-        let (again, damage) = log::read(&mut disk, "log-new").unwrap();
+        write_replacement_log(disk.clone(), "log-new", settings(), rng(), &content).unwrap();
+        let (again, damage) = raft_log::read_intact_prefix(&mut disk, "log-new").unwrap();
         assert_eq!((again.floor, &again.entries, damage), (FIRST_POSITION, &content.entries, None));
         assert_eq!(again.hard_state, content.hard_state);
     }

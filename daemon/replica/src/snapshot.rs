@@ -3,7 +3,7 @@
 //!
 //! A file with its final name is always complete. It is written under a temporary name, synced and
 //! renamed, and then the directory is synced. The body is opaque. The shell writes snapshots with
-//! [`SnapshotWriter`], and recovery calls [`load`]. The caller decides when a snapshot is due, and
+//! [`SnapshotWriter`], and recovery calls [`load_newest_intact`]. The caller decides when a snapshot is due, and
 //! compacts the log after [`SnapshotWriter::finish`].
 //!
 //! ```text
@@ -14,10 +14,10 @@
 //!
 //! A chunk's checksum is seeded with its number, so that swapped chunks are detected.
 
-use crate::entry::LogPosition;
-use crate::env::{Disk, DiskError, FileId, OpenMode};
-use crate::log::{Finding, FindingKind};
+use crate::io_traits::{Disk, DiskError, FileId, OpenMode};
+use crate::log_types::LogPosition;
 use crate::membership::Membership;
+use crate::raft_log::{Finding, FindingKind};
 use std::collections::BTreeSet;
 
 /// Size of a chunk, which is also the unit of a snapshot transfer.
@@ -85,7 +85,7 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// The finding for a snapshot that is corrupt or unreadable.
-    pub fn finding(&self) -> Option<Finding> {
+    pub fn to_finding(&self) -> Option<Finding> {
         let (path, what) = match self {
             Self::Damaged { path, reason: what } => {
                 (path, format!("the snapshot is damaged: {what}"))
@@ -138,7 +138,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let temporary = format!("{folder}/writing-{:020}", meta.position.index);
         let failed = |source| SnapshotError::Write { path: temporary.clone(), source };
         disk.create_folder(folder).map_err(failed)?;
-        let names = disk.list(folder).map_err(failed)?;
+        let names = disk.list_files(folder).map_err(failed)?;
         remove_files(&mut disk, folder, names.iter().filter(|name| is_unfinished(name)))
             .map_err(failed)?;
         let file = disk.open(&temporary, OpenMode::Create).map_err(failed)?;
@@ -157,7 +157,7 @@ impl<D: Disk> SnapshotWriter<D> {
     }
 
     /// Adds a piece of the body, of any size.
-    pub fn push(&mut self, mut piece: &[u8]) -> Result<(), SnapshotError> {
+    pub fn append_body(&mut self, mut piece: &[u8]) -> Result<(), SnapshotError> {
         self.body_bytes += piece.len() as u64;
         while !piece.is_empty() {
             let remaining = CHUNK_BYTES - self.chunk.len().saturating_sub(4);
@@ -176,17 +176,17 @@ impl<D: Disk> SnapshotWriter<D> {
 
     /// Makes the snapshot durable under its final name and removes all but the newest
     /// [`SNAPSHOTS_KEPT`]. The log may be compacted only after this call, and only up to the older
-    /// snapshot's index ([`oldest_kept`]).
+    /// snapshot's index ([`oldest_retained_index`]).
     pub fn finish(mut self) -> Result<SnapshotMeta, SnapshotError> {
         if !self.chunk.is_empty() {
             self.write_chunk()?;
         }
         let path = snapshot_path(&self.folder, self.meta.position.index);
-        self.publish(&path).map_err(|source| SnapshotError::Write { path, source })?;
+        self.sync_and_rename(&path).map_err(|source| SnapshotError::Write { path, source })?;
         Ok(std::mem::take(&mut self.meta))
     }
 
-    fn publish(&mut self, path: &str) -> Result<(), DiskError> {
+    fn sync_and_rename(&mut self, path: &str) -> Result<(), DiskError> {
         let head = encode_head(&self.meta, self.body_bytes);
         self.disk.write_at(self.file, 0, &head)?;
         self.disk.crash_point("snapshot.sync.before")?;
@@ -197,7 +197,7 @@ impl<D: Disk> SnapshotWriter<D> {
         self.is_renamed = true;
         self.disk.sync_folder(&self.folder)?;
         self.disk.crash_point("snapshot.rename.after")?;
-        prune(&mut self.disk, &self.folder)
+        remove_old_snapshots(&mut self.disk, &self.folder)
     }
 
     fn write_chunk(&mut self) -> Result<(), SnapshotError> {
@@ -221,7 +221,7 @@ pub fn save<D: Disk>(
     body: &[u8],
 ) -> Result<SnapshotMeta, SnapshotError> {
     let mut writer = SnapshotWriter::begin(disk, folder, meta)?;
-    writer.push(body)?;
+    writer.append_body(body)?;
     writer.finish()
 }
 
@@ -236,17 +236,20 @@ pub struct SnapshotLoadResult {
 /// Loads the newest intact snapshot in `folder`, skipping corrupt and unreadable ones. If none is
 /// intact and one had a read error, returns that error, because the read may succeed at the next
 /// start.
-pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<SnapshotLoadResult, SnapshotError> {
+pub fn load_newest_intact<D: Disk>(
+    disk: &mut D,
+    folder: &str,
+) -> Result<SnapshotLoadResult, SnapshotError> {
     let mut loaded = SnapshotLoadResult::default();
     let mut read_error = None;
     for index in list_indices(disk, folder)?.into_iter().rev() {
-        match read(disk, &snapshot_path(folder, index)) {
+        match read_and_verify(disk, &snapshot_path(folder, index)) {
             Ok(snapshot) => {
                 loaded.snapshot = Some(snapshot);
                 return Ok(loaded);
             }
             Err(error) => {
-                let Some(finding) = error.finding() else { return Err(error) };
+                let Some(finding) = error.to_finding() else { return Err(error) };
                 loaded.findings.push(finding);
                 if let SnapshotError::Read { .. } = error {
                     read_error = Some(error);
@@ -258,12 +261,15 @@ pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<SnapshotLoadResult, S
 }
 
 /// The index of the oldest retained snapshot. No snapshot needs the log up to this index.
-pub fn oldest_kept<D: Disk>(disk: &mut D, folder: &str) -> Result<Option<u64>, SnapshotError> {
+pub fn oldest_retained_index<D: Disk>(
+    disk: &mut D,
+    folder: &str,
+) -> Result<Option<u64>, SnapshotError> {
     Ok(list_indices(disk, folder)?.first().copied())
 }
 
 /// Reads one snapshot file and checks all of it.
-pub fn read<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, SnapshotError> {
+pub fn read_and_verify<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, SnapshotError> {
     let failed = |source| SnapshotError::Read { path: path.to_owned(), source };
     let unusable = |why| match why {
         SnapshotDefect::Damaged(what) => {
@@ -323,15 +329,15 @@ fn chunk_crc(number: u32, bytes: &[u8]) -> u32 {
 /// The indices of the snapshots in `folder`, oldest first. The files are not verified.
 pub fn list_indices<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<u64>, SnapshotError> {
     let names = disk
-        .list(folder)
+        .list_files(folder)
         .map_err(|source| SnapshotError::Read { path: folder.to_owned(), source })?;
     let index = |name: &String| name.strip_prefix("snap-")?.parse().ok();
     let indices: BTreeSet<u64> = names.iter().filter_map(index).collect();
     Ok(indices.into_iter().collect())
 }
 
-fn prune<D: Disk>(disk: &mut D, folder: &str) -> Result<(), DiskError> {
-    let names = disk.list(folder)?;
+fn remove_old_snapshots<D: Disk>(disk: &mut D, folder: &str) -> Result<(), DiskError> {
+    let names = disk.list_files(folder)?;
     let snapshots = names.iter().filter(|name| name.starts_with("snap-")).count();
     let excess = snapshots.saturating_sub(SNAPSHOTS_KEPT);
     let old = names.iter().filter(|name| name.starts_with("snap-")).take(excess);
@@ -407,7 +413,7 @@ fn decode_head(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::mem::{CrashMode, MemDisk};
+    use crate::io_traits::memory_disk::{CrashMode, MemDisk};
 
     fn meta(index: u64) -> SnapshotMeta {
         let membership = Membership {
@@ -427,11 +433,11 @@ mod tests {
         for (index, bytes) in [(5, 0), (9, CHUNK_BYTES), (12, 2 * CHUNK_BYTES + 17)] {
             save(disk.clone(), "snapshots", meta(index), &body(bytes)).unwrap();
         }
-        disk.restart(CrashMode::LoseAll);
-        let loaded = load(&mut disk.clone(), "snapshots").unwrap();
+        disk.crash_and_restart(CrashMode::LoseAll);
+        let loaded = load_newest_intact(&mut disk.clone(), "snapshots").unwrap();
         let snapshot = loaded.snapshot.unwrap();
         assert_eq!(snapshot, Snapshot { meta: meta(12), body: body(2 * CHUNK_BYTES + 17) });
-        assert_eq!(oldest_kept(&mut disk.clone(), "snapshots").unwrap(), Some(9));
+        assert_eq!(oldest_retained_index(&mut disk.clone(), "snapshots").unwrap(), Some(9));
     }
 
     #[test]
@@ -441,7 +447,7 @@ mod tests {
             save(disk.clone(), "snapshots", meta(5), &body(100)).unwrap();
             save(disk.clone(), "snapshots", meta(9), &body(CHUNK_BYTES + 100)).unwrap();
             assert!(disk.flip_bit(&snapshot_path("snapshots", 9), offset, 6));
-            let loaded = load(&mut disk.clone(), "snapshots").unwrap();
+            let loaded = load_newest_intact(&mut disk.clone(), "snapshots").unwrap();
             assert_eq!(loaded.snapshot.map(|one| one.meta.position.index), Some(5));
             assert_eq!(loaded.findings.len(), 1);
             assert_eq!(loaded.findings[0].kind, FindingKind::SnapshotUnreadable);
@@ -459,9 +465,9 @@ mod tests {
         let crc = crc32c::crc32c(&head[..crc_at]).to_le_bytes();
         head[crc_at..crc_at + 4].copy_from_slice(&crc);
         let path = snapshot_path("snapshots", 9);
-        let rest = disk.content(&path).unwrap().split_off(HEAD_BYTES);
+        let rest = disk.file_content(&path).unwrap().split_off(HEAD_BYTES);
         disk.put_file(&path, &[head, rest].concat());
-        let error = load(&mut disk.clone(), "snapshots").unwrap_err().to_string();
+        let error = load_newest_intact(&mut disk.clone(), "snapshots").unwrap_err().to_string();
         assert!(error.ends_with("has format 2; this version reads format 1"), "{error}");
     }
 
@@ -469,15 +475,15 @@ mod tests {
     fn unfinished_files_are_removed_after_a_full_disk_or_a_crash() {
         let disk = MemDisk::new();
         let left_over = || disk.paths().into_iter().any(|path| path.contains("writing-"));
-        disk.limit_bytes(Some(2 * CHUNK_BYTES as u64));
+        disk.set_capacity(Some(2 * CHUNK_BYTES as u64));
         save(disk.clone(), "snapshots", meta(5), &body(3 * CHUNK_BYTES)).unwrap_err();
         assert!(!left_over(), "{:?}", disk.paths());
-        disk.limit_bytes(None);
-        disk.crash_after(4);
+        disk.set_capacity(None);
+        disk.crash_after_mutations(4);
         save(disk.clone(), "snapshots", meta(6), &body(3 * CHUNK_BYTES)).unwrap_err();
-        disk.restart(CrashMode::KeepAll);
+        disk.crash_and_restart(CrashMode::KeepAll);
         assert!(left_over(), "the stop came while it was written");
-        disk.limit_bytes(Some(4 * CHUNK_BYTES as u64));
+        disk.set_capacity(Some(4 * CHUNK_BYTES as u64));
         save(disk.clone(), "snapshots", meta(7), &body(3 * CHUNK_BYTES)).unwrap();
     }
 
@@ -487,10 +493,10 @@ mod tests {
             for stop in [CrashMode::LoseAll, CrashMode::KeepAll, CrashMode::Random(calls)] {
                 let disk = MemDisk::new();
                 save(disk.clone(), "snapshots", meta(5), &body(100)).unwrap();
-                disk.crash_after(calls);
+                disk.crash_after_mutations(calls);
                 let saved = save(disk.clone(), "snapshots", meta(9), &body(3000)).is_ok();
-                disk.restart(stop);
-                let loaded = load(&mut disk.clone(), "snapshots").unwrap();
+                disk.crash_and_restart(stop);
+                let loaded = load_newest_intact(&mut disk.clone(), "snapshots").unwrap();
                 assert!(loaded.findings.is_empty(), "{:?}", loaded.findings);
                 let index = loaded.snapshot.map(|one| one.meta.position.index);
                 assert!(index == Some(9) || (index == Some(5) && !saved), "{index:?}");

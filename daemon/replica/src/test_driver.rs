@@ -1,33 +1,33 @@
 //! Drives one node on one thread, without a network or a real disk, for tests.
 //!
 //! [`TestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state machine that implements
-//! [`Apply`]. It does the work of the daemon's three threads sequentially, in the same order and
+//! [`TestStateMachine`]. It does the work of the daemon's three threads sequentially, in the same order and
 //! with the same crash points. It supports only a single voter. The cluster simulation has a
 //! network and drives its nodes itself.
 
-use crate::entry::{Entry, EntryKind, LogPosition, WriteBatch};
-use crate::env::mem::{MemDisk, SeededRng};
-use crate::env::{Disk, DiskError};
-use crate::log::{Log, LogError, LogSettings};
+use crate::io_traits::memory_disk::{MemDisk, SeededRng};
+use crate::io_traits::{Disk, DiskError};
+use crate::log_types::{Entry, EntryKind, LogPosition, WriteBatch};
 use crate::membership::{Membership, decode_change};
-use crate::node::{Input, Node, NodeError, NodeSettings, Output, Refusal, Status};
-use crate::recovery::{RecoveryError, SNAPSHOT_FOLDER, bootstrap, first_snapshot, recover};
+use crate::raft_log::{Log, LogError, LogSettings};
+use crate::raft_node::{Input, Node, NodeError, NodeSettings, Output, RaftRefusalReason, Status};
+use crate::recovery::{RecoveryError, SNAPSHOT_FOLDER, bootstrap, initial_snapshot_meta, recover};
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The state that entries are applied to.
-pub trait Apply {
+pub trait TestStateMachine {
     /// Applies an entry of kind `Normal` and returns the answer for its proposer.
     fn apply(&mut self, entry: &Entry) -> Bytes;
     /// Whether the state accepts a membership change. The result must be the same on all nodes.
-    fn accepts(&mut self, entry: &Entry) -> bool {
+    fn accepts_conf_change(&mut self, entry: &Entry) -> bool {
         let _ = entry;
         true
     }
     /// Serializes the complete state.
     fn snapshot(&self) -> Vec<u8>;
-    /// Replaces the state with the result of an earlier [`Apply::snapshot`].
+    /// Replaces the state with the result of an earlier [`TestStateMachine::snapshot`].
     fn restore(&mut self, body: &[u8]);
 }
 
@@ -37,13 +37,13 @@ pub enum DriverResponse {
     Applied {
         /// Index of its entry.
         index: u64,
-        /// The reply of [`Apply::apply`].
+        /// The reply of [`TestStateMachine::apply_entries`].
         reply: Bytes,
     },
     /// Another leader's entry replaced the proposal, so it never takes effect.
     Superseded,
     /// Nothing was proposed.
-    Refused(Refusal),
+    Refused(RaftRefusalReason),
     /// The state reflects everything that was acknowledged before the read was asked.
     Read {
         /// The read index.
@@ -101,15 +101,15 @@ pub struct TestDriver<A> {
     responses: Vec<(u64, DriverResponse)>,
 }
 
-impl<A: Apply> TestDriver<A> {
+impl<A: TestStateMachine> TestDriver<A> {
     /// Creates the files of a new single-node cluster with the initial state `state`.
-    pub fn init(
+    pub fn bootstrap_cluster(
         disk: &MemDisk,
         settings: &TestDriverSettings,
         state: &A,
     ) -> Result<(), TestDriverError> {
         let rng = Box::new(SeededRng::new(settings.seed));
-        let meta = first_snapshot(settings.node.raft_id);
+        let meta = initial_snapshot_meta(settings.node.raft_id);
         bootstrap(disk.clone(), settings.log.clone(), rng, meta, &state.snapshot())
             .map_err(TestDriverError::Recovery)
     }
@@ -150,12 +150,12 @@ impl<A: Apply> TestDriver<A> {
         inputs: impl IntoIterator<Item = Input>,
     ) -> Result<Vec<(u64, DriverResponse)>, TestDriverError> {
         for input in inputs {
-            self.node.receive(input);
+            self.node.receive_input(input);
         }
         let mut queue = VecDeque::from(self.node.ready());
         while let Some(output) = queue.pop_front() {
             for input in self.handle_output(output)? {
-                self.node.receive(input);
+                self.node.receive_input(input);
             }
             queue.extend(self.node.ready());
         }
@@ -184,8 +184,8 @@ impl<A: Apply> TestDriver<A> {
 
     fn handle_output(&mut self, output: Output) -> Result<Vec<Input>, TestDriverError> {
         match output {
-            Output::Persist(group) => self.persist(&group),
-            Output::Committed(entries) => self.apply(&entries),
+            Output::Persist(group) => self.persist_batch(&group),
+            Output::Committed(entries) => self.apply_entries(&entries),
             Output::Proposed { ticket, position: mark } => {
                 self.waiting.insert(mark.index, (mark.term, ticket));
                 Ok(Vec::new())
@@ -211,10 +211,10 @@ impl<A: Apply> TestDriver<A> {
     }
 
     /// Does the work of the log-writer thread.
-    fn persist(&mut self, batch: &WriteBatch) -> Result<Vec<Input>, TestDriverError> {
+    fn persist_batch(&mut self, batch: &WriteBatch) -> Result<Vec<Input>, TestDriverError> {
         self.crash_point("persist.before")?;
         if let Err(error) = self.log.append(batch) {
-            self.node.receive(Input::PersistFailed);
+            self.node.receive_input(Input::PersistFailed);
             return Err(map_log_error(error));
         }
         self.crash_point("persist.after")?;
@@ -222,7 +222,7 @@ impl<A: Apply> TestDriver<A> {
     }
 
     /// Does the work of the apply thread.
-    fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Input>, TestDriverError> {
+    fn apply_entries(&mut self, entries: &[Entry]) -> Result<Vec<Input>, TestDriverError> {
         let mut inputs = Vec::new();
         for entry in entries {
             assert_eq!(entry.index, self.applied.index + 1, "entries are applied without a gap");
@@ -231,7 +231,7 @@ impl<A: Apply> TestDriver<A> {
                 EntryKind::Normal => self.state.apply(entry),
                 EntryKind::Empty => Bytes::new(),
                 EntryKind::Conf => {
-                    let accepted = self.state.accepts(entry);
+                    let accepted = self.state.accepts_conf_change(entry);
                     if accepted {
                         let (change, _) =
                             decode_change(&entry.payload).expect("checked before it was proposed");
@@ -292,15 +292,15 @@ impl<A: Apply> TestDriver<A> {
         snapshot::save(self.disk.clone(), SNAPSHOT_FOLDER, meta, &body)
             .map_err(map_snapshot_error)?;
         self.snapshot_index = self.applied.index;
-        self.node.receive(Input::SnapshotTaken {
+        self.node.receive_input(Input::SnapshotTaken {
             position: self.applied,
             membership: self.membership.clone(),
             manifest: Bytes::new(),
         });
-        let oldest =
-            snapshot::oldest_kept(&mut self.disk, SNAPSHOT_FOLDER).map_err(map_snapshot_error)?;
+        let oldest = snapshot::oldest_retained_index(&mut self.disk, SNAPSHOT_FOLDER)
+            .map_err(map_snapshot_error)?;
         if let Some(index) = oldest {
-            self.node.receive(Input::Compact { index });
+            self.node.receive_input(Input::Compact { index });
             self.log.compact_to(index).map_err(map_log_error)?;
         }
         Ok(())
@@ -345,16 +345,16 @@ fn map_snapshot_error(error: SnapshotError) -> TestDriverError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::CRASH_POINTS;
-    use crate::env::Rng;
-    use crate::env::mem::CrashMode;
-    use crate::node::{Halt, Role};
+    use crate::io_traits::CRASH_POINTS;
+    use crate::io_traits::Rng;
+    use crate::io_traits::memory_disk::CrashMode;
+    use crate::raft_node::{HaltReason, Role};
 
     /// A state machine that records the applied numbers in order.
     #[derive(Debug, Clone, Default, PartialEq)]
     struct Journal(Vec<u64>);
 
-    impl Apply for Journal {
+    impl TestStateMachine for Journal {
         fn apply(&mut self, entry: &Entry) -> Bytes {
             let mut number = [0; 8];
             number.copy_from_slice(&entry.payload[..8]);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     fn start_driver(disk: &MemDisk) -> TestDriver<Journal> {
-        TestDriver::init(disk, &settings(1), &Journal::default()).unwrap();
+        TestDriver::bootstrap_cluster(disk, &settings(1), &Journal::default()).unwrap();
         TestDriver::start(disk, settings(1), Journal::default()).unwrap()
     }
 
@@ -430,10 +430,10 @@ mod tests {
         disk.fail_sync_after(0);
         let failed = drive.propose(2, payload(2));
         assert!(matches!(failed, Err(TestDriverError::Log(_))), "{failed:?}");
-        assert_eq!(drive.status().halted, Some(Halt::PersistFailed));
+        assert_eq!(drive.status().halted, Some(HaltReason::PersistFailed));
         let answers = drive.node.step(Input::Propose { ticket: 3, payload: payload(3) });
         assert!(answers.iter().any(|one| matches!(one, Output::Refused { ticket: 3, .. })));
-        disk.restart(CrashMode::LoseAll);
+        disk.crash_and_restart(CrashMode::LoseAll);
         let drive = TestDriver::start(&disk, settings(2), Journal::default()).unwrap();
         assert_eq!(drive.state().0, [1]);
     }
@@ -448,9 +448,9 @@ mod tests {
     ) -> Result<u32, String> {
         let mut rng = SeededRng::new(seed);
         let disk = MemDisk::new();
-        TestDriver::init(&disk, &settings(seed), &Journal::default()).unwrap();
+        TestDriver::bootstrap_cluster(&disk, &settings(seed), &Journal::default()).unwrap();
         if ignores_syncs {
-            disk.lie_about_syncs();
+            disk.ignore_syncs();
         }
         let mut acknowledged: Vec<u64> = Vec::new();
         let (mut next, mut stopped) = (1, 0);
@@ -469,11 +469,11 @@ mod tests {
                 return Err(format!("run {run}: twice or never proposed: {journal:?}"));
             }
             match point {
-                Some(point) => disk.crash_at(point, rng.below(4)),
-                None => disk.crash_after(rng.below(120)),
+                Some(point) => disk.arm_crash_point(point, rng.random_below(4)),
+                None => disk.crash_after_mutations(rng.random_below(120)),
             }
             for _ in 0..60 {
-                let group = next..next + 1 + rng.below(3);
+                let group = next..next + 1 + rng.random_below(3);
                 next = group.end;
                 let calls = group.map(|nr| Input::Propose { ticket: nr, payload: payload(nr) });
                 let outcome = drive.process_inputs(calls.chain([Input::Tick]));
@@ -497,7 +497,7 @@ mod tests {
                 CrashMode::KeepAll,
                 CrashMode::Random(rng.next_u64()),
             ];
-            disk.restart(stops[rng.below(4) as usize]);
+            disk.crash_and_restart(stops[rng.random_below(4) as usize]);
         }
         Ok(stopped)
     }
@@ -536,7 +536,10 @@ mod tests {
             for number in 0..50 {
                 drive.propose(number, payload(number + seed)).unwrap();
             }
-            disk.paths().into_iter().map(|path| (disk.content(&path), path)).collect::<Vec<_>>()
+            disk.paths()
+                .into_iter()
+                .map(|path| (disk.file_content(&path), path))
+                .collect::<Vec<_>>()
         };
         assert_eq!(contents(1), contents(1));
         assert_ne!(contents(1), contents(2));

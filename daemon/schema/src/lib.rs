@@ -1,4 +1,4 @@
-//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/schema.rs` uses them.
+//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/config_validation.rs` uses them.
 //!
 //! The `jsonschema` library is generic over the JSON type, so each crate that calls it compiles
 //! most of it again. This crate instantiates it once, at a lower optimisation level than the core
@@ -48,7 +48,7 @@ pub fn first_violation(
 ///
 /// # Errors
 /// The schema is invalid.
-pub fn first_violation_in(
+pub fn first_subschema_violation(
     schema: &Value,
     pointer: &str,
     value: &Value,
@@ -56,7 +56,8 @@ pub fn first_violation_in(
     let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
     let registry =
         registry.and_then(|registry| registry.prepare()).map_err(|_| InvalidJsonSchema)?;
-    let subschema = json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_fragment(pointer)) });
+    let subschema =
+        json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_uri_fragment(pointer)) });
     let checker = jsonschema::options().with_registry(&registry).build(&subschema);
     let found = find_violation(&checker.map_err(|_| InvalidJsonSchema)?, value);
     Ok(found.map(|JsonSchemaViolation { value_path: place, rule }| {
@@ -73,7 +74,7 @@ fn find_violation(checker: &jsonschema::Validator, value: &Value) -> Option<Json
 
 /// Encodes a JSON pointer as a URI fragment. All bytes except letters, digits and `/-._~` are
 /// percent-encoded.
-fn encode_fragment(pointer: &str) -> String {
+fn encode_uri_fragment(pointer: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
     pointer.bytes().fold(String::new(), |out, byte| match plain(byte) {
         true => out + char::from(byte).encode_utf8(&mut [0; 4]),

@@ -8,33 +8,33 @@
 //! The code is on the request path, so it returns errors and never panics. A node that is not the
 //! master redirects the caller without calling this module.
 
-pub mod audit;
-pub mod cache;
+pub mod audit_buffer;
+pub mod bearer_token;
+pub mod login_cache;
+pub mod login_throttle;
 pub mod password;
-pub mod throttle;
-pub mod token;
 
-pub use audit::AuditKind;
+pub use audit_buffer::AuditKind;
 pub use password::{PasswordError, check_imported_hash};
 
 use crate::local::certificate::is_user_name;
 use crate::local::keys::{ClusterKeys, KeyError};
 use crate::local::observation_spool::ObservationSpool;
-use crate::local::secret::Secret;
-use audit::AuditBuffer;
-use cache::{LoginCache, SingleFlightResult, VerifyResult};
+use crate::local::secret_wrapper::Secret;
+use audit_buffer::AuditBuffer;
+use bearer_token::{Claims, TokenError};
+use login_cache::{LoginCache, SingleFlightResult, VerifyResult};
+use login_throttle::{LoginThrottle, SourceNetwork};
 use password::{PasswordService, PasswordVerdict};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
-use throttle::{LoginThrottle, SourceNetwork};
-use tiebeam_core::expiry::Now;
-use tiebeam_core::observation;
+use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::node_observation;
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
-use tiebeamd_front::service::{AuthMethod, Caller, ClientCertificate, Credentials};
-use token::{Claims, TokenError};
+use tiebeamd_front::service_trait::{AuthMethod, Caller, ClientCertificate, Credentials};
 use tokio::sync::Semaphore;
 
 /// Retries of a caller whose source has too many logins in progress. They take 0.6 s together, so
@@ -73,21 +73,21 @@ pub struct Account {
 /// Looks up users in the latest applied State. All methods read from memory and never block.
 pub trait Users: Send + Sync {
     /// The user of that name.
-    fn account(&self, name: &str) -> Option<Account>;
+    fn account_by_name(&self, name: &str) -> Option<Account>;
     /// The user with that user id.
-    fn by_userid(&self, userid: u32) -> Option<Account>;
+    fn account_by_uid(&self, userid: u32) -> Option<Account>;
     /// The name of the user that a verified client certificate identifies. `None` for a node
     /// certificate.
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String>;
     /// Whether `user_logout` has revoked the token with this id.
-    fn token_revoked(&self, id: &str) -> bool;
+    fn is_token_revoked(&self, id: &str) -> bool;
     /// The current time, against which token expiry is checked.
     fn now(&self) -> Now;
     /// The cluster's feature level.
     fn feature_level(&self) -> u32;
     /// The last applied index, if the cluster supports recording the first audit event of a kind
     /// immediately.
-    fn applied(&self) -> Option<u64>;
+    fn audit_log_index(&self) -> Option<u64>;
 }
 
 /// The result of a successful authentication.
@@ -153,20 +153,20 @@ impl Authenticator {
             users,
             keys,
             passwords: PasswordService::new().map_err(|_| KeyError::Crypto("hash a password"))?,
-            cache: LoginCache::new(cache::ENTRIES_MAX)?,
-            audited: LoginCache::new(cache::ENTRIES_MAX)?,
+            cache: LoginCache::new(login_cache::ENTRIES_MAX)?,
+            audited: LoginCache::new(login_cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
             failures: Mutex::default(),
             logins: Mutex::default(),
             observations,
             started: Instant::now(),
-            os_name,
+            os_name: os_user_name,
             name_lookups: Arc::new(Semaphore::new(NAME_LOOKUPS_MAX)),
         })
     }
 
     /// The hasher, for jobs that set a password.
-    pub fn passwords(&self) -> &PasswordService {
+    pub fn password_service(&self) -> &PasswordService {
         &self.passwords
     }
 
@@ -216,10 +216,10 @@ impl Authenticator {
         let network = SourceNetwork::from_source(source);
         // An invalid user name is not stored, because it may be a password.
         let user = if is_user_name(user_input) { user_input } else { "" };
-        let account = self.users.account(user);
+        let account = self.users.account_by_name(user);
         let revision = account.as_ref().map_or(0, |account| account.credential_revision);
         let hash = account.as_ref().and_then(|account| account.hash.clone());
-        let key = self.cache.key(user, password.expose(), revision);
+        let key = self.cache.derive_cache_key(user, password.expose(), revision);
         let password = Arc::new(password);
         let mut rehash_wanted = false;
         let verify = || async {
@@ -248,12 +248,12 @@ impl Authenticator {
             }
         };
         let Some(account) = account else {
-            return Err(self.reject(user, &network, source, began).await);
+            return Err(self.reject_after_delay(user, &network, source, began).await);
         };
-        let follows_failures = self.flush_failures(user, source);
+        let follows_failures = self.record_preceding_failures(user, source);
         if verification != SingleFlightResult::Cached || follows_failures {
             lock(&self.throttle).clear_failures(user, &network);
-            self.audit(AuditKind::Login, user, source, Some(AuthMethod::Basic.name()));
+            self.record_audit_event(AuditKind::Login, user, source, Some(AuthMethod::Basic.name()));
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
         Ok(Login { rehash: rehash.map(Secret::new), ..new_login(account, AuthMethod::Basic) })
@@ -262,23 +262,25 @@ impl Authenticator {
     /// Returns whether this is the first login after failed ones. If so, records the failures
     /// immediately and ensures that the login gets its own record, because it may be a successful
     /// guess.
-    fn flush_failures(&self, user: &str, source: &str) -> bool {
-        let Some(failures) = lock(&self.failures).take_failures(user, source) else { return false };
-        self.spool_records(failures);
+    fn record_preceding_failures(&self, user: &str, source: &str) -> bool {
+        let Some(failures) = lock(&self.failures).take_login_failures(user, source) else {
+            return false;
+        };
+        self.spool_audit_records(failures);
         let earlier_logins = lock(&self.logins).close_window(AuditKind::Login, user, source);
-        self.spool_records(earlier_logins);
+        self.spool_audit_records(earlier_logins);
         true
     }
 
     /// Audits a failed login and waits for the throttle's delay.
-    async fn reject(
+    async fn reject_after_delay(
         &self,
         user: &str,
         network: &SourceNetwork,
         source: &str,
         began: Instant,
     ) -> Denied {
-        self.audit(AuditKind::LoginFailed, user, source, None);
+        self.record_audit_event(AuditKind::LoginFailed, user, source, None);
         let delay = lock(&self.throttle).record_failure(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
         Denied::Credentials
@@ -293,18 +295,18 @@ impl Authenticator {
         let began = Instant::now();
         let now = self.users.now();
         let mut account = None;
-        let verified = token::verify(
+        let verified = bearer_token::verify(
             &self.keys,
             token,
             now,
             |user| {
-                account = self.users.account(user).filter(|account| account.enabled);
+                account = self.users.account_by_name(user).filter(|account| account.enabled);
                 account.as_ref().map(|account| account.credential_revision)
             },
-            |id| self.users.token_revoked(id),
+            |id| self.users.is_token_revoked(id),
         );
         match (verified, account) {
-            (Ok(claims), Some(account)) if claims.is_valid_with(key, now) => {
+            (Ok(claims), Some(account)) if claims.accepts_session_key(key, now) => {
                 let ends_us = claims.expiry_us(now);
                 let mut login = new_login(account, AuthMethod::Bearer { token_id: claims.id });
                 login.caller.expires_us = Some(ends_us);
@@ -312,12 +314,12 @@ impl Authenticator {
             }
             // Throttle only tokens without a valid MAC, since they may be guesses. An expired or
             // revoked token is not a guess.
-            (Err(TokenError::Foreign), _) => {
-                Err(self.reject("", &SourceNetwork::from_source(source), source, began).await)
-            }
+            (Err(TokenError::Foreign), _) => Err(self
+                .reject_after_delay("", &SourceNetwork::from_source(source), source, began)
+                .await),
             (_, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
-                self.audit(AuditKind::LoginFailed, &user, source, Some(BEARER));
+                self.record_audit_event(AuditKind::LoginFailed, &user, source, Some(BEARER));
                 Err(Denied::Credentials)
             }
         }
@@ -332,12 +334,12 @@ impl Authenticator {
             return Err(Denied::Credentials);
         };
         let via = AuthMethod::Certificate { subject: certificate.subject.clone() };
-        let account = self.users.account(&user).filter(|account| account.enabled);
+        let account = self.users.account_by_name(&user).filter(|account| account.enabled);
         let Some(account) = account else {
-            self.audit(AuditKind::LoginFailed, &user, source, Some(via.name()));
+            self.record_audit_event(AuditKind::LoginFailed, &user, source, Some(via.name()));
             return Err(Denied::Credentials);
         };
-        self.audit_once(&account, &via, source);
+        self.audit_login_once(&account, &via, source);
         Ok(new_login(account, via))
     }
 
@@ -345,9 +347,9 @@ impl Authenticator {
         let via = AuthMethod::Unix { uid, pid };
         let account = if uid == 0 {
             // The machine's root is always the cluster's root, regardless of `login_enabled`.
-            self.users.account(ROOT)
+            self.users.account_by_name(ROOT)
         } else {
-            match self.users.by_userid(uid).filter(|account| account.enabled) {
+            match self.users.account_by_uid(uid).filter(|account| account.enabled) {
                 Some(account) => {
                     let name = self.lookup_os_name(uid).await?;
                     Some(account).filter(|account| name.as_ref() == Some(&account.name))
@@ -356,10 +358,10 @@ impl Authenticator {
             }
         };
         let Some(account) = account else {
-            self.audit(AuditKind::Denied, "", source, Some(via.name()));
+            self.record_audit_event(AuditKind::Denied, "", source, Some(via.name()));
             return Err(Denied::NoUser);
         };
-        self.audit_once(&account, &via, source);
+        self.audit_login_once(&account, &via, source);
         Ok(new_login(account, via))
     }
 
@@ -390,37 +392,37 @@ impl Authenticator {
     ) -> Result<(Secret<String>, Claims), TokenError> {
         let Caller { user, credential_revision, .. } = &login.caller;
         let level = self.users.feature_level();
-        token::issue(&self.keys, user, *credential_revision, self.users.now(), level, ttl_s)
+        bearer_token::issue(&self.keys, user, *credential_revision, self.users.now(), level, ttl_s)
     }
 
     /// Decodes a token that is about to be revoked. State stores its id until the token expires.
     ///
     /// # Errors
     /// The token was not issued by this cluster.
-    pub fn read_token(&self, token: &Secret<String>) -> Result<Claims, TokenError> {
-        token::decode_token(&self.keys, token.expose())
+    pub fn decode_token_claims(&self, token: &Secret<String>) -> Result<Claims, TokenError> {
+        bearer_token::decode_token(&self.keys, token.expose())
     }
 
     /// Audits a denied call. `object` is the method, job or path.
     pub fn audit_denial(&self, user: &str, source: &str, object: &str) {
-        self.audit(AuditKind::Denied, user, source, Some(object));
+        self.record_audit_event(AuditKind::Denied, user, source, Some(object));
     }
 
     /// Audits a login that failed outside [`Authenticator::login`], with a wrong one-time secret.
     pub fn audit_failed_login(&self, user: &str, source: &str) {
-        self.audit(AuditKind::LoginFailed, user, source, None);
+        self.record_audit_event(AuditKind::LoginFailed, user, source, None);
     }
 
     /// Audits a login with a console code. `user` is `None` if the code was wrong.
     pub async fn audit_code_login(&self, user: Option<&str>, source: &str) {
         let kind = if user.is_some() { AuditKind::Login } else { AuditKind::LoginFailed };
-        self.audit(kind, user.unwrap_or_default(), source, Some("code"));
+        self.record_audit_event(kind, user.unwrap_or_default(), source, Some("code"));
         self.wait_for_audit_sync().await;
     }
 
     /// Audits a join attempt with a wrong token, and delays it like a wrong password.
     pub async fn reject_join(&self, source: &str) {
-        self.audit(AuditKind::LoginFailed, "", source, Some("join"));
+        self.record_audit_event(AuditKind::LoginFailed, "", source, Some("join"));
         let delay = lock(&self.throttle).record_failure(
             "",
             &SourceNetwork::from_source(source),
@@ -431,7 +433,7 @@ impl Authenticator {
 
     /// Audits an auditor's read of the record of another user's job.
     pub fn audit_record_read(&self, user: &str, source: &str, job: &str) {
-        self.audit(AuditKind::AuditorRead, user, source, Some(job));
+        self.record_audit_event(AuditKind::AuditorRead, user, source, Some(job));
     }
 
     /// Moves the audit records whose window has ended to the observation spool. At shutdown, `all`
@@ -440,31 +442,39 @@ impl Authenticator {
         let now_ms = self.now_ms();
         for collection in [&self.logins, &self.failures] {
             let mut collection = lock(collection);
-            let records = if all { collection.drain_all() } else { collection.drain(now_ms) };
+            let records =
+                if all { collection.drain_all() } else { collection.drain_due_records(now_ms) };
             drop(collection);
-            self.spool_records(records);
+            self.spool_audit_records(records);
         }
     }
 
-    fn spool_records(&self, records: Vec<AuditRecord>) {
+    fn spool_audit_records(&self, records: Vec<AuditRecord>) {
         for mut record in records {
             // Move `after` to the spool's row, because a record must not have this field below
             // feature level 3.
             let after = record.after.take().unwrap_or_default();
-            drop(self.observations.add(after, vec![observation::Observation::Access(record)]));
+            drop(
+                self.observations.append_observations(
+                    after,
+                    vec![node_observation::Observation::Access(record)],
+                ),
+            );
         }
     }
 
-    fn audit(&self, kind: AuditKind, user: &str, source: &str, object: Option<&str>) {
+    fn record_audit_event(&self, kind: AuditKind, user: &str, source: &str, object: Option<&str>) {
         let collection = if kind == AuditKind::Login { &self.logins } else { &self.failures };
-        let (after, is_user) = (self.users.applied(), self.users.account(user).is_some());
-        let (at, context) = ((self.now_ms(), wall_time()), audit::AuditContext { after, is_user });
-        let first = lock(collection).add(kind, user, source, object, at, context);
-        self.spool_records(first.into_iter().collect());
+        let (after, is_user) =
+            (self.users.audit_log_index(), self.users.account_by_name(user).is_some());
+        let (at, context) =
+            ((self.now_ms(), wall_time()), audit_buffer::AuditContext { after, is_user });
+        let first = lock(collection).add_event(kind, user, source, object, at, context);
+        self.spool_audit_records(first.into_iter().collect());
     }
 
     /// Audits a login method that accompanies every request, at most once per cache lifetime.
-    fn audit_once(&self, account: &Account, via: &AuthMethod, source: &str) {
+    fn audit_login_once(&self, account: &Account, via: &AuthMethod, source: &str) {
         // A local source includes the pid, so each process would otherwise count as a new source.
         let is_local = matches!(via, AuthMethod::Unix { .. });
         let network = if is_local {
@@ -473,11 +483,12 @@ impl Authenticator {
             SourceNetwork::from_source(source)
         };
         let origin = format!("{}\0{network:?}", via.name());
-        let key = self.audited.key(&account.name, &origin, account.credential_revision);
+        let key =
+            self.audited.derive_cache_key(&account.name, &origin, account.credential_revision);
         let now_ms = self.now_ms();
         if !self.audited.contains(&key, now_ms) {
             self.audited.insert(key, now_ms);
-            self.audit(AuditKind::Login, &account.name, source, Some(via.name()));
+            self.record_audit_event(AuditKind::Login, &account.name, source, Some(via.name()));
         }
     }
 
@@ -535,7 +546,7 @@ fn wall_time() -> Time {
     Time(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
-fn os_name(uid: u32) -> Option<String> {
+fn os_user_name(uid: u32) -> Option<String> {
     nix::unistd::User::from_uid(uid.into()).ok().flatten().map(|user| user.name)
 }
 

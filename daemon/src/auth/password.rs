@@ -5,7 +5,7 @@
 //! half of the cores hashing at once. An unknown user costs as much as an existing one. The module
 //! never reads State. It is on the request path, so it returns errors and never panics.
 
-use crate::local::secret::Secret;
+use crate::local::secret_wrapper::Secret;
 use argon2::{
     Argon2, PasswordHasher, PasswordVerifier,
     password_hash::phc::{Output, PasswordHash, Salt},
@@ -28,7 +28,7 @@ const COST: Argon2Cost = Argon2Cost { memory_kib: 19 * 1024, passes: 2, lanes: 1
 /// The maximum cost of an imported hash, which takes about 0.3 s on one core.
 const COST_MAX: Argon2Cost = Argon2Cost { memory_kib: 128 * 1024, passes: 4, lanes: 4 };
 /// The allowed rounds of an imported crypt hash, from glibc's minimum to about 0.8 s on one core.
-/// Ansible's `password_hash` uses 656,000. The first login replaces the hash with argon2id.
+/// Ansible's `hash_password_param` uses 656,000. The first login replaces the hash with argon2id.
 const ROUNDS: std::ops::RangeInclusive<u32> = sha_crypt::Params::ROUNDS_MIN..=800_000;
 /// Maximum wait for a hashing slot, chosen so that a login is answered within 2 s.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -159,7 +159,7 @@ async fn run_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(|_| PasswordError::Compute)
 }
 
-fn argon2() -> Result<Argon2<'static>, PasswordError> {
+fn new_argon2_hasher() -> Result<Argon2<'static>, PasswordError> {
     let Argon2Cost { memory_kib: memory, passes, lanes } = COST;
     let params = argon2::Params::new(memory, passes, lanes, None);
     let params = params.map_err(|_| PasswordError::Compute)?;
@@ -167,7 +167,7 @@ fn argon2() -> Result<Argon2<'static>, PasswordError> {
 }
 
 fn hash_blocking(password: &[u8]) -> Result<String, PasswordError> {
-    let hash = argon2()?.hash_password(password).map_err(|_| PasswordError::Compute)?;
+    let hash = new_argon2_hasher()?.hash_password(password).map_err(|_| PasswordError::Compute)?;
     Ok(hash.to_string())
 }
 
@@ -192,7 +192,7 @@ fn verify_blocking(password: &str, hash: Option<&str>, dummy: &str) -> PasswordV
     let is_known = parsed.is_some();
     let right = match parsed.or_else(|| parse_hash(dummy).ok()) {
         Some(ParsedHash::Argon2(hash)) => {
-            argon2().is_ok_and(|argon2| argon2.verify_password(bytes, &*hash).is_ok())
+            new_argon2_hasher().is_ok_and(|argon2| argon2.verify_password(bytes, &*hash).is_ok())
         }
         Some(ParsedHash::Crypt { sha512, rounds, salt, digest }) => {
             let computed = crypt_digest(sha512, rounds, salt, bytes);
@@ -245,13 +245,13 @@ fn parse_argon2(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
     for (name, min, max) in bounds {
         let found =
             hash.params.get_decimal(name).ok_or(PasswordError::Form("it lacks m, t or p"))?;
-        check_bounds(name, found.into(), min.into(), max.into())?;
+        check_hash_parameter(name, found.into(), min.into(), max.into())?;
     }
     let length = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
     let salt = hash.salt.as_ref().ok_or(PasswordError::Form("it has no salt"))?;
     let output = hash.hash.as_ref().ok_or(PasswordError::Form("it has no hash"))?;
-    check_bounds("salt", length(Salt::as_ref(salt).len()), 8, 64)?;
-    check_bounds("hash", length(Output::as_bytes(output).len()), 16, 64)?;
+    check_hash_parameter("salt", length(Salt::as_ref(salt).len()), 8, 64)?;
+    check_hash_parameter("hash", length(Output::as_bytes(output).len()), 16, 64)?;
     Ok(ParsedHash::Argon2(Box::new(hash)))
 }
 
@@ -264,8 +264,8 @@ fn check_yescrypt(rest: &str) -> Result<(), PasswordError> {
         params.parse().map_err(|_| PasswordError::Form("its parameters cannot be read"))?;
     // Convert to KiB, as for argon2id. Yescrypt uses 128 * N * r bytes.
     let memory = params.n().saturating_mul(params.r().into()) / 8;
-    check_bounds("memory in KiB", memory, 1024, COST_MAX.memory_kib.into())?;
-    check_bounds("p", params.p().into(), 1, COST_MAX.lanes.into())?;
+    check_hash_parameter("memory in KiB", memory, 1024, COST_MAX.memory_kib.into())?;
+    check_hash_parameter("p", params.p().into(), 1, COST_MAX.lanes.into())?;
     let is_text = |text: &str| text.bytes().all(|b| CRYPT_ALPHABET.contains(&b));
     if salt.is_empty()
         || salt.len() > 86
@@ -289,7 +289,7 @@ fn parse_crypt(rest: &str, sha512: bool) -> Result<ParsedHash<'_>, PasswordError
         }
         None => (sha_crypt::Params::RECOMMENDED_ROUNDS.into(), rest),
     };
-    check_bounds("rounds", rounds, (*ROUNDS.start()).into(), (*ROUNDS.end()).into())?;
+    check_hash_parameter("rounds", rounds, (*ROUNDS.start()).into(), (*ROUNDS.end()).into())?;
     let rounds = u32::try_from(rounds).map_err(|_| PasswordError::Form("too many rounds"))?;
     let (salt, digest) = rest.split_once('$').ok_or(PasswordError::Form("it has no hash"))?;
     let salt_fits = |b: u8| b.is_ascii_graphic() && b != b':';
@@ -303,7 +303,12 @@ fn parse_crypt(rest: &str, sha512: bool) -> Result<ParsedHash<'_>, PasswordError
     Ok(ParsedHash::Crypt { sha512, rounds, salt, digest })
 }
 
-fn check_bounds(name: &'static str, found: u64, min: u64, max: u64) -> Result<(), PasswordError> {
+fn check_hash_parameter(
+    name: &'static str,
+    found: u64,
+    min: u64,
+    max: u64,
+) -> Result<(), PasswordError> {
     if (min..=max).contains(&found) {
         Ok(())
     } else {

@@ -17,7 +17,7 @@ struct FakeUserStore {
 }
 
 impl Users for FakeUserStore {
-    fn account(&self, name: &str) -> Option<Account> {
+    fn account_by_name(&self, name: &str) -> Option<Account> {
         let account = |enabled, hash: Option<&str>, userid| Account {
             name: name.to_owned(),
             enabled,
@@ -35,10 +35,10 @@ impl Users for FakeUserStore {
         }
     }
 
-    fn by_userid(&self, userid: u32) -> Option<Account> {
+    fn account_by_uid(&self, userid: u32) -> Option<Account> {
         ["alice", "mallory", "root"]
             .iter()
-            .filter_map(|name| self.account(name))
+            .filter_map(|name| self.account_by_name(name))
             .find(|account| account.userid == Some(userid))
     }
 
@@ -46,19 +46,19 @@ impl Users for FakeUserStore {
         certificate.common_name.clone()
     }
 
-    fn token_revoked(&self, id: &str) -> bool {
+    fn is_token_revoked(&self, id: &str) -> bool {
         lock(&self.revoked).iter().any(|revoked| revoked == id)
     }
 
     fn feature_level(&self) -> u32 {
-        tiebeam_core::level::SUPPORTED
+        tiebeam_core::feature_level::SUPPORTED
     }
 
     fn now(&self) -> Now {
         Now { clock_us: self.now_us.load(Ordering::Relaxed), wall: Time(0) }
     }
 
-    fn applied(&self) -> Option<u64> {
+    fn audit_log_index(&self) -> Option<u64> {
         None
     }
 }
@@ -68,7 +68,7 @@ async fn new_authenticator() -> (Arc<FakeUserStore>, Authenticator) {
     let hash = passwords.hash(Arc::new(Secret::new("s3cret".to_owned()))).await.expect("hash");
     let users = Arc::new(FakeUserStore { hash, ..FakeUserStore::default() });
     let keys = Arc::new(ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}")));
-    let folder = tiebeamd_store::durable::scratch::ScratchFolder::new();
+    let folder = tiebeamd_store::durable_file::scratch::ScratchFolder::new();
     let observations = Arc::new(ObservationSpool::open(folder.path()));
     let mut auth =
         Authenticator::new(users.clone(), keys, observations).unwrap_or_else(|e| panic!("{e}"));
@@ -104,7 +104,7 @@ async fn login_denial(
 fn take_audit_records(auth: &Authenticator) -> Vec<(String, Option<String>, u64)> {
     auth.flush_audit(true);
     let records = auth.observations.next_access_batch();
-    auth.observations.acknowledge_access(&records);
+    auth.observations.drop_reported_access_rows(&records);
     records.into_iter().map(|(_, r)| (r.audit, r.user, r.count)).collect()
 }
 
@@ -174,11 +174,11 @@ async fn a_correct_password_is_cached_until_the_revision_changes() {
 #[tokio::test]
 async fn a_changed_password_is_not_accepted_from_the_cache() {
     let (_, auth) = new_authenticator().await;
-    let key = auth.cache.key("alice", "old password", 0);
+    let key = auth.cache.derive_cache_key("alice", "old password", 0);
     auth.cache.insert(key, auth.now_ms());
     assert!(auth.login(basic("alice", "old password"), "10.0.0.7:1").await.is_ok());
     let (users, auth) = self::new_authenticator().await;
-    let key = auth.cache.key("alice", "old password", 0);
+    let key = auth.cache.derive_cache_key("alice", "old password", 0);
     auth.cache.insert(key, auth.now_ms());
     users.revision.store(1, Ordering::Relaxed);
     let denied = auth.login(basic("alice", "old password"), "10.0.0.7:1").await;
@@ -205,7 +205,7 @@ async fn a_token_is_valid_until_expiry_revocation_or_a_credential_change() {
     let by_token = auth.login(bearer(), "10.0.0.8:1").await.expect("alice");
     let by_this = AuthMethod::Bearer { token_id: claims.id.clone() };
     assert_eq!((by_token.caller.via, by_token.caller.expires_us), (by_this, Some(60_000_000)));
-    assert_eq!(auth.read_token(&token).expect("ours"), claims);
+    assert_eq!(auth.decode_token_claims(&token).expect("ours"), claims);
 
     let denied = |result: Result<Login, Denied>| result.err() == Some(Denied::Credentials);
     users.revision.store(1, Ordering::Relaxed);
@@ -281,6 +281,6 @@ async fn a_hung_directory_server_blocks_at_most_two_threads() {
 
 #[tokio::test]
 async fn os_name_resolves_real_uids() {
-    assert_eq!(os_name(0).as_deref(), Some("root"));
-    assert_eq!(os_name(4_000_000_001), None);
+    assert_eq!(os_user_name(0).as_deref(), Some("root"));
+    assert_eq!(os_user_name(4_000_000_001), None);
 }

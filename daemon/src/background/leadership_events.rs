@@ -1,14 +1,14 @@
 //! Records elections and member failures as events. Every node tracks them, so that the next master
 //! can continue.
 
-use super::members::reconcile::request_facts;
-use super::observations;
+use super::membership::membership_loop::request_facts;
+use super::observation_sender;
 use crate::engine::Engine;
-use crate::local::clock::wall_now;
+use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tiebeam_core::member::RaftId;
-use tiebeam_core::observation::{CLOCK_SLACK_US, ObservedEvent};
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::node_observation::{CLOCK_SLACK_US, ObservedEvent};
 use tiebeam_proto::time::{Time, rounded_s};
 
 /// Time without contact after which a member is reported as `silent`.
@@ -42,7 +42,7 @@ pub struct LeadershipTracker {
     outages: BTreeMap<u64, MemberOutage>,
 }
 
-fn member_event(kind: &str, member: u64, reason: impl ToString, text: String) -> ObservedEvent {
+fn new_member_event(kind: &str, member: u64, reason: impl ToString, text: String) -> ObservedEvent {
     let (node, reason) = (Some(RaftId(member).node()), Some(reason.to_string()));
     ObservedEvent {
         event: kind.to_owned(),
@@ -59,7 +59,7 @@ pub fn clock_step_event(engine: &Engine, step_us: i64) -> ObservedEvent {
     let (direction, seconds) =
         (if step_us > 0 { "ahead" } else { "back" }, rounded_s(step_us).abs());
     let text = format!("the master's clock was set {direction} by {seconds} s");
-    member_event("clock_step", engine.cluster.raft_id, step_us, text)
+    new_member_event("clock_step", engine.cluster.raft_id, step_us, text)
 }
 
 /// The time since this process last heard from a member.
@@ -69,12 +69,12 @@ fn time_since_contact(engine: &Engine, member: u64) -> Duration {
 
 impl LeadershipTracker {
     /// Whether this node has won an election and is not the master yet.
-    pub fn is_about_to_lead(&self) -> bool {
+    pub fn is_becoming_master(&self) -> bool {
         self.elected.is_some()
     }
 
     /// Polls the role and the members once. On the master, it records the resulting events.
-    pub async fn step(&mut self, engine: &Engine) {
+    pub async fn poll_and_record_events(&mut self, engine: &Engine) {
         let (role, applied) = (*engine.role.borrow(), engine.applied.state().applied);
         let is_master = role.leads && engine.is_master();
         let is_new = role.leads && self.term != role.term;
@@ -85,12 +85,12 @@ impl LeadershipTracker {
         }
         if let Some(elected) = self.elected.take() {
             self.term = role.term;
-            self.report_election(engine, role.was_transferred, elected).await;
+            self.record_election_events(engine, role.was_transferred, elected).await;
         }
         if is_master {
             for (member, stop_reason) in engine.cluster.stop_notices.take_failed() {
-                let stopped = member_event("stopped", member, "failed", stop_reason.why);
-                observations::spool_event_after(
+                let stopped = new_member_event("stopped", member, "failed", stop_reason.why);
+                observation_sender::spool_event_after(
                     engine,
                     self.last_applied,
                     ObservedEvent { time: stop_reason.time, ..stopped },
@@ -98,20 +98,23 @@ impl LeadershipTracker {
             }
         }
         for event in self.outage_events(engine).into_iter().filter(|_| is_master) {
-            observations::spool_event(engine, event);
+            observation_sender::spool_event(engine, event);
         }
         engine.cluster.stop_notices.remove_stale(|member| time_since_contact(engine, member));
         (self.last_leader, self.last_applied) = (role.leader, applied);
     }
 
-    async fn report_election(&mut self, engine: &Engine, was_handed: bool, time: Time) {
+    async fn record_election_events(&mut self, engine: &Engine, was_handed: bool, time: Time) {
         let (cluster, applied) = (&engine.cluster, engine.applied.state().applied);
         let (reason, text) = self.election_reason(engine, was_handed);
         let before = self.last_leader.filter(|before| *before != cluster.raft_id);
         let other = before.map(|before| RaftId(before).node());
-        let master =
-            ObservedEvent { other, time, ..member_event("master", cluster.raft_id, reason, text) };
-        observations::spool_event_after(engine, self.last_applied, master);
+        let master = ObservedEvent {
+            other,
+            time,
+            ..new_member_event("master", cluster.raft_id, reason, text)
+        };
+        observation_sender::spool_event_after(engine, self.last_applied, master);
         let Some((before, node)) = before.zip(other) else { return };
         if reason == "silent" {
             self.track_outage(engine, before);
@@ -126,9 +129,10 @@ impl LeadershipTracker {
                 .into_iter()
                 .for_each(|us| cluster.clocks.record_reading(node, us));
         }
-        if let Some(step_us) = cluster.clocks.ahead_of(node).filter(|us| us.abs() > CLOCK_SLACK_US)
+        if let Some(step_us) =
+            cluster.clocks.offset_from_node_us(node).filter(|us| us.abs() > CLOCK_SLACK_US)
         {
-            observations::spool_event_after(
+            observation_sender::spool_event_after(
                 engine,
                 applied,
                 ObservedEvent { time, ..clock_step_event(engine, step_us) },
@@ -147,7 +151,9 @@ impl LeadershipTracker {
         match cluster.stop_notices.get(before) {
             Some(words) if words.why.is_empty() => ("stopped", format!("{name} was stopped")),
             Some(words) => ("failed", format!("{name} stopped: {}", words.why)),
-            None if cluster.has_left(before) => ("stopped", format!("{name} was stopped")),
+            None if cluster.has_announced_shutdown(before) => {
+                ("stopped", format!("{name} was stopped"))
+            }
             None if was_handed => ("handed_over", format!("{name} handed over")),
             None => ("silent", format!("{name} was silent")),
         }
@@ -174,16 +180,16 @@ impl LeadershipTracker {
                 self.outages.get(&member).is_some_and(|one| silence < one.noticed_at.elapsed());
             if is_back && let Some(MemberOutage { since, .. }) = self.outages.remove(&member) {
                 let seconds = rounded_s(wall_now().0 - since.0).max(0);
-                events.push(member_event(
+                events.push(new_member_event(
                     "back",
                     member,
                     seconds,
                     format!("silent for {seconds} s"),
                 ));
-            } else if silence >= SILENT_AFTER && !cluster.has_left(member) {
+            } else if silence >= SILENT_AFTER && !cluster.has_announced_shutdown(member) {
                 let MemberOutage { since, is_reported, .. } = self.track_outage(engine, member);
                 if !std::mem::replace(is_reported, true) {
-                    events.push(member_event(
+                    events.push(new_member_event(
                         "silent",
                         member,
                         *since,

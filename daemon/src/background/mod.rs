@@ -2,16 +2,16 @@
 //! of outputs and images, events, feeds and health.
 
 pub mod certificates;
-pub mod disk_space;
-pub mod events;
-pub mod feeds;
-mod hand_edit;
+pub mod cluster_yaml;
+pub mod disk_space_monitor;
+pub mod event_detection;
 pub mod health;
-pub mod images;
+pub mod history_retention;
+pub mod image_replication;
 mod leadership_events;
-pub mod members;
+mod manual_edit_diff;
+pub mod membership;
 pub mod node_notices;
-pub mod observations;
-pub mod outputs;
-pub mod publish;
-pub mod retention;
+pub mod notification_feeds;
+pub mod observation_sender;
+pub mod output_replication;

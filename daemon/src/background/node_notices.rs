@@ -5,11 +5,11 @@
 //! callers detect the conditions, and this module only sends the notices.
 
 use crate::engine::Engine;
-use crate::engine::propose::propose_via_master;
+use crate::engine::propose_to_master::propose_via_master;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::node_notice::Notice;
-use tiebeam_core::proposal::Body;
+use tiebeam_core::raft_proposal::Body;
 
 /// The number of attempts to report a hand edit, and the pause between them.
 const TRIES: u32 = 60;

@@ -10,12 +10,12 @@
 //! signing certificates. `clock_accept` clears the suspicion. State then stores the accepted offset
 //! until the clock is correct again.
 
-use crate::local::clock::wall_now;
+use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tiebeam_core::State;
-use tiebeam_core::observation::CLOCK_SLACK_US;
+use tiebeam_core::node_observation::CLOCK_SLACK_US;
 use tiebeam_proto::time::Time;
 
 /// A clock with a larger offset than this is suspect.
@@ -55,23 +55,24 @@ impl ClockSkewMonitor {
 
     /// The warnings about suspect clocks, this node's first.
     pub fn warnings(&self, state: &State) -> Vec<String> {
-        self.suspects(state, wall_now().0).into_iter().map(|one| one.text).collect()
+        self.suspect_clocks(state, wall_now().0).into_iter().map(|one| one.text).collect()
     }
 
     /// The suspect clocks, given that this node's wall clock reads `wall_us`.
-    fn suspects(&self, state: &State, wall_us: i64) -> Vec<SuspectClock> {
+    fn suspect_clocks(&self, state: &State, wall_us: i64) -> Vec<SuspectClock> {
         let own_us = wall_us.saturating_sub(self.monotonic_us());
         let stepped_us = own_us.saturating_sub(self.started_us);
-        suspects(state, self.own, &self.ahead_us(state, own_us), stepped_us)
+        find_suspect_clocks(state, self.own, &self.member_offsets_us(state, own_us), stepped_us)
     }
 
     /// Estimates how far this node's clock is ahead of the true time, in microseconds, even if the
     /// offset is too small to be suspect. An accepted clock counts as correct.
-    pub fn error_us(&self, state: &State) -> i64 {
+    pub fn own_clock_error_us(&self, state: &State) -> i64 {
         let is_accepted =
             state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
-        let others = self.ahead_us(state, wall_now().0.saturating_sub(self.monotonic_us()));
-        let error = median(state, &others).map(i64::saturating_neg);
+        let others =
+            self.member_offsets_us(state, wall_now().0.saturating_sub(self.monotonic_us()));
+        let error = median_voter_offset(state, &others).map(i64::saturating_neg);
         let error = error.filter(|us| !is_accepted && us.saturating_abs() > CLOCK_SLACK_US);
         self.suspect_offset_us(state).or(error).unwrap_or(0)
     }
@@ -81,15 +82,16 @@ impl ClockSkewMonitor {
     /// suspended.
     pub fn wall_for_expiry(&self, state: &State) -> Time {
         let wall_us = wall_now().0;
-        let others = self.ahead_us(state, wall_us.saturating_sub(self.monotonic_us()));
+        let others = self.member_offsets_us(state, wall_us.saturating_sub(self.monotonic_us()));
         let is_accepted =
             state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
-        let behind_us = median(state, &others).filter(|us| !is_accepted && *us < -CLOCK_SLACK_US);
+        let behind_us =
+            median_voter_offset(state, &others).filter(|us| !is_accepted && *us < -CLOCK_SLACK_US);
         Time(wall_us.saturating_add(behind_us.unwrap_or(0)))
     }
 
     /// Each member's clock offset from this node's, whose wall clock at `started` is `own_us`.
-    fn ahead_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
+    fn member_offsets_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
         let mut ahead_us = lock(&self.baselines_us).clone();
         ahead_us.retain(|node, _| *node != self.own && state.members.contains_key(node));
         ahead_us.values_mut().for_each(|begun_us| *begun_us = begun_us.saturating_sub(own_us));
@@ -98,7 +100,7 @@ impl ClockSkewMonitor {
     }
 
     /// Logs the warnings if their number has changed.
-    pub fn log_changes(&self, state: &State) {
+    pub fn log_changed_warnings(&self, state: &State) {
         let (now, mut reported) = (self.warnings(state), lock(&self.reported));
         // Compare only the counts, because the offsets in the messages keep changing.
         if now.len() != reported.len() {
@@ -122,13 +124,13 @@ impl ClockSkewMonitor {
 
     /// By how many microseconds this node's own clock is off, if it is suspect.
     pub fn suspect_offset_us(&self, state: &State) -> Option<i64> {
-        let suspects = self.suspects(state, wall_now().0);
+        let suspects = self.suspect_clocks(state, wall_now().0);
         suspects.into_iter().find(|one| one.node == self.own).map(|one| one.off_us)
     }
 
     /// How far this node's wall clock is ahead of another node's, in microseconds, or `None` if
     /// that node has not reported yet. The result includes the message latency.
-    pub fn ahead_of(&self, node: u32) -> Option<i64> {
+    pub fn offset_from_node_us(&self, node: u32) -> Option<i64> {
         if node == self.own {
             return Some(0);
         }
@@ -165,7 +167,7 @@ fn exceeds_tolerance(state: &State, node: u32, off_us: i64) -> bool {
 }
 
 /// The median of the voters' clocks, if enough of them are known.
-fn median(state: &State, ahead_us: &BTreeMap<u32, i64>) -> Option<i64> {
+fn median_voter_offset(state: &State, ahead_us: &BTreeMap<u32, i64>) -> Option<i64> {
     let voters = state.voters().filter_map(|(node, _)| ahead_us.get(&node).copied());
     let mut voters: Vec<i64> = voters.collect();
     voters.sort_unstable();
@@ -174,13 +176,13 @@ fn median(state: &State, ahead_us: &BTreeMap<u32, i64>) -> Option<i64> {
 }
 
 /// Finds the suspect clocks. `ahead_us` must include this node, with offset 0.
-fn suspects(
+fn find_suspect_clocks(
     state: &State,
     own: u32,
     ahead_us: &BTreeMap<u32, i64>,
     stepped_us: i64,
 ) -> Vec<SuspectClock> {
-    let Some(median) = median(state, ahead_us) else {
+    let Some(median) = median_voter_offset(state, ahead_us) else {
         let text = format!("{OWN_PREFIX} stepped by {} s", stepped_us / 1_000_000);
         let own = SuspectClock { node: own, off_us: stepped_us, text };
         return Vec::from_iter(exceeds_tolerance(state, own.node, stepped_us).then_some(own));
@@ -211,7 +213,7 @@ fn suspects(
 mod tests {
     use super::*;
     use tiebeam_core::node_notice::ClockOffsets;
-    use tiebeam_core::state::Member;
+    use tiebeam_core::replicated_state::Member;
 
     fn texts(found: Vec<SuspectClock>) -> Vec<String> {
         found.into_iter().map(|one| one.text).collect()
@@ -237,7 +239,7 @@ mod tests {
         let clocks = |others: &[(u32, i64)]| {
             let mut all: BTreeMap<u32, i64> = others.iter().copied().collect();
             all.insert(11, 0);
-            texts(suspects(&three, 11, &all, 0))
+            texts(find_suspect_clocks(&three, 11, &all, 0))
         };
         assert!(clocks(&[(12, 59_000_000), (13, -1_000)]).is_empty());
         let other = clocks(&[(12, 10 * YEAR_US), (13, 1_000)]);
@@ -252,26 +254,32 @@ mod tests {
     #[test]
     fn clock_step_is_suspect_with_fewer_than_three_voters() {
         let (two, own) = (state(&[11, 12]), BTreeMap::from([(11, 0), (12, YEAR_US)]));
-        assert!(suspects(&two, 11, &own, 59_000_000).is_empty());
-        let stepped = |us| texts(suspects(&two, 11, &own, us));
+        assert!(find_suspect_clocks(&two, 11, &own, 59_000_000).is_empty());
+        let stepped = |us| texts(find_suspect_clocks(&two, 11, &own, us));
         assert!(stepped(61_000_000)[0].contains("stepped by 61 s"));
         assert!(stepped(-61_000_000)[0].contains("stepped by -61 s"));
         let one = BTreeMap::from([(11, 0)]);
-        assert!(suspects(&state(&[11, 12, 13]), 11, &one, 0).is_empty(), "nobody was heard yet");
+        assert!(
+            find_suspect_clocks(&state(&[11, 12, 13]), 11, &one, 0).is_empty(),
+            "nobody was heard yet"
+        );
     }
 
     #[test]
     fn accepted_clock_is_trusted_until_its_offset_changes() {
         let mut three = state(&[11, 12, 13]);
         let others = BTreeMap::from([(11, 0), (12, -YEAR_US), (13, -YEAR_US)]);
-        assert_eq!(suspects(&three, 11, &others, 0)[0].off_us, YEAR_US);
+        assert_eq!(find_suspect_clocks(&three, 11, &others, 0)[0].off_us, YEAR_US);
         let note = |accepted_us| ClockOffsets { accepted_us: Some(accepted_us), suspect_s: None };
         three.clocks.insert(11, note(YEAR_US + 59_000_000));
-        assert!(suspects(&three, 11, &others, 0).is_empty());
+        assert!(find_suspect_clocks(&three, 11, &others, 0).is_empty());
         three.clocks.insert(11, note(YEAR_US + 61_000_000));
-        assert_eq!(suspects(&three, 11, &others, 0).len(), 1);
+        assert_eq!(find_suspect_clocks(&three, 11, &others, 0).len(), 1);
         let right = BTreeMap::from([(11, 0), (12, 0), (13, 0)]);
-        assert!(suspects(&three, 11, &right, 0).is_empty(), "one that was put right is right");
+        assert!(
+            find_suspect_clocks(&three, 11, &right, 0).is_empty(),
+            "one that was put right is right"
+        );
     }
 
     #[test]
@@ -297,18 +305,21 @@ mod tests {
         let now_us = wall_now().0;
         clocks.record_reading(12, now_us);
         clocks.record_reading(13, now_us);
-        let found = clocks.suspects(&three, now_us + YEAR_US);
+        let found = clocks.suspect_clocks(&three, now_us + YEAR_US);
         assert_eq!(found.iter().map(|one| one.node).collect::<Vec<_>>(), [11]);
         assert!(found[0].off_us > YEAR_US - SUSPECT_US);
-        assert!(clocks.suspects(&three, now_us).is_empty());
+        assert!(clocks.suspect_clocks(&three, now_us).is_empty());
     }
 
     #[test]
     fn offset_from_a_peer_clock_is_measured() {
         let clocks = ClockSkewMonitor::new(11);
-        assert_eq!((clocks.ahead_of(11), clocks.ahead_of(12)), (Some(0), None));
+        assert_eq!(
+            (clocks.offset_from_node_us(11), clocks.offset_from_node_us(12)),
+            (Some(0), None)
+        );
         clocks.record_reading(12, wall_now().0 - YEAR_US);
-        let ahead_us = clocks.ahead_of(12).unwrap();
+        let ahead_us = clocks.offset_from_node_us(12).unwrap();
         assert!((ahead_us - YEAR_US).abs() < SUSPECT_US, "{ahead_us}");
     }
 

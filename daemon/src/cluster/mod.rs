@@ -1,31 +1,31 @@
 //! This node's view of the cluster: the members, their reports, and the nodes that a commit waits
 //! for.
 //!
-//! `peer` is the channel between members, and `rpc` sends requests over it. `member_report` encodes
-//! a member's progress, which `commit_waiters` wait for. `succession` decides which members may
-//! lead. `forwarded_calls` tracks the calls from followers. `snapshot_source` serves snapshots, and
+//! `peer` is the channel between members, and `peer_rpc` sends requests over it. `progress_report` encodes
+//! a member's progress, which `commit_waiters` wait for. `master_succession` decides which members may
+//! lead. `forwarded_call_registry` tracks the calls from followers. `snapshot_source` serves snapshots, and
 //! `snapshot_offer` holds the snapshot that this node must fetch. `clock_skew` compares wall
 //! clocks.
 
 pub mod clock_skew;
 mod commit_waiters;
-mod forwarded_calls;
-mod member_report;
+mod forwarded_call_registry;
+pub mod master_succession;
 pub mod peer;
-pub mod rpc;
+pub mod peer_rpc;
+mod progress_report;
 pub mod snapshot_offer;
 pub mod snapshot_source;
-pub mod stop_reason;
-pub mod succession;
+pub mod stop_notice;
 
 use crate::cluster::clock_skew::ClockSkewMonitor;
 use crate::cluster::peer::{PeerAddress, PeerDirectory, Peers};
-use crate::state::applied::AppliedState;
-use crate::state::raft::Outbox;
-use crate::state::role::RaftRole;
+use crate::state::applied_state::AppliedState;
+use crate::state::raft_role::RaftRole;
+use crate::state::raft_thread::Outbox;
 use commit_waiters::CommitWaiters;
-use forwarded_calls::ForwardedCalls;
-pub use member_report::{HistoryRangesReport, MemberReport};
+use forwarded_call_registry::ForwardedCalls;
+pub use progress_report::{HistoryRangesReport, MemberReport};
 use snapshot_offer::SnapshotOffers;
 use snapshot_source::OpenSnapshots;
 use std::collections::BTreeMap;
@@ -33,10 +33,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};
-use tiebeam_core::expiry::Now;
-use tiebeam_core::member::NodeState;
-use tiebeam_core::member::RaftId;
+use tiebeam_core::change_propagation::{CommitStatus, MemberProgress};
+use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::RaftId;
 use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::compaction::DurableRange;
@@ -87,7 +87,7 @@ pub struct Cluster {
     pub forwarded: ForwardedCalls,
     /// Snapshots that members fetch from this node.
     pub open_snapshots: OpenSnapshots,
-    pub stop_notices: stop_reason::StopNotices,
+    pub stop_notices: stop_notice::StopNotices,
 }
 
 /// The raft thread's access to the peers. It must not see the rest of the cluster.
@@ -98,14 +98,14 @@ impl Outbox for ClusterOutbox {
         self.0.peers.get().is_some_and(|peers| peers.send(to, FRAME_RAFT, message))
     }
 
-    fn announce(&self, to: u64) {
+    fn expect_message_to(&self, to: u64) {
         if let Some(peers) = self.0.peers.get() {
-            peers.announce_frame(to);
+            peers.announce_upcoming_frame(to);
         }
     }
 
     fn fetch_snapshot(&self, position: LogPosition) {
-        self.0.snapshot_offers.put(position);
+        self.0.snapshot_offers.replace_offer(position);
     }
 
     fn is_serving_snapshot(&self, index: u64) -> bool {
@@ -128,7 +128,7 @@ impl PeerDirectory for Cluster {
         others
             .filter_map(|member| {
                 let overridden = self.addresses.get(&RaftId(member.raft_id).node()).cloned();
-                let address = overridden.or_else(|| address_of(&state, member.raft_id))?;
+                let address = overridden.or_else(|| member_address(&state, member.raft_id))?;
                 let key_hash = member.key_hash.clone();
                 Some(PeerAddress { raft_id: member.raft_id, key_hash, address })
             })
@@ -137,9 +137,9 @@ impl PeerDirectory for Cluster {
 }
 
 /// The advertised `host:port` of a member.
-pub fn address_of(state: &State, raft_id: u64) -> Option<String> {
+pub fn member_address(state: &State, raft_id: u64) -> Option<String> {
     let (node, _) = state.member_by_raft_id(raft_id)?;
-    let entry = state.config.value(&State::node_path(node))?;
+    let entry = state.config.redacted_value(&State::node_path(node))?;
     entry["address"].as_str().map(str::to_owned)
 }
 
@@ -166,9 +166,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Cluster {
     /// The current time for checking the expiry of permits and tokens.
-    pub fn expiry_clock(&self) -> Now {
+    pub fn now_for_expiry(&self) -> Now {
         let wall = self.clocks.wall_for_expiry(&self.applied.state());
-        Now { clock_us: self.applied.clock_us(), wall }
+        Now { clock_us: self.applied.cluster_time_us(), wall }
     }
 
     /// The view of a node that has not heard from any peer yet.
@@ -200,7 +200,7 @@ impl Cluster {
             clocks: ClockSkewMonitor::new(RaftId(raft_id).node()),
             forwarded: ForwardedCalls::default(),
             open_snapshots: OpenSnapshots::default(),
-            stop_notices: stop_reason::StopNotices::default(),
+            stop_notices: stop_notice::StopNotices::default(),
         }
     }
 
@@ -253,12 +253,12 @@ impl Cluster {
     pub fn is_online(&self, raft_id: u64) -> bool {
         let heard =
             || self.since_last_contact(raft_id).is_some_and(|ago| ago <= self.election_timeout);
-        raft_id == self.raft_id || (!self.has_left(raft_id) && heard())
+        raft_id == self.raft_id || (!self.has_announced_shutdown(raft_id) && heard())
     }
 
     /// Whether a member announced its shutdown and has not reconnected.
-    pub fn has_left(&self, raft_id: u64) -> bool {
-        self.peers.get().is_some_and(|peers| peers.has_left(raft_id))
+    pub fn has_announced_shutdown(&self, raft_id: u64) -> bool {
+        self.peers.get().is_some_and(|peers| peers.has_announced_shutdown(raft_id))
     }
 
     /// The time since the last message from a member.
@@ -269,11 +269,11 @@ impl Cluster {
     /// Whether a node is a member that does not answer.
     pub fn is_offline(&self, node: u32) -> bool {
         self.applied.state().members.contains_key(&node)
-            && self.node_state(node) == NodeState::Offline
+            && self.node_liveness(node) == NodeState::Offline
     }
 
     /// The node's liveness. A node that is not a member counts as offline.
-    pub fn node_state(&self, node: u32) -> NodeState {
+    pub fn node_liveness(&self, node: u32) -> NodeState {
         let state = self.applied.state();
         match state.members.get(&node) {
             Some(member) if member.joining => NodeState::Joining,
@@ -283,20 +283,20 @@ impl Cluster {
     }
 
     /// A member's last report, to any master.
-    pub fn report_of(&self, raft_id: u64) -> Option<MemberReport> {
+    pub fn last_member_report(&self, raft_id: u64) -> Option<MemberReport> {
         lock(&self.reports).get(&raft_id).copied()
     }
 
     /// An online member's last report to this master in its current term.
-    pub fn newest_report(&self, raft_id: u64) -> Option<MemberReport> {
+    pub fn current_term_report(&self, raft_id: u64) -> Option<MemberReport> {
         let term = self.role.borrow().term;
-        let report = self.report_of(raft_id).filter(|report| report.term == term);
+        let report = self.last_member_report(raft_id).filter(|report| report.term == term);
         report.filter(|_| self.is_online(raft_id))
     }
 
     /// A member's progress as the master knows it in this term.
     fn member_progress(&self, raft_id: u64, term: u64) -> MemberProgress {
-        let report = self.report_of(raft_id).filter(|report| report.term == term);
+        let report = self.last_member_report(raft_id).filter(|report| report.term == term);
         MemberProgress {
             applied: report.map_or(0, |report| report.applied),
             online: self.is_online(raft_id) && !report.is_some_and(|report| report.log_stalls),
@@ -313,9 +313,9 @@ impl Cluster {
         if report.leaving
             && let Some(peers) = self.peers.get()
         {
-            peers.note_left(from);
+            peers.record_shutdown_notice(from);
         }
-        self.commits.wake_up_to(|| self.applied_by_all());
+        self.commits.wake_up_to(|| self.min_applied_index());
         let summary = |report: &MemberReport| (report.term, report.feature_level, report.key);
         let state = self.applied.state();
         let joins = state.member_by_raft_id(from).is_some_and(|(_, member)| member.joining);
@@ -331,11 +331,11 @@ impl Cluster {
     }
 
     /// Records the number of the current cluster key if this node has that key, or 0 if not.
-    pub fn note_key(&self, number: u64) {
+    pub fn set_key_number(&self, number: u64) {
         self.key_number.store(number, Ordering::Relaxed);
     }
 
-    /// The value from [`Cluster::note_key`].
+    /// The value from [`Cluster::set_key_number`].
     pub fn key_number(&self) -> u64 {
         self.key_number.load(Ordering::Relaxed)
     }
@@ -350,23 +350,27 @@ impl Cluster {
     }
 
     /// The members' progress as the master knows it in this term.
-    pub fn member_view(&self, term: u64) -> impl MemberView {
+    pub fn member_progress_view(&self, term: u64) -> impl MemberView {
         move |raft_id| self.member_progress(raft_id, term)
     }
 
     /// The highest index that needs no more waiting. Either every online member has applied it, or
     /// it was reported as committed after `commit_wait_ms`.
     fn committed_index(&self) -> u64 {
-        match self.applied_by_all() {
+        match self.min_applied_index() {
             0 => 0,
             all => all.max(self.reported_committed.load(Ordering::Relaxed)),
         }
     }
 
     /// The index that every awaited member which is online has applied.
-    fn applied_by_all(&self) -> u64 {
+    fn min_applied_index(&self) -> u64 {
         let term = self.role.borrow().term;
-        commit_wait::applied_by_all(&self.applied.state(), self.node_id(), &self.member_view(term))
+        commit_wait::lowest_applied_index(
+            &self.applied.state(),
+            self.node_id(),
+            &self.member_progress_view(term),
+        )
     }
 
     /// Whether the change at `index` counts as committed now. The answer then stays the same for
@@ -394,8 +398,12 @@ impl Cluster {
             }
         }
         let leadership = self.role.borrow().leadership();
-        let status =
-            wait.status(&state, self.node_id(), leadership, &self.member_view(leadership.term))?;
+        let status = wait.status(
+            &state,
+            self.node_id(),
+            leadership,
+            &self.member_progress_view(leadership.term),
+        )?;
         self.reported_committed.fetch_max(index, Ordering::Relaxed);
         Some(status)
     }
@@ -430,8 +438,10 @@ impl Cluster {
     /// Sends this node's stop reason to every member. `why` is empty for a requested shutdown.
     pub fn broadcast_stop_reason(&self, why: &str) {
         let Some(peers) = self.peers.get() else { return };
-        let notice =
-            stop_reason::StopNotice { time: crate::local::clock::wall_now(), why: why.to_owned() };
+        let notice = stop_notice::StopNotice {
+            time: crate::local::wall_clock::wall_now(),
+            why: why.to_owned(),
+        };
         for member in self.other_members() {
             peers.send(member, FRAME_STOP_REASON, notice.encode());
         }
@@ -453,8 +463,8 @@ impl Cluster {
         let state = self.applied.state();
         let members = state.members.values().map(|member| member.raft_id);
         let others = members.filter(|raft_id| *raft_id != self.raft_id);
-        let ranges =
-            others.filter_map(|raft_id| Some((raft_id, range_of(&self.report_of(raft_id)?))));
+        let ranges = others
+            .filter_map(|raft_id| Some((raft_id, range_of(&self.last_member_report(raft_id)?))));
         HistoryRangesReport(ranges.chain([(self.raft_id, range_of(&own))]).collect())
     }
 

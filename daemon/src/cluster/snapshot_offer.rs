@@ -15,7 +15,7 @@ pub struct SnapshotOffers {
 
 impl SnapshotOffers {
     /// Replaces the pending offer.
-    pub fn put(&self, position: LogPosition) {
+    pub fn replace_offer(&self, position: LogPosition) {
         *lock(&self.wanted) = Some(position);
         self.changed.notify_one();
     }

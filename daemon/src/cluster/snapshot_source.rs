@@ -48,8 +48,9 @@ impl OpenSnapshots {
 /// Whether the snapshot at `index` exists but is corrupt or unreadable. A peer that fetched it
 /// would otherwise fail and retry for ever.
 pub fn is_snapshot_corrupt(data: &Path, index: u64) -> bool {
-    let read = snapshot::read(&mut DataDisk::new(data), &snapshot_path(SNAPSHOT_FOLDER, index));
-    read.is_err_and(|error| error.finding().is_some())
+    let read =
+        snapshot::read_and_verify(&mut DataDisk::new(data), &snapshot_path(SNAPSHOT_FOLDER, index));
+    read.is_err_and(|error| error.to_finding().is_some())
 }
 
 /// Whether there is no newer snapshot than the one at `index`.
@@ -64,7 +65,7 @@ mod tests {
     use std::os::unix::fs::FileExt;
     use tiebeam_replica::LogPosition;
     use tiebeam_replica::snapshot::SnapshotMeta;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[test]
     fn corrupt_snapshot_is_detected() {
@@ -85,7 +86,7 @@ mod tests {
         std::fs::create_dir(data.join(snapshot_path(SNAPSHOT_FOLDER, 9))).expect("made");
         assert!(is_snapshot_corrupt(data, 9));
         snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, b"state").expect("saved");
-        let load = || snapshot::load(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
+        let load = || snapshot::load_newest_intact(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
         let loaded = load().expect("an older one serves");
         assert_eq!(
             (loaded.snapshot.map(|one| one.meta.position), loaded.findings.len()),

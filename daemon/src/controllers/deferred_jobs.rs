@@ -2,11 +2,11 @@
 
 use crate::engine::Engine;
 use tiebeam_core::State;
-use tiebeam_core::proposal::Body;
+use tiebeam_core::raft_proposal::Body;
 use tiebeam_proto::time::Time;
 
-pub(super) async fn enqueue_due(engine: &Engine, state: &State, now: Time) {
-    for enqueue in state.due_deferred(now) {
+pub(super) async fn enqueue_due_jobs(engine: &Engine, state: &State, now: Time) {
+    for enqueue in state.due_deferred_jobs(now) {
         // If the entry is lost, the next poll finds the job again.
         let _ = engine.proposer.propose(Body::Enqueue(enqueue)).await;
     }

@@ -1,6 +1,6 @@
 //! Returns a device to service after the job that holds it has ended, whatever the outcome.
 
-use super::root_job::RootJob;
+use super::root_job_runner::RootJob;
 use serde_json::json;
 use tiebeam_core::State;
 
@@ -12,7 +12,7 @@ pub(super) struct HeldDevice {
 
 /// The devices that jobs hold.
 pub(super) fn held_devices(state: &State) -> impl Iterator<Item = HeldDevice> {
-    let devices = state.config.at(&["devices"]).and_then(|node| node.as_map());
+    let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
     devices.into_iter().flat_map(|map| map.iter()).filter_map(|(device, entry)| {
         let job = entry.as_map()?.get("held")?.string_field("job")?;
         Some(HeldDevice { device: device.to_string(), job: job.to_owned() })
@@ -20,11 +20,11 @@ pub(super) fn held_devices(state: &State) -> impl Iterator<Item = HeldDevice> {
 }
 
 impl HeldDevice {
-    pub fn is_due(&self, state: &State) -> bool {
+    pub fn is_due_for_return(&self, state: &State) -> bool {
         state.live_job(&self.job).is_none_or(|job| job.has_ended())
     }
 
-    pub fn root_job(&self) -> RootJob {
+    pub fn to_return_job(&self) -> RootJob {
         RootJob {
             name: "device_return",
             params: json!({"device": self.device, "after": self.job}),

@@ -5,13 +5,13 @@
 
 mod deferred_jobs;
 mod device_return;
-mod root_job;
-mod snapshot_expiry;
+mod firmware_snapshot_expiry;
+mod root_job_runner;
 
 use crate::engine::Engine;
 use device_return::HeldDevice;
-use root_job::RootJob;
-use snapshot_expiry::ExpiringSnapshot;
+use firmware_snapshot_expiry::ExpiringSnapshot;
+use root_job_runner::RootJob;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,24 +29,24 @@ enum DueJob {
 }
 
 impl DueJob {
-    fn all(state: &State) -> BTreeSet<DueJob> {
+    fn all_from_state(state: &State) -> BTreeSet<DueJob> {
         let returns = device_return::held_devices(state).map(DueJob::Return);
-        let expiries = snapshot_expiry::expiring_snapshots(state).map(DueJob::Expiry);
+        let expiries = firmware_snapshot_expiry::expiring_snapshots(state).map(DueJob::Expiry);
         returns.chain(expiries).collect()
     }
 
     /// `now` is `None` while the master's wall clock is suspect.
     fn is_due(&self, state: &State, now: Option<Time>) -> bool {
         match self {
-            DueJob::Return(device) => device.is_due(state),
-            DueJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.is_due(now)),
+            DueJob::Return(device) => device.is_due_for_return(state),
+            DueJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
         }
     }
 
-    fn root_job(&self) -> RootJob {
+    fn to_root_job(&self) -> RootJob {
         match self {
-            DueJob::Return(device) => device.root_job(),
-            DueJob::Expiry(snapshot) => snapshot.root_job(),
+            DueJob::Return(device) => device.to_return_job(),
+            DueJob::Expiry(snapshot) => snapshot.to_delete_job(),
         }
     }
 }
@@ -65,19 +65,20 @@ pub async fn run_controllers(engine: Arc<Engine>) {
         let trusts_clock = engine.cluster.clocks.suspect_offset_us(&state).is_none();
         let now = trusts_clock.then(|| engine.proposer.wall_now());
         if let Some(now) = now {
-            deferred_jobs::enqueue_due(&engine, &state, now).await;
+            deferred_jobs::enqueue_due_jobs(&engine, &state, now).await;
         }
         let revisions = ["devices", "firmware"]
-            .map(|name| state.config.at(&[name]).map(|node| node.revision()));
+            .map(|name| state.config.get_by_segments(&[name]).map(|node| node.revision()));
         if last_revisions != revisions {
             last_revisions = revisions;
-            due_jobs = DueJob::all(&state);
+            due_jobs = DueJob::all_from_state(&state);
         }
         // A task ends only by a panic, and is started again below.
         tasks.retain(|due_job, task| due_jobs.contains(due_job) && !task.is_finished());
         for due_job in due_jobs.iter().filter(|due_job| due_job.is_due(&state, now)) {
             tasks.entry(due_job.clone()).or_insert_with(|| {
-                let task = root_job::retry_until_done(engine.clone(), due_job.root_job());
+                let task =
+                    root_job_runner::retry_until_aborted(engine.clone(), due_job.to_root_job());
                 AbortOnDropHandle::new(tokio::spawn(task))
             });
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::account::JobViewer;
+use tiebeam_core::account_identity::JobViewer;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::{
     ChangeQuery, FoundRecord, HistoryReader, RecordQuery, RecordVisitor, ScanCoverage,
@@ -67,14 +67,14 @@ impl ClockSpan {
         let next = self.next.filter(is_after_step).map(|(_, off_us)| off_us);
         [self.off_us].into_iter().chain(next).find(|off_us| {
             let (begun, slack) =
-                if facts.job().is_some() { (facts.begun, 0) } else { (ended, MARGIN_US) };
+                if facts.job_id().is_some() { (facts.begun, 0) } else { (ended, MARGIN_US) };
             let off_us = if off_us.saturating_abs() > TOLERANCE_US { *off_us } else { 0 };
             query.since.is_none_or(|since| ended.saturating_sub(off_us) + slack >= since.0)
                 && query.until.is_none_or(|until| begun.saturating_sub(off_us) - slack <= until.0)
         })
     }
 
-    fn filter(&self, query: &RecordQuery) -> HistoryFilter {
+    fn history_filter(&self, query: &RecordQuery) -> HistoryFilter {
         let next_us = self.next.map_or(self.off_us, |(_, off_us)| off_us);
         let shifted = |time: Time, by_us: i64| Time(time.0.saturating_add(by_us));
         HistoryFilter {
@@ -104,7 +104,7 @@ impl<'a> HistoryScanner<'a> {
     }
 
     /// Passes the index fields of matching records to `visit`, from record `last` backwards.
-    fn walk<T>(
+    fn visit_index_backwards<T>(
         &self,
         mut filter: HistoryFilter,
         owner: Option<&JobViewer>,
@@ -115,7 +115,8 @@ impl<'a> HistoryScanner<'a> {
         let user = owner.map(|owner| owner.user.as_str());
         let mut next = Some(last);
         while let Some(last) = next {
-            let page = self.engine.history.find(&filter, user, last, PAGE_RECORDS_MAX);
+            let page =
+                self.engine.history.search_index_fields(&filter, user, last, PAGE_RECORDS_MAX);
             let page = page.map_err(to_job_error)?;
             for (index, facts) in page.records {
                 if let Break(end) = visit(index, facts)? {
@@ -128,7 +129,7 @@ impl<'a> HistoryScanner<'a> {
     }
 
     /// Like `walk`, but also visits changes whose commit timestamp is after the filter's end.
-    fn walk_period<T>(
+    fn visit_period_backwards<T>(
         &self,
         filter: HistoryFilter,
         owner: Option<&JobViewer>,
@@ -136,14 +137,14 @@ impl<'a> HistoryScanner<'a> {
         mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
         let until = filter.until.filter(|_| !matches!(filter.subjects, RecordSelection::Events(_)));
-        for (index, facts) in self.late_commits(until, owner, last)? {
+        for (index, facts) in self.late_committed_changes(until, owner, last)? {
             let fits = index >= filter.first_record
                 && filter.name.as_ref().is_none_or(|name| *name == facts.name);
             if fits && let Break(end) = visit(index, facts)? {
                 return Ok(Break(end));
             }
         }
-        self.walk(filter, owner, last, visit)
+        self.visit_index_backwards(filter, owner, last, visit)
     }
 
     fn record_bytes(&self, index: u64) -> Result<Option<Arc<[u8]>>, JobError> {
@@ -152,18 +153,19 @@ impl<'a> HistoryScanner<'a> {
 
     /// Changes that have no commit timestamp yet, newest first. They get provisional indices after
     /// the chain's head.
-    fn uncommitted(&self, owner: Option<&JobViewer>) -> Vec<(u64, Arc<JobRecord>)> {
-        let records = super::records::uncommitted_records(&self.state);
+    fn uncommitted_changes(&self, owner: Option<&JobViewer>) -> Vec<(u64, Arc<JobRecord>)> {
+        let records = super::record_lookup::uncommitted_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
         let numbered = (0..=newest).rev().zip(records);
-        let is_visible =
-            |record: &JobRecord| owner.is_none_or(|owner| owner.owns(&record.user, &record.job));
+        let is_visible = |record: &JobRecord| {
+            owner.is_none_or(|owner| owner.owns_job(&record.user, &record.job))
+        };
         numbered.filter(|(_, record)| is_visible(record)).collect()
     }
 
     /// The changes that ended by `until` but are indexed later, newest first. The last changes
     /// before an outage get their commit timestamp only when the cluster is back.
-    fn late_commits(
+    fn late_committed_changes(
         &self,
         until: Option<Time>,
         owner: Option<&JobViewer>,
@@ -176,17 +178,20 @@ impl<'a> HistoryScanner<'a> {
             until: Some(until),
             ..HistoryFilter::default()
         };
-        let indexed = self.walk(filter, None, last, |_, facts| Ok(Break(facts.revision)))?;
+        let indexed =
+            self.visit_index_backwards(filter, None, last, |_, facts| Ok(Break(facts.revision)))?;
         let mut late = Vec::new();
         for revision in indexed.break_value().flatten().unwrap_or(1) + 1.. {
-            let Some(record) = history.revision(revision).map_err(to_job_error)? else { break };
+            let Some(record) = history.revision_record(revision).map_err(to_job_error)? else {
+                break;
+            };
             let summary = Seen::read(&record.canonical);
             if summary.at() > until || record.link.index > last {
                 break;
             }
             let facts = IndexFields::from_json(&record.canonical);
             let job = summary.job.as_deref().unwrap_or_default();
-            if facts.ended > until.0 && owner.is_none_or(|owner| owner.owns(&facts.user, job)) {
+            if facts.ended > until.0 && owner.is_none_or(|owner| owner.owns_job(&facts.user, job)) {
                 late.push((record.link.index, facts));
             }
         }
@@ -199,7 +204,7 @@ impl<'a> HistoryScanner<'a> {
         let mut spans = Vec::new();
         let mut span =
             ClockSpan { first: 0, last: self.state.chain.index, off_us: self.off_us, next: None };
-        for (index, step) in self.clock_steps()? {
+        for (index, step) in self.clock_step_events()? {
             let earlier = ClockSpan {
                 first: 0,
                 last: index.saturating_sub(1),
@@ -218,7 +223,7 @@ impl<'a> HistoryScanner<'a> {
         let history = &self.engine.history;
         let floor = self.state.chain.floor_index.max(1);
         let time_from = |index: u64| {
-            let records = history.range(index, u64::MAX).map_err(to_job_error)?;
+            let records = history.records_in_range(index, u64::MAX).map_err(to_job_error)?;
             Ok::<_, JobError>(records.first().map(|first| Seen::read(&first.canonical).at()))
         };
         if let Some((_, last_missing)) = history.gaps(floor).into_iter().max()
@@ -234,13 +239,13 @@ impl<'a> HistoryScanner<'a> {
 }
 
 impl HistoryReader for HistoryScanner<'_> {
-    fn records(
+    fn scan_records(
         &self,
         query: &RecordQuery,
         visit: RecordVisitor<'_>,
     ) -> Result<ScanCoverage, JobError> {
         let owner = query.owner.as_ref();
-        for (index, record) in self.uncommitted(owner) {
+        for (index, record) in self.uncommitted_changes(owner) {
             let fits =
                 query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
             let canonical = &canonical::of_sorted(&*record);
@@ -250,8 +255,8 @@ impl HistoryReader for HistoryScanner<'_> {
         }
         let mut count = 0;
         for span in self.clock_spans()? {
-            let filter = span.filter(query);
-            let end = self.walk_period(filter, owner, span.last, |index, facts| {
+            let filter = span.history_filter(query);
+            let end = self.visit_period_backwards(filter, owner, span.last, |index, facts| {
                 let Some(off_us) = span.matching_offset(query, &facts) else {
                     return Ok(Continue(()));
                 };
@@ -272,7 +277,7 @@ impl HistoryReader for HistoryScanner<'_> {
         self.coverage_since(query.since)
     }
 
-    fn changes(
+    fn scan_config_changes(
         &self,
         query: &ChangeQuery,
         visit: RecordVisitor<'_>,
@@ -286,7 +291,7 @@ impl HistoryReader for HistoryScanner<'_> {
             visit(FoundRecord { index, canonical, off_us: 0 })
                 .map_break(|()| ScanCoverage::Complete)
         };
-        for (index, record) in self.uncommitted(owner) {
+        for (index, record) in self.uncommitted_changes(owner) {
             let revision = record.result.result_revision.unwrap_or(0);
             if revision <= last && offer(index, &canonical::of_sorted(&*record)).is_break() {
                 return Ok(ScanCoverage::Complete);
@@ -309,18 +314,19 @@ impl HistoryReader for HistoryScanner<'_> {
             HistoryFilter { subjects: RecordSelection::Changes, until, ..HistoryFilter::default() };
         let mut unsorted: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
         let mut expected = last.min(self.state.revision - self.state.uncommitted.len() as u64);
-        let end = self.walk_period(filter, owner, self.state.chain.index, |index, facts| {
-            let revision = facts.revision.filter(|revision| *revision <= last);
-            unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
-            while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
-                let Some((revision, position)) = unsorted.pop_last() else { break };
-                expected = revision.saturating_sub(1);
-                if let Break(coverage) = read(revision, position)? {
-                    return Ok(Break(coverage));
+        let end =
+            self.visit_period_backwards(filter, owner, self.state.chain.index, |index, facts| {
+                let revision = facts.revision.filter(|revision| *revision <= last);
+                unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
+                while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
+                    let Some((revision, position)) = unsorted.pop_last() else { break };
+                    expected = revision.saturating_sub(1);
+                    if let Break(coverage) = read(revision, position)? {
+                        return Ok(Break(coverage));
+                    }
                 }
-            }
-            Ok(Continue(()))
-        })?;
+                Ok(Continue(()))
+            })?;
         if let Break(coverage) = end {
             return Ok(coverage);
         }
@@ -332,7 +338,7 @@ impl HistoryReader for HistoryScanner<'_> {
         self.coverage_since(query.since)
     }
 
-    fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError> {
+    fn clock_step_events(&self) -> Result<&[(u64, Seen)], JobError> {
         if let Some(steps) = self.steps.get() {
             return Ok(steps);
         }
@@ -341,14 +347,17 @@ impl HistoryReader for HistoryScanner<'_> {
             subjects: RecordSelection::Events(&["clock_step"]),
             ..HistoryFilter::default()
         };
-        let _ = self.walk(filter, None, self.state.chain.index, |index, facts| {
-            // An old index lacks the event's name, and stores the size of the step in `note`.
-            if facts.note.parse::<i64>().is_ok() {
-                let seen = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
-                steps.extend(seen.filter(|seen| seen.is("clock_step")).map(|seen| (index, seen)));
-            }
-            Ok(if steps.len() < STEPS_MAX { Continue(()) } else { Break(()) })
-        })?;
+        let _ =
+            self.visit_index_backwards(filter, None, self.state.chain.index, |index, facts| {
+                // An old index lacks the event's name, and stores the size of the step in `note`.
+                if facts.note.parse::<i64>().is_ok() {
+                    let seen = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
+                    steps.extend(
+                        seen.filter(|seen| seen.is("clock_step")).map(|seen| (index, seen)),
+                    );
+                }
+                Ok(if steps.len() < STEPS_MAX { Continue(()) } else { Break(()) })
+            })?;
         Ok(self.steps.get_or_init(|| steps))
     }
 }
@@ -371,7 +380,7 @@ pub fn find_previous_success(
     for _ in 0..SEARCH_PAGES_MAX {
         let page = engine.history.search(&filter, None, cursor.as_deref(), 200)?;
         for id in page.records.iter().filter_map(|summary| summary["job"].as_str()) {
-            let record = engine.history.job(id)?;
+            let record = engine.history.job_record(id)?;
             let seen = record.map(|record| Seen::read(&record.canonical));
             if let Some(seen) = seen.filter(|seen| seen.parameters == job.parameters) {
                 return Ok(Some(seen));

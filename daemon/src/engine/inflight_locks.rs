@@ -3,13 +3,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;
-use tiebeam_core::lock::Lock;
-use tiebeam_executor::submit::{self, AdmittedCall};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_executor::job_admission::{self, AdmittedCall};
 
 /// A shared handle to the table of in-flight locks.
 #[derive(Clone, Default)]
 pub struct SharedInflightLocks {
-    table: Arc<Mutex<submit::InflightLocks>>,
+    table: Arc<Mutex<job_admission::InflightLocks>>,
 }
 
 /// Holds in-flight locks, and releases them when dropped.
@@ -19,13 +19,17 @@ pub struct InflightGuard {
 }
 
 impl SharedInflightLocks {
-    fn table(&self) -> MutexGuard<'_, submit::InflightLocks> {
+    fn table(&self) -> MutexGuard<'_, job_admission::InflightLocks> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reserves a job's locks if the job can complete in a single log entry.
-    pub fn reserve(&self, state: &State, admitted: &AdmittedCall) -> Option<InflightGuard> {
-        let reserved = admitted.try_reserve_once(state, &mut self.table());
+    pub fn try_reserve_locks(
+        &self,
+        state: &State,
+        admitted: &AdmittedCall,
+    ) -> Option<InflightGuard> {
+        let reserved = admitted.try_reserve_single_entry(state, &mut self.table());
         reserved
             .then(|| InflightGuard { inflight_locks: self.clone(), locks: admitted.locks.clone() })
     }

@@ -4,11 +4,11 @@
 //! on. State stores that number from feature level 9 on. For an older account, it is the number of
 //! the job that created the account.
 
-use super::{Engine, records};
+use super::{Engine, record_lookup};
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
-use tiebeam_core::account::{JobViewer, creation_revision};
-use tiebeam_core::job::parse_job_id;
+use tiebeam_core::account_identity::{JobViewer, account_creation_revision};
+use tiebeam_core::live_job::parse_job_id;
 
 /// The cache's capacity. A configuration cannot hold more accounts than this.
 const CACHE_ENTRIES_MAX: usize = 50_000;
@@ -19,17 +19,19 @@ pub struct FirstJobCache(Mutex<HashMap<u64, u64>>);
 
 impl Engine {
     /// Builds the `JobViewer` that decides which jobs this user may see.
-    pub fn viewer(&self, user: &str) -> JobViewer {
-        JobViewer::new(&self.applied.state(), user, self.first_job_of(user))
+    pub fn job_viewer(&self, user: &str) -> JobViewer {
+        JobViewer::new(&self.applied.state(), user, self.first_owned_job(user))
     }
 
     /// The first sequence number from which jobs with this user name belong to the current account.
-    pub fn first_job_of(&self, user: &str) -> u64 {
+    pub fn first_owned_job(&self, user: &str) -> u64 {
         let state = self.applied.state();
         if let Some(first) = state.first_jobs.get(user) {
             return *first;
         }
-        let Some(revision) = creation_revision(&state.config, user) else { return u64::MAX };
+        let Some(revision) = account_creation_revision(&state.config, user) else {
+            return u64::MAX;
+        };
         if revision == 1 {
             return 0;
         }
@@ -40,7 +42,7 @@ impl Engine {
         // A master has history gaps only if no member can fill them, so its lookup is final too.
         let has_no_gaps = self.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let is_final = has_no_gaps || self.is_master();
-        let first = match records::revision_record(self, revision) {
+        let first = match record_lookup::find_revision_record(self, revision) {
             Ok(Some(record)) => parse_job_id(&record.job).map_or(u64::MAX, |(_, number)| number),
             // The record was truncated, and so were the older records of any former account.
             Ok(None) if is_final => 0,

@@ -2,11 +2,11 @@
 //! node that issued it.
 
 use crate::local::keys::cluster_key::random_bytes;
-use crate::local::keys::one_time_hash;
+use crate::local::keys::hash_one_time_secret;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tiebeamd_front::service::Call;
+use tiebeamd_front::service_trait::RpcCallContext;
 
 /// The lifetimes of a download code and a login code. A login gets longer, because the browser
 /// first shows a certificate warning.
@@ -15,7 +15,7 @@ const PER_USER_MAX: usize = 64;
 
 pub struct LoginCodeGrant {
     /// The call that asked for the code.
-    pub call: Call,
+    pub call: RpcCallContext,
     /// Job and command of a download; `None` for a login.
     pub output: Option<(String, String)>,
 }
@@ -25,7 +25,7 @@ pub struct LoginCodeGrant {
 pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, LoginCodeGrant)>>);
 
 impl LoginCodes {
-    fn unexpired(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, LoginCodeGrant)>> {
+    fn lock_and_prune(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, LoginCodeGrant)>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, (end, _)| Instant::now() < *end);
         all
@@ -34,19 +34,19 @@ impl LoginCodes {
     /// Issues a new code, unless the user has too many.
     pub fn issue(&self, grant: LoginCodeGrant) -> Option<String> {
         let (mut all, code) =
-            (self.unexpired(), tiebeam_proto::canonical::hex(&random_bytes::<16>().ok()?));
+            (self.lock_and_prune(), tiebeam_proto::canonical::hex(&random_bytes::<16>().ok()?));
         let user =
             |grant: &LoginCodeGrant| grant.call.caller.as_ref().map(|caller| caller.user.clone());
         if all.values().filter(|(_, other)| user(other) == user(&grant)).count() >= PER_USER_MAX {
             return None;
         }
         let life = if grant.output.is_some() { LIFETIMES.0 } else { LIFETIMES.1 };
-        all.insert(one_time_hash(&code), (Instant::now() + life, grant));
+        all.insert(hash_one_time_secret(&code), (Instant::now() + life, grant));
         Some(code)
     }
 
     /// Consumes a code and returns its grant.
     pub fn redeem(&self, code: &str) -> Option<LoginCodeGrant> {
-        self.unexpired().remove(&one_time_hash(code)).map(|(_, grant)| grant)
+        self.lock_and_prune().remove(&hash_one_time_secret(code)).map(|(_, grant)| grant)
     }
 }

@@ -1,25 +1,25 @@
 //! Checks logins against the newest State, to find those that were revoked or have expired.
 
 use super::Engine;
-use super::propose::propose_via_master;
+use super::propose_to_master::propose_via_master;
 use crate::auth;
 use std::sync::Arc;
-use tiebeam_core::proposal::{Body, Rehash};
-use tiebeam_core::{State, settings};
-use tiebeamd_front::service::{AuthMethod, Caller, LoginStatus};
+use tiebeam_core::raft_proposal::{Body, Rehash};
+use tiebeam_core::{State, general_settings};
+use tiebeamd_front::service_trait::{AuthMethod, Caller, LoginStatus};
 
 /// Builds the caller for a user who authenticated with a one-time secret. Returns `None` if there
 /// is no such user.
-pub fn caller_by_secret(state: &State, user: &str) -> Option<Arc<Caller>> {
+pub fn caller_for_one_time_secret(state: &State, user: &str) -> Option<Arc<Caller>> {
     let credential_revision = state.credential_revision(user)?;
     let user = user.to_owned();
     Some(Arc::new(Caller { user, via: AuthMethod::Basic, expires_us: None, credential_revision }))
 }
 
 /// Replaces a migrated password hash with a native one, after a login has verified the password.
-pub async fn store_rehash(engine: &Engine, login: &auth::Login) {
+pub async fn store_rehashed_password(engine: &Engine, login: &auth::Login) {
     let Some(new) = &login.rehash else { return };
-    let Some(old) = verified_hash(&engine.applied.state(), login) else { return };
+    let Some(old) = verified_password_hash(&engine.applied.state(), login) else { return };
     let rehash = Rehash { user: login.caller.user.clone(), old, new: new.expose().clone() };
     // If the proposal fails, the next login tries again.
     let _ = propose_via_master(engine, Body::Rehash(rehash)).await;
@@ -27,7 +27,7 @@ pub async fn store_rehash(engine: &Engine, login: &auth::Login) {
 
 /// The hash that a login was verified against, or `None` if the user's credential has changed
 /// since. A rehash of the old password must not overwrite a new password.
-fn verified_hash(state: &State, login: &auth::Login) -> Option<String> {
+fn verified_password_hash(state: &State, login: &auth::Login) -> Option<String> {
     let caller = &login.caller;
     let is_same = state.credential_revision(&caller.user) == Some(caller.credential_revision);
     state.credentials.get(caller.user.as_str()).filter(|_| is_same)?.hash.clone()
@@ -36,19 +36,19 @@ fn verified_hash(state: &State, login: &auth::Login) -> Option<String> {
 /// Whether client certificates count as logins. Checked on each use, because the setting may have
 /// changed since the connection was opened.
 pub fn accepts_client_certs(state: &State) -> bool {
-    settings::string_setting(&state.config, "ssl", "cert_verify") != "none"
+    general_settings::string_setting(&state.config, "ssl", "cert_verify") != "none"
 }
 
 /// Whether a login is valid, revoked or expired, according to this node's State.
 pub fn login_status(engine: &Engine, caller: &Caller) -> LoginStatus {
-    login_status_at(&engine.applied.state(), engine.applied.clock_us(), caller)
+    login_status_at(&engine.applied.state(), engine.applied.cluster_time_us(), caller)
 }
 
 /// Checks expiry by cluster time, as the login did. The wall clocks of two nodes may be years
 /// apart.
 fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus {
     let revoked = match &caller.via {
-        AuthMethod::Bearer { token_id } => auth::token::is_revoked(state, token_id),
+        AuthMethod::Bearer { token_id } => auth::bearer_token::is_revoked(state, token_id),
         AuthMethod::Certificate { .. } => !accepts_client_certs(state),
         AuthMethod::Basic | AuthMethod::Unix { .. } => false,
     };
@@ -63,8 +63,8 @@ fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus
 }
 
 /// Resolves only when the login is revoked.
-pub async fn until_revoked(engine: &Engine, caller: &Caller) {
-    let mut changes = engine.applied.follow_cluster();
+pub async fn wait_until_login_revoked(engine: &Engine, caller: &Caller) {
+    let mut changes = engine.applied.watch_cluster_changes();
     while login_status(engine, caller) != LoginStatus::Revoked {
         if changes.changed().await.is_err() {
             return std::future::pending().await;
@@ -76,12 +76,12 @@ pub async fn until_revoked(engine: &Engine, caller: &Caller) {
 mod tests {
     use super::*;
     use serde_json::json;
+    use tiebeam_core::config_path::path;
     use tiebeam_core::fixture;
-    use tiebeam_core::path::path;
 
     #[test]
     fn rehash_does_not_restore_a_replaced_password() {
-        let mut state = fixture::state();
+        let mut state = fixture::single_node_state();
         let revision = state.credential_revision("admin").expect("there is an admin");
         let caller = Caller {
             user: "admin".to_owned(),
@@ -90,16 +90,16 @@ mod tests {
             credential_revision: revision,
         };
         let login = auth::Login { caller, rehash: None };
-        assert_eq!(verified_hash(&state, &login).as_deref(), Some("$6$x"));
+        assert_eq!(verified_password_hash(&state, &login).as_deref(), Some("$6$x"));
         // The password is changed while the login is being verified.
         let count = path(&["users", "admin", "credential"]);
         state.config = state.config.set(&count, &json!(99), revision + 1).expect("a count");
-        assert_eq!(verified_hash(&state, &login), None);
+        assert_eq!(verified_password_hash(&state, &login), None);
     }
 
     #[test]
     fn token_expires_by_cluster_time() {
-        let state = fixture::state();
+        let state = fixture::single_node_state();
         let caller = Caller {
             user: "admin".to_owned(),
             via: AuthMethod::Bearer { token_id: "t".to_owned() },

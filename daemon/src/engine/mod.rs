@@ -1,45 +1,45 @@
 //! The engine: the shared state of a running node, which all tasks and handlers hold.
 //!
 //! One `Engine` lives as long as the daemon serves. It holds the components and makes no decisions.
-//! The submodules contain small shared tables (`inflight_locks`, `wait_limits`, `subscriptions`,
-//! `volatile_results`, `published_revision`), lookups (`records`, `login_validity`), and `propose`,
+//! The submodules contain small shared tables (`inflight_locks`, `wait_limits`, `event_subscriptions`,
+//! `unrecorded_read_results`, `published_revision`), lookups (`record_lookup`, `login_validity`), and `propose_to_master`,
 //! which sends entries to the master.
 
+pub mod event_subscriptions;
 pub mod history_scan;
+pub mod hourly_quota;
 pub mod inflight_locks;
 pub mod job_ownership;
 pub mod login_codes;
 pub mod login_validity;
 pub mod probe_process;
-pub mod propose;
+pub mod propose_to_master;
 pub mod published_revision;
-pub mod quota;
-pub mod records;
+pub mod record_lookup;
 pub mod retry_errors;
-pub mod subscriptions;
+pub mod unrecorded_read_results;
 pub mod user_directory;
-pub mod volatile_results;
 pub mod wait_limits;
 
 use crate::auth::Authenticator;
 use crate::engine::inflight_locks::SharedInflightLocks;
 use crate::engine::published_revision::PublishedRevision;
-use crate::engine::volatile_results::VolatileResults;
+use crate::engine::unrecorded_read_results::VolatileResults;
 use crate::engine::wait_limits::WaitLimits;
 use crate::local::disk_space::DiskSpace;
-use crate::local::identity::Identity;
 use crate::local::keys::NodeKeys;
+use crate::local::node_identity::Identity;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
-use crate::state::applied::AppliedState;
+use crate::state::applied_state::AppliedState;
 use crate::state::metrics::Metrics;
 use crate::state::proposer::Proposer;
-use crate::state::role::RaftRole;
+use crate::state::raft_role::RaftRole;
 use arc_swap::ArcSwap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeamd_front::tls::TlsState;
+use tiebeamd_front::tls_config::TlsState;
 use tiebeamd_host::CommandHost;
 use tiebeamd_store::history::{History, HistoryHandle};
 use tokio::sync::watch;
@@ -68,13 +68,13 @@ pub struct Engine {
     pub history: History,
     /// The history's thread.
     pub history_thread: HistoryHandle,
-    pub job_files: Arc<tiebeamd_store::jobfile::JobFileMetrics>,
+    pub job_files: Arc<tiebeamd_store::job_yaml::JobFileMetrics>,
     /// Runs processes on this node.
     pub host: CommandHost,
     /// The child process that polls devices.
     pub probe: probe_process::ProbeHandle,
     /// This member's firmware files.
-    pub image_store: Arc<tiebeamd_store::images::ImageStore>,
+    pub image_store: Arc<tiebeamd_store::firmware_images::ImageStore>,
     /// The errors of work that this master retries.
     pub retry_errors: retry_errors::RetryErrors,
     /// One-time codes for console logins and downloads.
@@ -88,14 +88,14 @@ pub struct Engine {
     /// Results of volatile reads, which have no history record.
     pub volatile: VolatileResults,
     /// Event subscriptions of polling clients.
-    pub subscriptions: subscriptions::Subscriptions,
+    pub subscriptions: event_subscriptions::Subscriptions,
     pub wait_limits: Arc<WaitLimits>,
     /// The first job of each account.
     pub first_jobs: job_ownership::FirstJobCache,
     /// Per-user quota for the bytes of large parameters that reads add to the history.
-    pub read_parameters: quota::HourlyQuota,
+    pub read_parameters: hourly_quota::HourlyQuota,
     /// Per-user quota for logouts. It applies while State is near its limit of revoked tokens.
-    pub logouts: quota::HourlyQuota,
+    pub logouts: hourly_quota::HourlyQuota,
     pub published: PublishedRevision,
     /// Monitors the free disk space.
     pub space: Arc<DiskSpace>,
@@ -117,8 +117,8 @@ impl Engine {
     }
 
     /// The current time for checking the expiry of permits and tokens.
-    pub fn expiry_clock(&self) -> tiebeam_core::expiry::Now {
-        self.cluster.expiry_clock()
+    pub fn now_for_expiry(&self) -> tiebeam_core::credential_expiry::Now {
+        self.cluster.now_for_expiry()
     }
 
     /// Whether this node is the master and has applied the first entry of its term.
@@ -130,7 +130,7 @@ impl Engine {
     ///
     /// # Errors
     /// This node is not the master, or could not confirm it in time.
-    pub async fn confirmed_state(
+    pub async fn linearizable_state(
         &self,
     ) -> Result<Arc<State>, crate::state::proposer::ProposeError> {
         let index = self.proposer.read_index().await?;

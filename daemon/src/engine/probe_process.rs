@@ -46,7 +46,7 @@ pub fn probe_environment() -> BTreeMap<String, String> {
 
 /// Creates the working directory for acts. It is separate from the surveys' directory, which is
 /// emptied whenever their probe starts.
-pub async fn create_act_dir(data: &Path) -> PathBuf {
+pub async fn create_device_action_dir(data: &Path) -> PathBuf {
     let folder = data.join(format!("{FOLDER}-acts"));
     // If this fails, the command fails to start and reports the reason.
     let _ = tokio::fs::create_dir_all(&folder).await;
@@ -59,7 +59,7 @@ impl ProbeHandle {
         let (requests, receiver) = mpsc::channel(1);
         let is_stuck = Arc::new(Notify::new());
         let task = supervise_probe(program, data.join(FOLDER), receiver, is_stuck.clone());
-        tokio::spawn(crate::state::supervisor::stop_on_panic("probe", task));
+        tokio::spawn(crate::state::task_supervisor::stop_on_panic("probe", task));
         ProbeHandle {
             requests,
             is_stuck,
@@ -74,7 +74,7 @@ impl ProbeHandle {
     /// The probe cannot be started, has exited, or does not respond.
     pub async fn request(&self, mut request: ProbeRequest) -> SurveyResult {
         let failed = |why: &str| {
-            CheckFailureKind::Failed.with_reason(format!("the node's probe process {why}"))
+            CheckFailureKind::Failed.into_failure(format!("the node's probe process {why}"))
         };
         let _permit = self.permits.try_acquire().map_err(|_| failed("has too many requests"))?;
         request.number = self.next_number.fetch_add(1, Relaxed);
@@ -98,7 +98,14 @@ async fn supervise_probe(
     is_stuck: Arc<Notify>,
 ) {
     while let Some(first) = requests.recv().await {
-        let served = async { serve(start(&program, &folder).await?, first, &mut requests).await };
+        let served = async {
+            relay_probe_requests(
+                start_probe_process(&program, &folder).await?,
+                first,
+                &mut requests,
+            )
+            .await
+        };
         let ended = tokio::select! {
             ended = served => ended,
             () = is_stuck.notified() => Err(io::ErrorKind::TimedOut.into()),
@@ -109,15 +116,15 @@ async fn supervise_probe(
     }
 }
 
-async fn start(program: &Path, folder: &Path) -> io::Result<Child> {
+async fn start_probe_process(program: &Path, folder: &Path) -> io::Result<Child> {
     // A probe that was killed may have left ssh files behind.
     let _ = tokio::fs::remove_dir_all(folder).await;
     tokio::fs::create_dir_all(folder).await?;
-    spawn(program, SURVEY, folder)
+    spawn_probe(program, SURVEY, folder)
 }
 
 /// Spawns a probe for one kind of work, with piped stdin and stdout. Dropping the `Child` kills it.
-pub fn spawn(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
+pub fn spawn_probe(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
     let mut command = Command::new(program);
     command.arg0("tiebeamd").args([SUBCOMMAND, work]).current_dir(folder);
     command.env_clear().envs(probe_environment()).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -125,7 +132,7 @@ pub fn spawn(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
 }
 
 /// Writes requests and reads responses concurrently, because both pipes may be full at once.
-async fn serve(
+async fn relay_probe_requests(
     mut child: Child,
     first: PendingRequest,
     requests: &mut mpsc::Receiver<PendingRequest>,

@@ -13,18 +13,18 @@ pub struct RetryErrors(Arc<Mutex<Reasons>>);
 pub struct RetryErrorSlot(RetryErrors, (&'static str, String));
 
 impl RetryErrors {
-    fn reasons(&self) -> MutexGuard<'_, Reasons> {
+    fn lock_errors(&self) -> MutexGuard<'_, Reasons> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the slot for a subject. No error is recorded yet.
-    pub fn slot(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
+    pub fn create_slot(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
         RetryErrorSlot(self.clone(), (kind, subject))
     }
 
     /// Subject and reason of all failures of a kind.
-    pub fn by_kind(&self, kind: &str) -> BTreeMap<String, String> {
-        let all = self.reasons();
+    pub fn errors_of_kind(&self, kind: &str) -> BTreeMap<String, String> {
+        let all = self.lock_errors();
         all.iter()
             .filter(|(key, _)| key.0 == kind)
             .map(|(key, why)| (key.1.clone(), why.clone()))
@@ -35,12 +35,12 @@ impl RetryErrors {
 impl RetryErrorSlot {
     /// Notes the newest failure.
     pub fn set_error(&self, why: String) {
-        self.0.reasons().insert(self.1.clone(), why);
+        self.0.lock_errors().insert(self.1.clone(), why);
     }
 }
 
 impl Drop for RetryErrorSlot {
     fn drop(&mut self) {
-        self.0.reasons().remove(&self.1);
+        self.0.lock_errors().remove(&self.1);
     }
 }

@@ -4,13 +4,13 @@ use crate::auth::{Account, Users};
 use crate::cluster::Cluster;
 use crate::engine::login_validity::accepts_client_certs;
 use crate::local::certificate::is_user_name;
-use crate::state::applied::AppliedState;
+use crate::state::applied_state::AppliedState;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::expiry::Now;
-use tiebeam_core::level;
-use tiebeam_core::path::path;
-use tiebeamd_front::service::ClientCertificate;
+use tiebeam_core::config_path::path;
+use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::feature_level;
+use tiebeamd_front::service_trait::ClientCertificate;
 
 /// The users of the applied State.
 pub struct StateUsers {
@@ -41,9 +41,9 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
     }
 }
 
-fn account(state: &State, name: &str) -> Option<Account> {
+fn load_account(state: &State, name: &str) -> Option<Account> {
     let credential_revision = state.credential_revision(name)?;
-    let id = state.config.at(&["users", name, "id"]).map(|id| id.to_value());
+    let id = state.config.get_by_segments(&["users", name, "id"]).map(|id| id.to_redacted_value());
     let credential = state.credentials.get(name);
     Some(Account {
         name: name.to_owned(),
@@ -55,16 +55,16 @@ fn account(state: &State, name: &str) -> Option<Account> {
 }
 
 impl Users for StateUsers {
-    fn account(&self, name: &str) -> Option<Account> {
-        account(&self.applied.state(), name)
+    fn account_by_name(&self, name: &str) -> Option<Account> {
+        load_account(&self.applied.state(), name)
     }
 
-    fn by_userid(&self, userid: u32) -> Option<Account> {
+    fn account_by_uid(&self, userid: u32) -> Option<Account> {
         let state = self.applied.state();
         let users = state.config.get(&path(&["users"]))?;
         let names = users.as_map()?.iter().map(|(name, _)| name.to_string());
         names
-            .filter_map(|name| account(&state, &name))
+            .filter_map(|name| load_account(&state, &name))
             .find(|account| account.userid == Some(userid))
     }
 
@@ -74,21 +74,21 @@ impl Users for StateUsers {
             .then(|| certificate_user(certificate, &self.cluster_id))?
     }
 
-    fn token_revoked(&self, id: &str) -> bool {
-        crate::auth::token::is_revoked(&self.applied.state(), id)
+    fn is_token_revoked(&self, id: &str) -> bool {
+        crate::auth::bearer_token::is_revoked(&self.applied.state(), id)
     }
 
     fn now(&self) -> Now {
-        self.cluster.expiry_clock()
+        self.cluster.now_for_expiry()
     }
 
     fn feature_level(&self) -> u32 {
         self.applied.state().feature_level
     }
 
-    fn applied(&self) -> Option<u64> {
+    fn audit_log_index(&self) -> Option<u64> {
         let state = self.applied.state();
-        (state.feature_level >= level::RECORDED).then_some(state.applied)
+        (state.feature_level >= feature_level::RECORDED).then_some(state.applied)
     }
 }
 

@@ -49,7 +49,7 @@ impl WaitLimits {
     }
 
     /// The number of waiting calls.
-    pub fn count(&self) -> usize {
+    pub fn waiting_call_count(&self) -> usize {
         self.counts().all
     }
 }
@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(refused("user0"), Err("1000 of your calls are waiting already".to_owned()));
         assert_eq!(refused("late"), Err("too many calls are waiting on this node".to_owned()));
         drop(calls);
-        assert_eq!((waiting.count(), refused("late")), (0, Ok(())));
+        assert_eq!((waiting.waiting_call_count(), refused("late")), (0, Ok(())));
     }
 }

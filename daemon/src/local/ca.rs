@@ -6,8 +6,8 @@
 //! `dev`. Peers always use these certificates. Clients see them until `cert_update` installs
 //! another.
 
-use crate::local::identity::{Identity, is_node_name};
-use crate::local::secret::Secret;
+use crate::local::node_identity::{Identity, is_node_name};
+use crate::local::secret_wrapper::Secret;
 use crate::local::{certificate, keys};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rcgen::{
@@ -17,7 +17,7 @@ use rcgen::{
 };
 use std::{collections::BTreeSet, io, net::IpAddr, path::Path, path::PathBuf, time::Duration};
 use tiebeam_proto::time::Time;
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableError};
 
 /// The CA's certificate, in the keys folder.
 pub const CA_CERTIFICATE: &str = "ca.crt";
@@ -66,12 +66,12 @@ pub enum CaError {
 ///
 /// # Errors
 /// The key cannot be used.
-pub fn create_authority(
+pub fn create_ca_certificate(
     cluster_id: &str,
     ca_key: &Secret<String>,
     now: Time,
 ) -> Result<String, CaError> {
-    let key = key_pair(ca_key, "CA's key")?;
+    let key = parse_key_pair(ca_key, "CA's key")?;
     let mut params =
         certificate_params(&format!("Tiebeam CA {cluster_id}"), Vec::new(), CA_DAYS, now);
     params.not_before -= DAY * CA_BACKDATED_DAYS;
@@ -89,7 +89,7 @@ pub struct CertificateAuthority {
 pub fn key_matches_cert(key: &Secret<String>, certificate: &str) -> bool {
     let summaries = certificate::summaries_from_pem(certificate).unwrap_or_default();
     let cert_key_hash = summaries.first().map(|summary| &summary.key_hash);
-    key_hash(key).is_ok_and(|hash| Some(&hash) == cert_key_hash)
+    public_key_hash(key).is_ok_and(|hash| Some(&hash) == cert_key_hash)
 }
 
 impl CertificateAuthority {
@@ -101,7 +101,7 @@ impl CertificateAuthority {
         ca_certificate: &str,
         ca_key: &Secret<String>,
     ) -> Result<CertificateAuthority, CaError> {
-        let key = key_pair(ca_key, "CA's key")?;
+        let key = parse_key_pair(ca_key, "CA's key")?;
         let issuer = Issuer::from_ca_cert_pem(ca_certificate, key).map_err(CaError::Authority)?;
         Ok(CertificateAuthority { issuer })
     }
@@ -114,7 +114,7 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// The key or a name cannot be used.
-    pub fn issue_node(
+    pub fn issue_node_certificate(
         &self,
         public_key: &str,
         node: &Identity,
@@ -130,14 +130,14 @@ impl CertificateAuthority {
             sans.extend(host_san(host)?);
         }
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(public_key, &node.name, sans, usages, now)
+        self.issue_leaf_certificate(public_key, &node.name, sans, usages, now)
     }
 
     /// A user's certificate (PEM) for the user's public key (PEM), to log in with.
     ///
     /// # Errors
     /// The key or the name cannot be used.
-    pub fn issue_user(
+    pub fn issue_user_certificate(
         &self,
         public_key: &str,
         cluster_id: &str,
@@ -148,10 +148,16 @@ impl CertificateAuthority {
             return Err(CaError::Name(user.to_owned()));
         }
         let sans = vec![uri_san(certificate::user_uri(cluster_id, user))?];
-        self.issue(public_key, user, sans, vec![ExtendedKeyUsagePurpose::ClientAuth], now)
+        self.issue_leaf_certificate(
+            public_key,
+            user,
+            sans,
+            vec![ExtendedKeyUsagePurpose::ClientAuth],
+            now,
+        )
     }
 
-    fn issue(
+    fn issue_leaf_certificate(
         &self,
         public_key: &str,
         common_name: &str,
@@ -176,8 +182,8 @@ impl CertificateAuthority {
 ///
 /// # Errors
 /// `key` is not a private key.
-pub fn public_key(key: &Secret<String>) -> Result<String, CaError> {
-    Ok(key_pair(key, "private key")?.public_key_pem())
+pub fn derive_public_key(key: &Secret<String>) -> Result<String, CaError> {
+    Ok(parse_key_pair(key, "private key")?.public_key_pem())
 }
 
 /// The hash of a private key's public key (SubjectPublicKeyInfo), as `sha256:<hex>`. State stores
@@ -185,9 +191,9 @@ pub fn public_key(key: &Secret<String>) -> Result<String, CaError> {
 ///
 /// # Errors
 /// `key` is not a private key.
-pub fn key_hash(key: &Secret<String>) -> Result<String, CaError> {
-    let pair = key_pair(key, "private key")?;
-    Ok(keys::cluster_key::sha256_text(&[&pair.subject_public_key_info()]))
+pub fn public_key_hash(key: &Secret<String>) -> Result<String, CaError> {
+    let pair = parse_key_pair(key, "private key")?;
+    Ok(keys::cluster_key::prefixed_sha256_hex(&[&pair.subject_public_key_info()]))
 }
 
 /// Creates a certificate signing request (PEM) for this key.
@@ -195,7 +201,7 @@ pub fn key_hash(key: &Secret<String>) -> Result<String, CaError> {
 /// # Errors
 /// `key` is not a private key.
 pub fn create_csr(key: &Secret<String>) -> Result<String, CaError> {
-    let pair = key_pair(key, "private key")?;
+    let pair = parse_key_pair(key, "private key")?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     let request = params.serialize_request(&pair).map_err(CaError::Sign)?;
@@ -211,7 +217,7 @@ pub fn public_key_from_csr(request: &str) -> Result<(String, String), CaError> {
     let read = CertificateSigningRequestParams::from_pem(request);
     let read = read.map_err(|error| CaError::Key("certificate request", error))?;
     let public = read.public_key.subject_public_key_info();
-    let hash = keys::cluster_key::sha256_text(&[&public]);
+    let hash = keys::cluster_key::prefixed_sha256_hex(&[&public]);
     Ok((encode_pem("PUBLIC KEY", &public), hash))
 }
 
@@ -236,7 +242,7 @@ pub fn encode_pem(label: &str, der: &[u8]) -> String {
 /// The write failed. The older certificate is then intact.
 pub fn write_certificate(data: &Path, name: &str, pem: &str) -> Result<(), CaError> {
     let path = data.join(keys::FOLDER).join(name);
-    durable::replace(&path, pem.as_bytes(), 0o600).map_err(CaError::Write)
+    durable_file::replace_atomically(&path, pem.as_bytes(), 0o600).map_err(CaError::Write)
 }
 
 /// Reads a certificate (PEM) from the keys folder.
@@ -256,7 +262,7 @@ pub fn is_renewal_due(certificate: &certificate::CertSummary, now: Time) -> bool
     !(begin..due).contains(&now.0)
 }
 
-fn key_pair(pem: &Secret<String>, what: &'static str) -> Result<KeyPair, CaError> {
+fn parse_key_pair(pem: &Secret<String>, what: &'static str) -> Result<KeyPair, CaError> {
     KeyPair::from_pem(pem.expose()).map_err(|e| CaError::Key(what, e))
 }
 
@@ -311,7 +317,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::local::certificate::summaries_from_pem;
     use crate::local::keys::NodeKeys;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     /// A time in November 2026.
     pub const NOW: Time = Time(1_795_147_506_000_000);
@@ -330,7 +336,7 @@ pub(crate) mod tests {
             let data = ScratchFolder::new();
             let keys = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
             let ca_key = keys.ca_key.expect("a CA key");
-            let ca = create_authority(CLUSTER, &ca_key, NOW).expect("a CA");
+            let ca = create_ca_certificate(CLUSTER, &ca_key, NOW).expect("a CA");
             Pki { ca, ca_key, node_key: keys.node_key }
         }
 
@@ -341,12 +347,17 @@ pub(crate) mod tests {
         pub fn node_certificate(&self) -> String {
             let hosts = ["127.0.0.11", "0.0.0.0", "::1", "n11.example"].map(str::to_owned);
             self.authority()
-                .issue_node(&public_key(&self.node_key).expect("public"), &node(), &hosts, NOW)
+                .issue_node_certificate(
+                    &derive_public_key(&self.node_key).expect("public"),
+                    &node_identity(),
+                    &hosts,
+                    NOW,
+                )
                 .expect("a certificate")
         }
     }
 
-    fn node() -> Identity {
+    fn node_identity() -> Identity {
         Identity {
             format: 1,
             cluster_id: CLUSTER.to_owned(),
@@ -386,8 +397,9 @@ pub(crate) mod tests {
     #[test]
     fn user_certificate_allows_login_but_not_server_auth() {
         let pki = Pki::new();
-        let public = public_key(&pki.node_key).expect("public");
-        let pem = pki.authority().issue_user(&public, CLUSTER, "alice", NOW).expect("issued");
+        let public = derive_public_key(&pki.node_key).expect("public");
+        let pem =
+            pki.authority().issue_user_certificate(&public, CLUSTER, "alice", NOW).expect("issued");
         let certificate = summaries_from_pem(&pem).expect("read").remove(0);
         let alice = certificate::CertHolder::User("alice".to_owned());
         assert_eq!(certificate.holder(CLUSTER), alice);
@@ -400,8 +412,8 @@ pub(crate) mod tests {
             false,
             NOW,
         );
-        assert_eq!(server.expect_err("not for servers").field(), "ca");
-        assert!(pki.authority().issue_user(&public, CLUSTER, "a/b", NOW).is_err());
+        assert_eq!(server.expect_err("not for servers").faulty_parameter(), "ca");
+        assert!(pki.authority().issue_user_certificate(&public, CLUSTER, "a/b", NOW).is_err());
     }
 
     #[test]
@@ -409,8 +421,11 @@ pub(crate) mod tests {
         let pki = Pki::new();
         let request = create_csr(&pki.node_key).expect("a request");
         let (public, hash) = public_key_from_csr(&request).expect("its key");
-        assert_eq!(hash, key_hash(&pki.node_key).expect("the key's hash"));
-        let issued = pki.authority().issue_node(&public, &node(), &[], NOW).expect("issued");
+        assert_eq!(hash, public_key_hash(&pki.node_key).expect("the key's hash"));
+        let issued = pki
+            .authority()
+            .issue_node_certificate(&public, &node_identity(), &[], NOW)
+            .expect("issued");
         let issued = summaries_from_pem(&issued).expect("read").remove(0);
         assert_eq!(issued.key_hash, hash);
         let mut forged = request.into_bytes();
@@ -423,10 +438,11 @@ pub(crate) mod tests {
     #[test]
     fn invalid_host_names_are_rejected_and_reported() {
         let pki = Pki::new();
-        let public = public_key(&pki.node_key).expect("public");
+        let public = derive_public_key(&pki.node_key).expect("public");
         for bad in ["a b", "x_y", "host:20003", "", "ä.example"] {
             let hosts = [bad.to_owned()];
-            let error = pki.authority().issue_node(&public, &node(), &hosts, NOW);
+            let error =
+                pki.authority().issue_node_certificate(&public, &node_identity(), &hosts, NOW);
             assert!(matches!(error, Err(CaError::Name(name)) if name == bad), "{bad}");
         }
     }

@@ -5,8 +5,8 @@
 //! to show a summary, and `cert_update` to validate a new certificate. Its input is untrusted, so
 //! it returns errors and never panics.
 
-use crate::local::keys::cluster_key::sha256_text;
-use crate::local::secret::Secret;
+use crate::local::keys::cluster_key::prefixed_sha256_hex;
+use crate::local::secret_wrapper::Secret;
 use rustls::{
     RootCertStore,
     client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
@@ -81,7 +81,7 @@ pub enum CertError {
 
 impl CertError {
     /// The parameter of `cert_update` that caused the error.
-    pub fn field(&self) -> &'static str {
+    pub fn faulty_parameter(&self) -> &'static str {
         match self {
             CertError::Key | CertError::KeyMismatch | CertError::Encrypted | CertError::Curve => {
                 "key"
@@ -178,7 +178,7 @@ impl CertSummary {
             return CertHolder::Nobody;
         }
         let parts: Vec<&str> = path.split('/').collect();
-        let number = crate::local::keys::cluster_key::parse_number;
+        let number = crate::local::keys::cluster_key::parse_canonical_u32;
         match parts.as_slice() {
             [cluster, "user", name] if *cluster == cluster_id && is_user_name(name) => {
                 CertHolder::User((*name).to_owned())
@@ -226,7 +226,7 @@ pub fn summaries_from_pem(pem: &str) -> Result<Vec<CertSummary>, CertError> {
 /// The DER encoding of the object identifier of curve P-521, 1.3.132.0.35.
 const P521: &[u8] = &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
 
-fn contains(bytes: &[u8], part: &[u8]) -> bool {
+fn contains_bytes(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
@@ -250,7 +250,7 @@ pub fn certified_key(
     chain: Vec<CertificateDer<'static>>,
 ) -> Result<CertifiedKey, CertError> {
     let key = parse_private_key(key_pem)?;
-    let is_p521 = chain.first().is_some_and(|leaf| contains(leaf, P521));
+    let is_p521 = chain.first().is_some_and(|leaf| contains_bytes(leaf, P521));
     CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|e| match e {
         _ if is_p521 => CertError::Curve,
         rustls::Error::InconsistentKeys(_) => CertError::KeyMismatch,
@@ -278,7 +278,7 @@ pub enum ChainAnchor<'a> {
 ///
 /// # Errors
 /// `cert` or `ca` is not a certificate in PEM.
-pub fn served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String, CertError> {
+pub fn build_served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String, CertError> {
     let mut served = tiebeam_proto::pem::text(cert_pem.as_bytes());
     let own = chain_from_pem(cert_pem, "cert")?;
     let Some(ca_pem) = ca_pem else { return Ok(served) };
@@ -299,7 +299,7 @@ pub fn served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String, Cert
 /// `names` are the addresses or names of all members. `force` skips only the check of the names.
 ///
 /// # Errors
-/// The first check that fails; [`CertError::field`] names the parameter.
+/// The first check that fails; [`CertError::faulty_parameter`] names the parameter.
 pub fn check_server_certificate(
     key_pem: &Secret<String>,
     cert_pem: &str,
@@ -405,7 +405,7 @@ fn trust_roots(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
 ///
 /// # Errors
 /// The string is not a certificate chain.
-pub fn uncovered_names(cert_pem: &str, names: &[String]) -> Result<Vec<String>, CertError> {
+pub fn names_missing_from_cert(cert_pem: &str, names: &[String]) -> Result<Vec<String>, CertError> {
     let chain = chain_from_pem(cert_pem, "cert")?;
     match chain.first().map_or(Ok(()), |leaf| check_names(leaf, names)) {
         Err(CertError::Names { names }) => Ok(names),
@@ -447,8 +447,8 @@ fn parse_summary(
         sans: alternative_names(&parsed).map_err(malformed)?,
         not_before: micros(parsed.validity().not_before.timestamp()),
         not_after: micros(parsed.validity().not_after.timestamp()),
-        fingerprint: sha256_text(&[certificate]),
-        key_hash: sha256_text(&[parsed.public_key().raw]),
+        fingerprint: prefixed_sha256_hex(&[certificate]),
+        key_hash: prefixed_sha256_hex(&[parsed.public_key().raw]),
     })
 }
 
@@ -525,10 +525,13 @@ mod tests {
         ];
         for (result, field, word) in table {
             let error = result.expect_err(word);
-            assert!(error.field() == field && error.to_string().contains(word), "{error}");
+            assert!(
+                error.faulty_parameter() == field && error.to_string().contains(word),
+                "{error}"
+            );
         }
         assert!(check(key, &cert, Some(ca), &more, true, NOW).is_ok(), "force skips the names");
-        assert_eq!(uncovered_names(&cert, &more).expect("a chain"), ["127.0.0.12"]);
+        assert_eq!(names_missing_from_cert(&cert, &more).expect("a chain"), ["127.0.0.12"]);
         let unchecked =
             check_server_certificate(key, &foreign, ChainAnchor::Unchecked, &all, false, NOW);
         assert!(unchecked.is_ok(), "only the chain is not checked");
@@ -571,7 +574,10 @@ mod tests {
         assert_eq!(all[0].issuer, all[1].subject);
         assert_eq!(all[0].common_name.as_deref(), Some("n11"));
         assert_eq!(all[0].holder(CLUSTER), CertHolder::Node { node_id: 11, incarnation: 1 });
-        assert_eq!(all[0].key_hash, crate::local::ca::key_hash(&pki.node_key).expect("a key"));
+        assert_eq!(
+            all[0].key_hash,
+            crate::local::ca::public_key_hash(&pki.node_key).expect("a key")
+        );
         assert_ne!(all[0].fingerprint, all[1].fingerprint);
     }
 

@@ -43,10 +43,10 @@ impl DiskReserve {
     /// # Errors
     /// An I/O error. The reserve is then empty, or unchanged if the file could not be removed.
     pub fn resize(&mut self, bytes: u64) -> io::Result<()> {
-        self.resize_with(bytes, allocate)
+        self.resize_with_allocator(bytes, preallocate_file)
     }
 
-    fn resize_with(&mut self, bytes: u64, allocate: Allocate) -> io::Result<()> {
+    fn resize_with_allocator(&mut self, bytes: u64, allocate: Allocate) -> io::Result<()> {
         if bytes == self.held {
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl DiskReserve {
 /// Creates a file with this many bytes allocated.
 type Allocate = fn(&Path, u64) -> io::Result<()>;
 
-fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
+fn preallocate_file(path: &Path, bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     Ok(fallocate(&file, FallocateFlags::empty(), 0, bytes)?)
 }
@@ -86,7 +86,7 @@ fn allocated_bytes(path: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[test]
     fn reserve_is_allocated_and_recreated_if_sparse() {
@@ -118,7 +118,7 @@ mod tests {
         let folder = ScratchFolder::new();
         let mut reserve = DiskReserve::open(folder.path());
         let extend_sparse = |path: &Path, bytes: u64| fs::File::create(path)?.set_len(bytes);
-        let error = reserve.resize_with(1 << 20, extend_sparse).unwrap_err();
+        let error = reserve.resize_with_allocator(1 << 20, extend_sparse).unwrap_err();
         assert_eq!((error.kind(), reserve.bytes()), (io::ErrorKind::Unsupported, 0));
         assert!(!folder.path().join(FILE).exists());
     }

@@ -54,14 +54,14 @@ impl DiskSpace {
 
     /// Measures the free space, and creates or releases the reserve. Returns true if the disk has
     /// just become exhausted. The caller should then truncate the log and transfer leadership.
-    pub fn measure(&self, disk: &DiskSettings) -> bool {
+    pub fn measure_and_adjust_reserve(&self, disk: &DiskSettings) -> bool {
         let Ok(room) = rustix::fs::statvfs(&self.data) else { return false };
         let free = room.f_bavail.saturating_mul(room.f_frsize);
         let all = room.f_blocks.saturating_mul(room.f_frsize);
-        self.update(free, all, disk)
+        self.apply_measurement(free, all, disk)
     }
 
-    fn update(&self, free: u64, all: u64, disk: &DiskSettings) -> bool {
+    fn apply_measurement(&self, free: u64, all: u64, disk: &DiskSettings) -> bool {
         self.free_bytes.store(free, Ordering::Relaxed);
         self.total_bytes.store(all, Ordering::Relaxed);
         let bound = disk.free_bytes_min.0.max(all / 100 * u64::from(disk.free_percent_min));
@@ -145,7 +145,7 @@ impl ReserveState {
 mod tests {
     use super::*;
     use crate::local::settings::ByteSize;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     const MIB: u64 = 1 << 20;
 
@@ -160,7 +160,7 @@ mod tests {
         let space = DiskSpace::new(folder.path());
         let all = 1_000 * MIB;
         let measure = |free: u64, reserve: u64| {
-            let given_back = space.update(free * MIB, all, &disk(reserve * MIB));
+            let given_back = space.apply_measurement(free * MIB, all, &disk(reserve * MIB));
             let held = crate::local::disk_reserve::DiskReserve::open(folder.path()).bytes() / MIB;
             assert_eq!(space.reserve_bytes() / MIB, held);
             (given_back, space.has_enough_space(), space.is_exhausted(), held)

@@ -124,7 +124,7 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let path = folder.to_path_buf();
-            return Err(HardeningError::InUse { path, holder: describe_holder(&mut file) });
+            return Err(HardeningError::InUse { path, holder: describe_lock_holder(&mut file) });
         }
         Err(TryLockError::Error(source)) => return Err(failed(source)),
     }
@@ -136,7 +136,7 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
 /// Finds a file of another user that this process cannot read and write, in the data directory or
 /// one level below, and returns it with its owner. Root leaves such files when it restores or
 /// repairs another user's data.
-pub fn find_foreign_file(folder: &Path) -> Option<(PathBuf, u32)> {
+pub fn find_inaccessible_file(folder: &Path) -> Option<(PathBuf, u32)> {
     let entries = |folder: &Path| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).filter(|path| !path.ends_with("lost+found"))
@@ -193,7 +193,7 @@ fn write_pid(file: &mut File) -> io::Result<()> {
     writeln!(file, "{}", std::process::id())
 }
 
-fn describe_holder(file: &mut File) -> String {
+fn describe_lock_holder(file: &mut File) -> String {
     let mut text = String::new();
     match file.take(16).read_to_string(&mut text).map(|_| text.trim().parse::<u32>()) {
         Ok(Ok(process)) => format!(" (process {process})"),

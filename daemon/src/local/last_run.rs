@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tiebeam_proto::time::Time;
-use tiebeamd_store::durable;
+use tiebeamd_store::durable_file;
 
 /// The file below the data folder.
 const NAME: &str = "last-run";
@@ -71,21 +71,22 @@ pub fn record_start(data: &Path) -> (LastRun, Option<Time>) {
     let last_alive = std::fs::metadata(&path).and_then(|about| about.modified()).ok();
     let last_alive = last_alive.and_then(|last_alive| last_alive.duration_since(UNIX_EPOCH).ok());
     let last_alive = last_alive.and_then(|since| i64::try_from(since.as_micros()).ok()).map(Time);
-    let last = parse(&std::fs::read_to_string(&path).unwrap_or_default(), &boot_id());
+    let last = parse_last_run(&std::fs::read_to_string(&path).unwrap_or_default(), &boot_id());
     // A failed write is ignored. The next start may then misreport how this run ended.
-    let _ = durable::replace(&path, format!("runs {}\n", boot_id()).as_bytes(), 0o600);
+    let _ =
+        durable_file::replace_atomically(&path, format!("runs {}\n", boot_id()).as_bytes(), 0o600);
     let _ = FILE.set(path);
     (last, last_alive)
 }
 
 /// Updates the file's modification time, to record that this run is still alive.
-pub fn touch() {
+pub fn record_still_alive() {
     let file = FILE.get().and_then(|path| File::options().append(true).open(path).ok());
     // A failure only makes the next start's last-alive time less precise.
     let _ = file.map(|file| file.set_modified(SystemTime::now()));
 }
 
-fn parse(text: &str, boot: &str) -> LastRun {
+fn parse_last_run(text: &str, boot: &str) -> LastRun {
     let text = text.trim();
     match text.split_once(' ').unwrap_or((text, "")) {
         ("", _) => LastRun::None,
@@ -97,12 +98,12 @@ fn parse(text: &str, boot: &str) -> LastRun {
 }
 
 /// Records a requested shutdown.
-pub fn note_stopped() {
+pub fn record_clean_stop() {
     write_with_timeout("stopped\n".to_owned());
 }
 
 /// Records a fatal error.
-pub fn note_failed(why: &str) {
+pub fn record_fatal_error(why: &str) {
     let line: String = why.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     write_with_timeout(format!("failed {line}\n"));
 }
@@ -111,7 +112,7 @@ fn write_with_timeout(text: String) {
     let Some(path) = FILE.get() else { return };
     let (sender, receiver) = std::sync::mpsc::channel();
     let writing = std::thread::Builder::new().spawn(move || {
-        let _ = sender.send(durable::replace(path, text.as_bytes(), 0o600).is_ok());
+        let _ = sender.send(durable_file::replace_atomically(path, text.as_bytes(), 0o600).is_ok());
     });
     if writing.is_ok() {
         let _ = receiver.recv_timeout(WRITE_TIMEOUT);
@@ -132,7 +133,7 @@ mod tests {
             ("runs b1\n", LastRun::Killed),
             ("runs b0\n", LastRun::Restarted),
         ] {
-            assert_eq!(parse(text, "b1"), last, "{text}");
+            assert_eq!(parse_last_run(text, "b1"), last, "{text}");
         }
     }
 }

@@ -32,7 +32,7 @@ impl RecentLines {
         }
     }
 
-    fn between(&self, from: Time, to: Time) -> String {
+    fn lines_between(&self, from: Time, to: Time) -> String {
         let mut text = String::new();
         for line in self.lines.iter().map(|line| String::from_utf8_lossy(line)) {
             if line_timestamp(&line).is_none_or(|time| from <= time && time <= to) {
@@ -51,7 +51,7 @@ fn line_timestamp(line: &str) -> Option<Time> {
 
 /// The buffered log lines between `from` and `to`.
 pub fn recent_lines(from: Time, to: Time) -> String {
-    RECENT.lock().unwrap_or_else(PoisonError::into_inner).between(from, to)
+    RECENT.lock().unwrap_or_else(PoisonError::into_inner).lines_between(from, to)
 }
 
 /// A writer that also copies each line to `RECENT`. The formatter writes one line per call.
@@ -80,9 +80,9 @@ type ReloadFilter = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + 
 static FILTER: OnceLock<ReloadFilter> = OnceLock::new();
 
 /// Starts logging according to the settings. `RUST_LOG` overrides the level.
-pub fn start(settings: &Settings) {
+pub fn init_logging(settings: &Settings) {
     let lines = fmt().with_writer(|| TeeWriter(std::io::stderr())).with_ansi(false);
-    let filter = filter(settings);
+    let filter = build_env_filter(settings);
     let started = match settings.log.format {
         LogFormat::Text => {
             let lines = lines.with_env_filter(filter).with_filter_reloading();
@@ -105,12 +105,12 @@ pub fn start(settings: &Settings) {
 /// Applies the log level of reloaded settings. `RUST_LOG` still overrides it.
 pub fn reload_level(settings: &Settings) {
     let Some(reload) = FILTER.get() else { return };
-    if let Err(error) = reload(filter(settings)) {
+    if let Err(error) = reload(build_env_filter(settings)) {
         tracing::warn!(%error, "the log's level stays as it is");
     }
 }
 
-fn filter(settings: &Settings) -> EnvFilter {
+fn build_env_filter(settings: &Settings) -> EnvFilter {
     let level = settings.log.level.name();
     EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level))
 }
@@ -128,8 +128,8 @@ mod tests {
         recent.push(json.as_bytes());
         let at = |text: &str| Time::parse(text).expect("a time");
         let (first, second) = (at("2026-11-20T10:25:30Z"), at("2026-11-20T10:27:00Z"));
-        assert_eq!(recent.between(first, second), json);
-        assert_eq!(recent.between(Time(0), first), text);
+        assert_eq!(recent.lines_between(first, second), json);
+        assert_eq!(recent.lines_between(Time(0), first), text);
         let long = vec![b'x'; RECENT_BYTES_MAX / 2 + 1];
         recent.push(&long);
         recent.push(&long);

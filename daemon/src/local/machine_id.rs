@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 
 /// The system's UUID and addresses, as far as the daemon's user may read them.
-pub fn machine_facts() -> Value {
+pub fn machine_uuid_and_addresses() -> Value {
     let uuid = std::fs::read_to_string("/sys/class/dmi/id/product_uuid").ok();
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| {

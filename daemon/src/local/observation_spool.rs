@@ -7,8 +7,8 @@
 //! A separate thread writes, so a hung or full disk delays no caller. Rows that are not on disk are
 //! still in memory, and are reported.
 
-use super::clock::wall_now;
 use super::keys::cluster_key::random_bytes;
+use super::wall_clock::wall_now;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -16,9 +16,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use tiebeam_core::observation::{Observation, ObservationBatch, ObservationCursor, ObservationRow};
+use tiebeam_core::node_observation::{
+    Observation, ObservationBatch, ObservationCursor, ObservationRow,
+};
 use tiebeam_proto::record::AuditRecord;
-use tiebeamd_store::durable;
+use tiebeamd_store::durable_file;
 use tokio::sync::{Notify, oneshot};
 
 /// The file below the data folder.
@@ -98,21 +100,25 @@ impl ObservationSpool {
             event_added: Notify::new(),
             access_added: Notify::new(),
         };
-        observations.rewrite_file(&mut observations.pending());
+        observations.rewrite_file(&mut observations.lock_pending());
         observations
     }
 
-    fn pending(&self) -> MutexGuard<'_, PendingRows> {
+    fn lock_pending(&self) -> MutexGuard<'_, PendingRows> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends observations. `after` is the last entry that this node has applied. The returned
     /// receiver resolves when they have been written.
-    pub fn add(&self, after: u64, facts: Vec<Observation>) -> oneshot::Receiver<()> {
+    pub fn append_observations(
+        &self,
+        after: u64,
+        facts: Vec<Observation>,
+    ) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let has_event = facts.iter().any(|fact| matches!(fact, Observation::Event(_)));
         let has_access = facts.iter().any(|fact| matches!(fact, Observation::Access(_)));
-        let mut pending = self.pending();
+        let mut pending = self.lock_pending();
         let lines: String =
             facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
         pending.bytes += lines.len();
@@ -129,21 +135,21 @@ impl ObservationSpool {
 
     /// The number of the next row. It increases with each stored observation.
     pub fn next_row_number(&self) -> u64 {
-        self.pending().next
+        self.lock_pending().next
     }
 
     /// Resolves when everything that was added is on disk.
     pub fn flush(&self) -> oneshot::Receiver<()> {
-        self.add(0, Vec::new())
+        self.append_observations(0, Vec::new())
     }
 
     /// Resolves when an event was added.
-    pub async fn event_added(&self) {
+    pub async fn wait_for_event(&self) {
         self.event_added.notified().await;
     }
 
     /// Resolves when a login or a denial was added.
-    pub async fn access_added(&self) {
+    pub async fn wait_for_access_record(&self) {
         self.access_added.notified().await;
     }
 
@@ -153,14 +159,14 @@ impl ObservationSpool {
     }
 
     /// The number of pending rows.
-    pub fn count(&self) -> usize {
-        let pending = self.pending();
+    pub fn pending_row_count(&self) -> usize {
+        let pending = self.lock_pending();
         pending.rows.len() + pending.counts.len()
     }
 
     /// The next batch of rows to propose for this node, or `None` if no rows are pending.
     pub fn next_batch(&self, node: u32, after: u64) -> Option<ObservationBatch> {
-        let mut pending = self.pending();
+        let mut pending = self.lock_pending();
         if pending.rows.is_empty() {
             let counts = std::mem::take(&mut pending.counts).into_values();
             let rows: Vec<Observation> = counts.map(Observation::Access).collect();
@@ -178,8 +184,8 @@ impl ObservationSpool {
     }
 
     /// Drops the rows that State has recorded.
-    pub fn acknowledge(&self, cursor: Option<&ObservationCursor>) {
-        let mut pending = self.pending();
+    pub fn drop_replicated_rows(&self, cursor: Option<&ObservationCursor>) {
+        let mut pending = self.lock_pending();
         let known = cursor.filter(|mark| mark.file == pending.file).map_or(0, |mark| mark.number);
         pending.rows.retain(|row| row.number > known);
         if pending.rows.is_empty() && pending.bytes > BYTES_MAX {
@@ -190,7 +196,7 @@ impl ObservationSpool {
     /// The next batch of access observations, for a cluster whose feature level does not support
     /// rows yet.
     pub fn next_access_batch(&self) -> Vec<(u64, AuditRecord)> {
-        let pending = self.pending();
+        let pending = self.lock_pending();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
             Observation::Access(fact) => Some((row.number, fact.clone())),
             Observation::Event(_) => None,
@@ -199,8 +205,8 @@ impl ObservationSpool {
     }
 
     /// Drops rows from `next_access_batch` that the cluster has recorded without their numbers.
-    pub fn acknowledge_access(&self, reported: &[(u64, AuditRecord)]) {
-        let mut pending = self.pending();
+    pub fn drop_reported_access_rows(&self, reported: &[(u64, AuditRecord)]) {
+        let mut pending = self.lock_pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());
         self.rewrite_file(&mut pending);
     }
@@ -303,7 +309,8 @@ fn write_batch(
 ) -> io::Result<()> {
     if let Some(content) = replacement {
         *file = None;
-        durable::replace(path, content.as_bytes(), 0o600).map_err(|error| error.source)?;
+        durable_file::replace_atomically(path, content.as_bytes(), 0o600)
+            .map_err(|error| error.source)?;
     }
     if text.is_empty() {
         return Ok(());
@@ -320,8 +327,8 @@ fn write_batch(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::observation::ObservedEvent;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeam_core::node_observation::ObservedEvent;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     fn event(name: &str) -> Observation {
         Observation::Event(ObservedEvent { event: name.into(), ..ObservedEvent::default() })
@@ -344,8 +351,11 @@ mod tests {
     fn rows_survive_a_kill_until_acknowledged() {
         let folder = ScratchFolder::new();
         let observations = ObservationSpool::open(folder.path());
-        observations.add(7, vec![event("a"), login_failed(1)]).blocking_recv().unwrap();
-        observations.add(8, vec![event("b")]).blocking_recv().unwrap();
+        observations
+            .append_observations(7, vec![event("a"), login_failed(1)])
+            .blocking_recv()
+            .unwrap();
+        observations.append_observations(8, vec![event("b")]).blocking_recv().unwrap();
         std::mem::forget(observations);
         // A torn last line is ignored.
         let path = folder.path().join(NAME);
@@ -357,11 +367,12 @@ mod tests {
             batch.rows.iter().map(|row| (row.number, row.after)).collect::<Vec<_>>(),
             [(1, 7), (2, 7), (3, 8)]
         );
-        again.acknowledge(Some(&ObservationCursor { file: "another".into(), number: 9 }));
+        again.drop_replicated_rows(Some(&ObservationCursor { file: "another".into(), number: 9 }));
         assert_eq!(numbers(&again), [1, 2, 3]);
-        again.acknowledge(Some(&ObservationCursor { file: batch.file.clone(), number: 2 }));
+        again
+            .drop_replicated_rows(Some(&ObservationCursor { file: batch.file.clone(), number: 2 }));
         assert_eq!(numbers(&again), [3]);
-        again.add(9, vec![event("c")]).blocking_recv().unwrap();
+        again.append_observations(9, vec![event("c")]).blocking_recv().unwrap();
         assert!(matches!(numbers(&again)[..], [3, new] if new > 1 << 40), "above unwritten ones");
         let last = ObservationSpool::open(folder.path()).next_batch(11, 9).unwrap();
         assert_eq!(last.file, batch.file);
@@ -371,13 +382,19 @@ mod tests {
     fn overflow_counts_access_rows_and_still_stores_events() {
         let folder = ScratchFolder::new();
         let observations = ObservationSpool::open(folder.path());
-        drop(observations.add(0, (0..ROWS_MAX as u64).map(|_| login_failed(1)).collect()));
-        drop(observations.add(0, vec![login_failed(3), event("a"), login_failed(4)]));
-        assert_eq!(observations.count(), ROWS_MAX + 2);
+        drop(
+            observations
+                .append_observations(0, (0..ROWS_MAX as u64).map(|_| login_failed(1)).collect()),
+        );
+        drop(
+            observations.append_observations(0, vec![login_failed(3), event("a"), login_failed(4)]),
+        );
+        assert_eq!(observations.pending_row_count(), ROWS_MAX + 2);
         let mut rows = Vec::new();
         while let Some(batch) = observations.next_batch(11, 0) {
             let number = batch.rows.last().unwrap().number;
-            observations.acknowledge(Some(&ObservationCursor { file: batch.file, number }));
+            observations
+                .drop_replicated_rows(Some(&ObservationCursor { file: batch.file, number }));
             rows.extend(batch.rows);
         }
         assert_eq!(rows.len(), ROWS_MAX + 2);
@@ -393,14 +410,14 @@ mod tests {
         let folder = ScratchFolder::new();
         let observations = ObservationSpool::open(folder.path());
         observations
-            .add(0, vec![login_failed(1), event("a"), login_failed(2)])
+            .append_observations(0, vec![login_failed(1), event("a"), login_failed(2)])
             .blocking_recv()
             .unwrap();
         let batch = observations.next_access_batch();
         assert_eq!(batch.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 3]);
-        observations.acknowledge_access(&batch);
+        observations.drop_reported_access_rows(&batch);
         assert_eq!(numbers(&observations), [2]);
-        observations.add(0, vec![event("b")]).blocking_recv().unwrap();
+        observations.append_observations(0, vec![event("b")]).blocking_recv().unwrap();
         assert_eq!(
             numbers(&ObservationSpool::open(folder.path())),
             [2, 4],

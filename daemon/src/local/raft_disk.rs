@@ -9,8 +9,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tiebeam_replica::env::{Disk, DiskError, FileId, OpenMode, Rng};
-use tiebeamd_store::durable;
+use tiebeam_replica::io_traits::{Disk, DiskError, FileId, OpenMode, Rng};
+use tiebeamd_store::durable_file;
 
 /// A write waits this long for disk space. The node measures its free space every second, and
 /// releases its reserve when the disk is full.
@@ -38,7 +38,7 @@ impl DataDisk {
         DataDisk { root: root.to_owned(), open: BTreeMap::new(), last_id: 0 }
     }
 
-    fn file(&self, id: FileId) -> &(String, File) {
+    fn file_by_id(&self, id: FileId) -> &(String, File) {
         self.open.get(&id).expect("a file handle is used only while it is open")
     }
 }
@@ -53,7 +53,7 @@ fn disk_error(operation: &'static str, path: &str, source: io::Error) -> DiskErr
 }
 
 impl Disk for DataDisk {
-    fn list(&mut self, folder: &str) -> Result<Vec<String>, DiskError> {
+    fn list_files(&mut self, folder: &str) -> Result<Vec<String>, DiskError> {
         let entries = match std::fs::read_dir(self.root.join(folder)) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -76,7 +76,7 @@ impl Disk for DataDisk {
             Err(error) => return Err(disk_error("create", folder, error)),
         }
         let parent = path.parent().unwrap_or(&self.root);
-        durable::sync_folder_io(parent).map_err(|error| disk_error("sync", folder, error))
+        durable_file::sync_folder_io(parent).map_err(|error| disk_error("sync", folder, error))
     }
 
     fn open(&mut self, path: &str, mode: OpenMode) -> Result<FileId, DiskError> {
@@ -104,7 +104,7 @@ impl Disk for DataDisk {
     }
 
     fn file_len(&mut self, file: FileId) -> Result<u64, DiskError> {
-        let (path, file) = self.file(file);
+        let (path, file) = self.file_by_id(file);
         file.metadata()
             .map(|metadata| metadata.len())
             .map_err(|error| disk_error("measure", path, error))
@@ -116,7 +116,7 @@ impl Disk for DataDisk {
         offset: u64,
         buffer: &mut [u8],
     ) -> Result<usize, DiskError> {
-        let (path, file) = self.file(file);
+        let (path, file) = self.file_by_id(file);
         let mut done = 0;
         while done < buffer.len() {
             let at = offset + done as u64;
@@ -131,7 +131,7 @@ impl Disk for DataDisk {
     }
 
     fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let (path, file) = self.file(file);
+        let (path, file) = self.file_by_id(file);
         let until = Instant::now() + DISK_FULL_WAIT;
         loop {
             match file.write_all_at(bytes, offset).map_err(|error| disk_error("write", path, error))
@@ -145,17 +145,17 @@ impl Disk for DataDisk {
     }
 
     fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {
-        let (path, file) = self.file(file);
+        let (path, file) = self.file_by_id(file);
         file.set_len(len).map_err(|error| disk_error("resize", path, error))
     }
 
     fn sync(&mut self, file: FileId) -> Result<(), DiskError> {
-        let (path, file) = self.file(file);
+        let (path, file) = self.file_by_id(file);
         file.sync_data().map_err(|error| disk_error("sync", path, error))
     }
 
     fn sync_folder(&mut self, folder: &str) -> Result<(), DiskError> {
-        let synced = durable::sync_folder_io(&self.root.join(folder));
+        let synced = durable_file::sync_folder_io(&self.root.join(folder));
         synced.map_err(|error| disk_error("sync", folder, error))
     }
 

@@ -2,9 +2,9 @@
 //! add to State and the history. They only refuse new calls, so apply does not enforce them.
 
 use crate::engine::Engine;
-use tiebeam_core::deferred::DEFERRED_MAX;
+use tiebeam_core::deferred_jobs::DEFERRED_MAX;
 use tiebeam_core::{Job, State};
-use tiebeam_executor::submit::AdmittedCall;
+use tiebeam_executor::job_admission::AdmittedCall;
 use tiebeam_proto::json::weight_of_members;
 use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
@@ -21,12 +21,12 @@ pub fn check_admission(
     state: &State,
     call: &AdmittedCall,
 ) -> Result<(), RpcError> {
-    check_disk(engine, call)?;
+    check_disk_space(engine, call)?;
     check_deferred_count(state, call)?;
-    check_read_parameters(engine, state, call)
+    charge_read_parameter_quota(engine, state, call)
 }
 
-fn check_disk(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError> {
+fn check_disk_space(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError> {
     if engine.space.is_exhausted() {
         return Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is full")
             .hint("make room; reads with `volatile` go on, for they leave no record"));
@@ -50,12 +50,12 @@ fn check_deferred_count(state: &State, call: &AdmittedCall) -> Result<(), RpcErr
 
 /// Limits the bytes that a user's reads add to the history. A full history drops its oldest records
 /// of any kind, so a read-only user must not be able to fill it.
-fn check_read_parameters(
+fn charge_read_parameter_quota(
     engine: &Engine,
     state: &State,
     call: &AdmittedCall,
 ) -> Result<(), RpcError> {
-    if call.declaration.kind != Kind::Read || state.is_issuer(&call.user) {
+    if call.declaration.kind != Kind::Read || state.is_permit_issuer(&call.user) {
         return Ok(());
     }
     let bytes = weight_of_members(&call.params).saturating_sub(SMALL_PARAMETERS_BYTES);
@@ -75,7 +75,7 @@ fn check_read_parameters(
 ///
 /// # Errors
 /// The parameters of the user's waiting jobs, or of everybody's, would exceed their limit.
-pub fn check_waiting_bytes(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
+pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
     let bytes = weight_of_members(&call.params);
     let has_to_wait = call.kwargs.not_before.is_some() || state.has_lock_conflict(&call.locks);
     if bytes <= SMALL_PARAMETERS_BYTES || !has_to_wait {
@@ -84,7 +84,7 @@ pub fn check_waiting_bytes(state: &State, call: &AdmittedCall) -> Result<(), Rpc
     let mut own = bytes;
     let mut all = bytes;
     for job in state.waiting.iter().chain(&state.deferred).map(|job| &state.jobs[job]) {
-        let weight = parameter_weight(job);
+        let weight = estimated_parameter_bytes(job);
         all += weight;
         if *job.record.user == *call.user {
             own += weight;
@@ -92,7 +92,7 @@ pub fn check_waiting_bytes(state: &State, call: &AdmittedCall) -> Result<(), Rpc
     }
     let (user_max, all_max) = WAITING_JOBS_BYTES_MAX;
     // One user's share of the total is reserved for administrators.
-    let capacity = if state.is_issuer(&call.user) { all_max } else { all_max - user_max };
+    let capacity = if state.is_permit_issuer(&call.user) { all_max } else { all_max - user_max };
     let (whose, limit) = match (own > user_max, all > capacity) {
         (true, _) => ("your", user_max),
         (_, true) => ("all", capacity),
@@ -106,7 +106,7 @@ pub fn check_waiting_bytes(state: &State, call: &AdmittedCall) -> Result<(), Rpc
 
 /// Estimates the weight of a job's parameters from both the record and the sealed inputs. The
 /// record lacks secret parameters, and the sealed string does not show how many values it holds.
-fn parameter_weight(job: &Job) -> usize {
+fn estimated_parameter_bytes(job: &Job) -> usize {
     let sealed = job.inputs.as_ref().map_or(0, |text| text.len() / 4 * 3);
     let weight = weight_of_members(&job.record.parameters).max(sealed);
     if weight > SMALL_PARAMETERS_BYTES { weight } else { 0 }

@@ -7,18 +7,18 @@
 
 use super::submit;
 use crate::engine::Engine;
-use crate::pipeline::job_entries::record_value;
-use crate::pipeline::proposal_outcome::proposal_outcome;
-use crate::pipeline::waits::wait_for_stop;
+use crate::pipeline::job_log_entries::memoize_job_value;
+use crate::pipeline::proposal_outcome::to_proposal_outcome;
+use crate::pipeline::stop_and_key_waits::wait_for_job_stop;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::job::parse_job_id;
-use tiebeam_core::proposal::{Body, Cancel};
-use tiebeam_core::validate_call::Kwargs;
-use tiebeam_executor::command;
+use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::raft_proposal::{Body, Cancel};
+use tiebeam_executor::node_command_steps;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::world::ChildJob;
+use tiebeam_jobs::world_traits::ChildJob;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -36,16 +36,16 @@ pub async fn run_child_job(
     child_job: ChildJob,
 ) -> Result<Arc<JobRecord>, JobError> {
     let is_detached = child_job.child_options.outlives_parent;
-    let id = find_or_start(engine, sequence, child_job).await?;
+    let id = find_or_start_child(engine, sequence, child_job).await?;
     let known = parse_job_id(&id).map(|(_, child)| child);
     let child = known.ok_or_else(|| JobError::failed("the child job has no id"))?;
     let mut end = engine.applied.wait_for_job_end(child);
     tokio::select! {
         // The sender outlives its waiters.
         _ = &mut end => {}
-        () = wait_for_stop(engine, sequence) => if !is_detached {
+        () = wait_for_job_stop(engine, sequence) => if !is_detached {
             tokio::select! {
-                () = cancel(engine, sequence, child) => drop(end.await),
+                () = cancel_child_job(engine, sequence, child) => drop(end.await),
                 _ = &mut end => {}
             }
         }
@@ -57,36 +57,37 @@ pub async fn run_child_job(
 }
 
 /// Cancels the child job, and retries until the cancel is in the log.
-async fn cancel(engine: &Engine, sequence: u64, child: u64) {
-    let user = format!("the job that it is a part of ({})", job_id(engine, sequence));
+async fn cancel_child_job(engine: &Engine, sequence: u64, child: u64) {
+    let user = format!("the job that it is a part of ({})", job_id_for_sequence(engine, sequence));
     let cancel = Cancel { job: child, user, time: engine.proposer.wall_now(), late: false };
     loop {
         let answer = engine.proposer.propose(Body::Cancel(cancel.clone())).await;
         let leadership = engine.role.borrow().leadership();
-        match command::cancel_retry_delay(proposal_outcome(&answer), leadership) {
+        match node_command_steps::child_cancel_retry_delay(to_proposal_outcome(&answer), leadership)
+        {
             Some(us) => tokio::time::sleep(Duration::from_micros(us)).await,
             None => return,
         }
     }
 }
 
-fn job_id(engine: &Engine, sequence: u64) -> String {
+fn job_id_for_sequence(engine: &Engine, sequence: u64) -> String {
     let state = engine.applied.state();
     state.jobs.get(&sequence).map_or_else(String::new, |job| job.record.job.to_string())
 }
 
 /// The child job's recorded id. If there is none, the job is started and its id is recorded.
-async fn find_or_start(
+async fn find_or_start_child(
     engine: &Arc<Engine>,
     sequence: u64,
     child_job: ChildJob,
 ) -> Result<String, JobError> {
     let key = format!("part {}", child_job.key);
-    let id = match command::recorded_value(&engine.applied.state(), sequence, &key) {
+    let id = match node_command_steps::recorded_value(&engine.applied.state(), sequence, &key) {
         Some(known) => known,
         None => {
-            let id = start(engine, sequence, child_job).await?;
-            record_value(engine, sequence, key, Value::String(id)).await?
+            let id = submit_child_job(engine, sequence, child_job).await?;
+            memoize_job_value(engine, sequence, key, Value::String(id)).await?
         }
     };
     id.as_str()
@@ -95,7 +96,7 @@ async fn find_or_start(
 }
 
 /// Starts the child job, or finds it by its request id, which is the same in every run.
-async fn start(
+async fn submit_child_job(
     engine: &Arc<Engine>,
     sequence: u64,
     child_job: ChildJob,
@@ -104,7 +105,7 @@ async fn start(
     let parent = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
     // Look for a child that the previous master started before the checks below, which forbid only
     // new children.
-    if let Some(begun) = state.live_child(parent, &child_job.key) {
+    if let Some(begun) = state.live_child_by_key(parent, &child_job.key) {
         return Ok(begun.record.job.to_string());
     }
     if parent.is_account_deleted {
@@ -124,7 +125,7 @@ async fn start(
         ..Kwargs::default()
     };
     loop {
-        if let Some(why) = reason_to_stop(engine, sequence) {
+        if let Some(why) = parent_stop_error(engine, sequence) {
             return Err(why);
         }
         let started =
@@ -138,7 +139,9 @@ async fn start(
             {
                 return Err(JobError::Declined(error.message));
             }
-            Err(error) if !is_transient(&error) => return Err(JobError::Failed(error.message)),
+            Err(error) if !is_transient_error(&error) => {
+                return Err(JobError::Failed(error.message));
+            }
             // This run's result is discarded, and the next master repeats the run.
             Err(error) if !engine.role.borrow().leads => {
                 return Err(JobError::Indeterminate(error.message));
@@ -149,13 +152,16 @@ async fn start(
 }
 
 /// Whether the error is transient, so that retrying the start may succeed.
-pub(crate) fn is_transient(error: &RpcError) -> bool {
+pub(crate) fn is_transient_error(error: &RpcError) -> bool {
     matches!(error.code, ErrorCode::NoMaster | ErrorCode::TooBusy | ErrorCode::OutcomeUnknown)
 }
 
 /// The reason to start no further child job, if there is one.
-fn reason_to_stop(engine: &Engine, sequence: u64) -> Option<JobError> {
-    JobError::stop_reason(engine.applied.state().jobs.get(&sequence)?, engine.applied.clock_us())
+fn parent_stop_error(engine: &Engine, sequence: u64) -> Option<JobError> {
+    JobError::if_job_stopped(
+        engine.applied.state().jobs.get(&sequence)?,
+        engine.applied.cluster_time_us(),
+    )
 }
 
 /// The caller's reason, without the suffix that marks a child job.

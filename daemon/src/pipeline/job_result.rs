@@ -2,12 +2,12 @@
 //! caller may not see stay hidden.
 
 use crate::engine::Engine;
-use crate::engine::records::HistoryUnreadable;
+use crate::engine::record_lookup::HistoryUnreadable;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tiebeam_core::account::JobViewer;
-use tiebeam_core::proposal::DerivedSecretRef;
-use tiebeam_core::{State, job};
+use tiebeam_core::account_identity::JobViewer;
+use tiebeam_core::raft_proposal::DerivedSecretRef;
+use tiebeam_core::{State, live_job};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
@@ -19,12 +19,12 @@ type FoundRecord = Option<(Arc<JobRecord>, bool)>;
 /// # Errors
 /// `unknown_job_id` for both a hidden and a nonexistent job. A user who may see all jobs gets
 /// `internal` if the record may be in a gap or a damaged part of the history.
-pub fn visible_record(
+pub fn visible_job_record(
     engine: &Engine,
     user: &str,
     id: &str,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
-    filter_for_viewer(&engine.viewer(user), id, engine.job_record(id))
+    filter_for_viewer(&engine.job_viewer(user), id, engine.job_record(id))
 }
 
 /// Filters a lookup for `user`. A user who cannot see all jobs gets one response for hidden,
@@ -35,7 +35,7 @@ fn filter_for_viewer(
     found: Result<FoundRecord, HistoryUnreadable>,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
     match found {
-        Ok(Some((record, ended))) if viewer.can_see(&record.user, &record.job) => {
+        Ok(Some((record, ended))) if viewer.can_see_job(&record.user, &record.job) => {
             Ok((record, ended))
         }
         Err(unreadable) if viewer.sees_all => {
@@ -46,11 +46,16 @@ fn filter_for_viewer(
 }
 
 /// The result object of a record for `user`.
-pub fn result_object(engine: &Engine, user: &str, record: &JobRecord, ended: bool) -> ResultObject {
+pub fn job_result_for_user(
+    engine: &Engine,
+    user: &str,
+    record: &JobRecord,
+    ended: bool,
+) -> ResultObject {
     if !ended {
         return ResultObject::unfinished(&record.job);
     }
-    let mut result = job::result_object(record);
+    let mut result = live_job::result_object(record);
     fill_in_secrets(engine, user, record, &mut result);
     result
 }
@@ -59,18 +64,23 @@ pub fn result_object(engine: &Engine, user: &str, record: &JobRecord, ended: boo
 fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut ResultObject) {
     let state = engine.applied.state();
     let Some(Value::Object(output)) = &mut result.result_output else { return };
-    let secrets = unexpired_secrets(&state, &record.job, engine.applied.clock_us());
-    if secrets.is_empty() || !engine.viewer(user).owns(&record.user, &record.job) {
+    let secrets = unexpired_secrets(&state, &record.job, engine.applied.cluster_time_us());
+    if secrets.is_empty() || !engine.job_viewer(user).owns_job(&record.user, &record.job) {
         return;
     }
-    let until = record.stages.finished.map(|end| end.0.saturating_add_unsigned(job::DERIVED_US));
-    if until.is_some_and(|until| until < engine.expiry_clock().wall.0) {
+    let until =
+        record.stages.finished.map(|end| end.0.saturating_add_unsigned(live_job::DERIVED_US));
+    if until.is_some_and(|until| until < engine.now_for_expiry().wall.0) {
         return;
     }
     for secret in secrets {
-        let derived = engine.keys.cluster.derive(&secret.purpose, &secret.subject, &secret.nonce);
+        let derived = engine.keys.cluster.derive_one_time_secret(
+            &secret.purpose,
+            &secret.subject,
+            &secret.nonce,
+        );
         if let Ok(derived) = derived {
-            output.insert(secret.field.clone(), json!(secret.render(derived.expose())));
+            output.insert(secret.field.clone(), json!(secret.render_secret(derived.expose())));
         }
     }
 }
@@ -78,7 +88,7 @@ fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut
 /// The secrets of this job's result that have not expired at cluster time `clock_us`. State's own
 /// clock is not used, because it does not advance while the log is idle.
 fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [DerivedSecretRef] {
-    let derived = job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
+    let derived = live_job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
     let derived = derived.filter(|(until, _)| clock_us <= *until);
     derived.map_or(&[][..], |(_, secrets)| secrets.as_slice())
 }
@@ -107,8 +117,8 @@ mod tests {
 
     #[test]
     fn hidden_missing_and_unreadable_jobs_are_indistinguishable() {
-        let state = tiebeam_core::fixture::state();
-        let record = serde_json::from_value(tiebeamd_store::history::fixture::job_record(3))
+        let state = tiebeam_core::fixture::single_node_state();
+        let record = serde_json::from_value(tiebeamd_store::history::fixture::sample_job_record(3))
             .expect("a record");
         let record: Arc<JobRecord> = Arc::new(record);
         let lookup = |user: &str, found: Result<FoundRecord, HistoryUnreadable>| {

@@ -6,12 +6,12 @@
 //! tail. `job_info` is the caller. Offline nodes are skipped instead of awaited.
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{self, RemoteError};
+use crate::cluster::peer_rpc::{self, RemoteError};
 use crate::engine::Engine;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
-use tiebeam_core::job::parse_job_id;
+use tiebeam_core::live_job::parse_job_id;
 
 /// The limit of output shown per command: a screen or two.
 const COMMAND_BYTES_MAX: usize = 8 << 10;
@@ -43,7 +43,7 @@ pub struct LiveOutput {
 
 /// The output tail of each running command of a job, by key. Commands without output, or whose node
 /// does not respond, are omitted.
-pub async fn job_tails(engine: &Engine, id: &str) -> Map<String, Value> {
+pub async fn job_output_tails(engine: &Engine, id: &str) -> Map<String, Value> {
     let state = engine.applied.state();
     let Some(job) = state.live_job(id).filter(|job| !job.has_ended()) else { return Map::new() };
     let open: Vec<(String, u32)> =
@@ -51,7 +51,7 @@ pub async fn job_tails(engine: &Engine, id: &str) -> Map<String, Value> {
     let bytes_max = COMMAND_BYTES_MAX.min(ANSWER_BYTES_MAX / open.len().max(1));
     let mut requests = Vec::new();
     for (key, node) in open {
-        requests.push(fetch_tail(
+        requests.push(fetch_output_tail(
             engine,
             node,
             LiveOutputRequest { job: id.to_owned(), key, bytes_max },
@@ -61,19 +61,19 @@ pub async fn job_tails(engine: &Engine, id: &str) -> Map<String, Value> {
 }
 
 /// Fetches one command's output tail from its node, and returns it with the command's key.
-async fn fetch_tail(
+async fn fetch_output_tail(
     engine: &Engine,
     node: u32,
     wanted: LiveOutputRequest,
 ) -> Option<(String, Value)> {
     let live = if node == engine.identity.node_id {
-        read_local(engine, &wanted).await?
+        read_local_tail(engine, &wanted).await?
     } else {
         let member = engine.applied.state().members.get(&node)?.raft_id;
         if !engine.cluster.is_online(member) {
             return None;
         }
-        request_tail(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
+        request_remote_tail(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
     };
     let LiveOutput { output_bytes, output } = live;
     let entry = json!({"node": node, "output_bytes": output_bytes, "output": output});
@@ -82,16 +82,16 @@ async fn fetch_tail(
 
 /// The output tail of a local command. Returns `None` unless State has the command running on this
 /// node.
-pub async fn read_local(engine: &Engine, wanted: &LiveOutputRequest) -> Option<LiveOutput> {
+pub async fn read_local_tail(engine: &Engine, wanted: &LiveOutputRequest) -> Option<LiveOutput> {
     let (_, sequence) = parse_job_id(&wanted.job)?;
     let state = engine.applied.state();
-    let command = state.jobs.get(&sequence)?.command(&wanted.key)?;
+    let command = state.jobs.get(&sequence)?.command_by_key(&wanted.key)?;
     if command.ended || command.node != engine.identity.node_id {
         return None;
     }
     let bytes_max = wanted.bytes_max.min(COMMAND_BYTES_MAX);
     let tail = engine.host.latest_output(&wanted.job, &wanted.key, bytes_max).await.ok()?;
-    Some(LiveOutput { output_bytes: tail.offset, output: decode_fragment(&tail.bytes) })
+    Some(LiveOutput { output_bytes: tail.offset, output: decode_utf8_fragment(&tail.bytes) })
 }
 
 /// A running command's output from an offset on; `None` if its node does not respond.
@@ -103,7 +103,7 @@ pub async fn read_chunk(
 ) -> Option<Vec<u8>> {
     if node != engine.identity.node_id {
         let member = engine.applied.state().members.get(&node)?.raft_id;
-        let request = rpc::get(format!("/printed/{job}/{key}/{from}"));
+        let request = peer_rpc::get_request(format!("/printed/{job}/{key}/{from}"));
         return engine
             .cluster
             .request_peer(member, request, 3 * NODE_WAIT)
@@ -113,7 +113,8 @@ pub async fn read_chunk(
     }
     let mut chunk = Vec::new();
     while chunk.len() < CHUNK_BYTES
-        && let Ok(tail) = engine.host.tail(job, key, from.saturating_add(chunk.len() as u64)).await
+        && let Ok(tail) =
+            engine.host.read_output_from(job, key, from.saturating_add(chunk.len() as u64)).await
         && !tail.bytes.is_empty()
     {
         chunk.extend(tail.bytes);
@@ -122,7 +123,7 @@ pub async fn read_chunk(
 }
 
 /// Decodes a slice of output as UTF-8, and drops partial characters at both ends.
-fn decode_fragment(bytes: &[u8]) -> String {
+fn decode_utf8_fragment(bytes: &[u8]) -> String {
     let inside = |byte: &u8| byte & 0b1100_0000 == 0b1000_0000;
     let begin = bytes.iter().take(3).take_while(|byte| inside(byte)).count();
     let aligned = bytes.get(begin..).unwrap_or_default();
@@ -134,14 +135,14 @@ fn decode_fragment(bytes: &[u8]) -> String {
 }
 
 /// Requests a command's output tail from another member.
-async fn request_tail(
+async fn request_remote_tail(
     cluster: &Cluster,
     member: u64,
     wanted: &LiveOutputRequest,
     limit: Duration,
 ) -> Result<LiveOutput, RemoteError> {
     let body = serde_json::to_vec(wanted).unwrap_or_default();
-    let request = rpc::post("/output".to_owned(), body);
+    let request = peer_rpc::post_request("/output".to_owned(), body);
     let response = cluster.request_peer(member, request, limit).await?;
     serde_json::from_slice(&response).map_err(|_| RemoteError::Status {
         status: 200,
@@ -156,11 +157,11 @@ mod tests {
     #[test]
     fn fragment_is_trimmed_to_character_boundaries() {
         let text = "aé€b".as_bytes();
-        assert_eq!(decode_fragment(text), "aé€b");
-        assert_eq!(decode_fragment(&text[2..]), "€b");
-        assert_eq!(decode_fragment(&text[4..]), "b");
-        assert_eq!(decode_fragment(&text[..5]), "aé");
-        assert_eq!(decode_fragment(&[0xff, b'x']), "\u{fffd}x");
-        assert_eq!(decode_fragment(&[]), "");
+        assert_eq!(decode_utf8_fragment(text), "aé€b");
+        assert_eq!(decode_utf8_fragment(&text[2..]), "€b");
+        assert_eq!(decode_utf8_fragment(&text[4..]), "b");
+        assert_eq!(decode_utf8_fragment(&text[..5]), "aé");
+        assert_eq!(decode_utf8_fragment(&[0xff, b'x']), "\u{fffd}x");
+        assert_eq!(decode_utf8_fragment(&[]), "");
     }
 }

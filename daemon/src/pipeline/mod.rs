@@ -1,22 +1,22 @@
 //! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and
-//! `job_world` gives the job access to commands, child jobs and devices. `agent` runs the commands
+//! `job_environment` gives the job access to commands, child jobs and devices. `command_agent` runs the commands
 //! on every node.
 
 pub mod admission_limits;
-pub mod agent;
-mod base_revision;
+mod base_revision_check;
 pub(crate) mod child_job;
-mod command;
-pub mod devices;
-pub mod execute;
-pub mod image_requests;
-mod job_entries;
+pub mod command_agent;
+pub mod daemon_restart_request;
+pub mod device_request_deadline;
+pub mod firmware_image_requests;
+pub mod job_environment;
+pub mod job_function;
+mod job_log_entries;
 pub mod job_result;
-pub mod job_world;
 pub mod live_output;
+mod node_command;
+pub mod probe_dispatch;
 mod proposal_outcome;
-pub mod request_deadline;
-pub mod restart;
 pub mod scheduler;
+mod stop_and_key_waits;
 pub mod submit;
-mod waits;

@@ -1,21 +1,23 @@
-//! Drives [`tiebeam_executor::scheduler`] and [`tiebeam_executor::run`] with the node's clocks,
+//! Drives [`tiebeam_executor::scheduler`] and [`tiebeam_executor::run_scheduler`] with the node's clocks,
 //! tasks and log. It decides nothing itself.
 
-use super::execute;
+use super::job_function;
 use crate::engine::Engine;
 use crate::local::keys::ClusterKeys;
-use crate::pipeline::job_world::{JobRunContext, LiveJob};
-use crate::pipeline::proposal_outcome::proposal_outcome;
-use crate::pipeline::waits::wait_for_key;
+use crate::pipeline::job_environment::{JobRunContext, LiveJob};
+use crate::pipeline::proposal_outcome::to_proposal_outcome;
+use crate::pipeline::stop_and_key_waits::wait_for_cluster_key;
 use crate::state::proposer::ProposeError;
-use crate::state::supervisor;
+use crate::state::task_supervisor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tiebeam_core::declaration::Params;
-use tiebeam_core::proposal::{Body, Plan};
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::raft_proposal::{Body, Plan};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::job_runner::{self, ClockReading, JobDriver, RunAction, STOP_GRACE_US};
+use tiebeam_executor::job_function_driver::{
+    self, ClockReading, JobDriver, RunAction, STOP_GRACE_US,
+};
 use tiebeam_executor::scheduler::{
     NextWakeup, Scheduler, SchedulerAction, SchedulerInput, SchedulerOutput,
 };
@@ -33,12 +35,12 @@ fn lock(scheduler: &SharedScheduler) -> MutexGuard<'_, Scheduler> {
 }
 
 /// Runs the scheduler loop until the node stops.
-pub async fn run(engine: Arc<Engine>) {
+pub async fn run_scheduler(engine: Arc<Engine>) {
     let scheduler = SharedScheduler::default();
-    let mut due = engine.applied.follow_due();
+    let mut due = engine.applied.watch_due_work();
     let mut role = engine.role.clone();
     loop {
-        let round = step(&engine, &scheduler);
+        let round = step_scheduler(&engine, &scheduler);
         for act in round.actions {
             match act {
                 SchedulerAction::Run(sequence) => {
@@ -61,7 +63,7 @@ pub async fn run(engine: Arc<Engine>) {
     }
 }
 
-fn step(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutput {
+fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutput {
     let state = engine.applied.state();
     let leadership = engine.role.borrow().leadership();
     let ClockReading { now_us, clock_us } = read_clocks(engine);
@@ -72,7 +74,7 @@ fn step(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutput {
         now_us,
         clock_us,
     };
-    lock(scheduler).step(input, &engine.cluster.member_view(leadership.term))
+    lock(scheduler).next_actions(input, &engine.cluster.member_progress_view(leadership.term))
 }
 
 /// Proposes a scheduler action. The result is ignored, because the next step reads it from State.
@@ -84,7 +86,7 @@ async fn propose_action(engine: &Engine, act: &SchedulerAction) {
 
 /// Reads the monotonic clock and the cluster time.
 fn read_clocks(engine: &Engine) -> ClockReading {
-    ClockReading { now_us: now_us(engine), clock_us: engine.applied.clock_us() }
+    ClockReading { now_us: now_us(engine), clock_us: engine.applied.cluster_time_us() }
 }
 
 /// The monotonic clock: microseconds since the daemon started.
@@ -96,22 +98,22 @@ fn now_us(engine: &Engine) -> u64 {
 fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
     let (engine, scheduler) = (engine.clone(), scheduler.clone());
     // A panic in the job function is caught in `execute`, and fails only that job.
-    tokio::spawn(supervisor::stop_on_panic("job-runner", async move {
+    tokio::spawn(task_supervisor::stop_on_panic("job-runner", async move {
         let state = engine.applied.state();
         if let Some(job) = state.jobs.get(&sequence) {
-            run_to_end(&engine, &state, job).await;
+            run_job_to_end(&engine, &state, job).await;
         }
         lock(&scheduler).on_job_exit(sequence);
-        engine.applied.notify_due();
+        engine.applied.notify_work_due();
     }));
 }
 
-async fn run_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
+async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
     let began = (engine.role.borrow().leadership(), read_clocks(engine));
     let mut run =
         JobDriver::begin(state, job, began, engine.proposer.wall_now(), (STOP_GRACE_US, NoFaults));
     loop {
-        let plan = match run.conflict_plan() {
+        let plan = match run.replans_exhausted_result() {
             Some(ended) => ended,
             None => compute_plan(engine, &mut run).await,
         };
@@ -123,7 +125,7 @@ async fn run_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
 
 /// Runs the job function until it returns or is abandoned, and returns the plan.
 async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
-    let (job, view) = (run.job().clone(), run.view().clone());
+    let (job, view) = (run.job().clone(), run.visible_state().clone());
     let indeterminate = |why: &str| Plan::unsuccessful(view.revision, Outcome::Indeterminate, why);
     let Some(found) = tiebeam_jobs::find_job_or_internal(&job.record.name) else {
         return indeterminate("this version has no such job any more");
@@ -139,12 +141,13 @@ async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
         let Some(params) = decrypt_params(&engine.keys.cluster, &job).await else {
             return indeterminate("the job's parameters cannot be opened with this node's keys");
         };
-        execute::run_job_function(engine, found, user, &params, view.clone(), facts, dry_run).await
+        job_function::run_job_function(engine, found, user, &params, view.clone(), facts, dry_run)
+            .await
     };
     tokio::pin!(function);
-    let mut due = engine.applied.follow_running();
+    let mut due = engine.applied.watch_running_jobs();
     loop {
-        let stopping = run.is_stopping(&engine.applied.state(), now_us(engine));
+        let stopping = run.check_stop_requested(&engine.applied.state(), now_us(engine));
         let final_grace = if *give_up.borrow() { FINAL_GRACE } else { Duration::ZERO };
         let deadline = Duration::from_micros(run.next_deadline_us()) + final_grace;
         tokio::select! {
@@ -153,18 +156,18 @@ async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
                 let (state, now_us) = (engine.applied.state(), now_us(engine));
                 // The function may have ended because of a cancel or deadline that this driver has
                 // not seen yet.
-                run.is_stopping(&state, now_us);
-                return run.final_plan(&state, now_us, plan);
+                run.check_stop_requested(&state, now_us);
+                return run.final_job_result(&state, now_us, plan);
             }
             _ = due.changed(), if !stopping => {}
             () = tokio::time::sleep_until((engine.started + deadline).into()) => {
-                if run.extend_grace(&engine.applied.state(), now_us(engine)) {
+                if run.extend_grace_period(&engine.applied.state(), now_us(engine)) {
                     continue;
                 }
                 // First abandon only the commands, so that the function can return their known
                 // results. Abandon the function on the next timeout.
                 if stopping && give_up.send_replace(true) {
-                    return run.abandoned_plan(&engine.applied.state());
+                    return run.abandoned_job_result(&engine.applied.state());
                 }
             }
         }
@@ -177,7 +180,7 @@ fn fresh_nonce(engine: &Engine) -> String {
 
 async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
     let sealed = job.inputs.as_ref()?;
-    wait_for_key(keys, sealed).await;
+    wait_for_cluster_key(keys, sealed).await;
     let opened = keys.open(sealed).ok()?;
     serde_json::from_slice(opened.expose()).ok()
 }
@@ -191,20 +194,22 @@ async fn propose_finish(
 ) -> bool {
     loop {
         let leadership = engine.role.borrow().leadership();
-        let Some(finish) = run.finish(leadership, plan.clone(), finished) else { return false };
+        let Some(finish) = run.build_finish_proposal(leadership, plan.clone(), finished) else {
+            return false;
+        };
         let member = finish.plan.member.clone();
         let body = Body::Finish(Box::new(finish));
         let answer = match &member {
-            Some(change) => engine.proposer.propose_member(change, body).await,
+            Some(change) => engine.proposer.propose_conf_change(change, body).await,
             None => engine.proposer.propose(body).await,
         };
         if matches!(answer, Err(ProposeError::TooLong)) {
-            plan = job_runner::replace_oversized_plan(plan);
+            plan = job_function_driver::replace_oversized_plan(plan);
             continue;
         }
         let leadership = engine.role.borrow().leadership();
         match run.on_proposal_outcome(
-            proposal_outcome(&answer),
+            to_proposal_outcome(&answer),
             leadership,
             &engine.applied.state(),
         ) {
@@ -220,18 +225,18 @@ mod tests {
     use super::*;
     use crate::local::keys::NodeKeys;
     use tiebeam_core::fixture;
-    use tiebeam_core::proposal::Submission;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeam_core::raft_proposal::Submission;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[tokio::test]
     async fn a_new_master_waits_for_the_key_of_a_jobs_parameters() {
         let data = ScratchFolder::new();
         let keys = NodeKeys::create(data.path()).unwrap();
         let newer = keys.cluster.rotated().unwrap();
-        let mut state = fixture::state();
+        let mut state = fixture::single_node_state();
         let inputs = Some(newer.seal(br#"{"path": "app"}"#).unwrap());
-        let call = Submission { inputs, ..fixture::submission(&state) };
-        fixture::apply(&mut state, Body::Submit(Box::new(call)));
+        let call = Submission { inputs, ..fixture::config_set_submission(&state) };
+        fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         let key_arrives = async { keys.store_earlier_keys(data.path(), &newer).unwrap() };
         let (params, ()) =
             tokio::join!(decrypt_params(&keys.cluster, &state.jobs[&1]), key_arrives);

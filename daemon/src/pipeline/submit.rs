@@ -6,40 +6,40 @@
 //! decisions. After the checks, the work runs in its own task, so a client that disconnects does
 //! not interrupt it.
 
-use super::{admission_limits, execute};
+use super::{admission_limits, job_function};
 use crate::engine::Engine;
-use crate::pipeline::job_world::JobRunContext;
+use crate::pipeline::job_environment::JobRunContext;
 use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, ExecutionMode, Params, Principal};
-use tiebeam_core::proposal::{Body, Submission};
-use tiebeam_core::validate_call::Kwargs;
+use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Params, Principal};
+use tiebeam_core::raft_proposal::{Body, Submission};
 use tiebeam_executor::fault_injection::NoFaults;
-pub use tiebeam_executor::submit::StartedJob;
-use tiebeam_executor::submit::{
+pub use tiebeam_executor::job_admission::StartedJob;
+use tiebeam_executor::job_admission::{
     self, AdmissionError, CallContext, PlanAttempts, RetryDecision, SubmitOutcome,
 };
-use tiebeam_jobs::world::ChildOptions;
-use tiebeam_jobs::{Job, reserved};
+use tiebeam_jobs::world_traits::ChildOptions;
+use tiebeam_jobs::{Job, reserved_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
-use tiebeamd_front::service::{Call, RequestSource};
+use tiebeamd_front::service_trait::{RequestSource, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
 struct AdmittedJobCall {
     job: &'static Job,
-    call: submit::AdmittedCall,
+    call: job_admission::AdmittedCall,
 }
 
 /// The job of this name at the cluster's feature level, or the error that there is none.
-pub fn find_job(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
-    tiebeam_jobs::find_at_level(name, engine.applied.state().feature_level).ok_or_else(|| {
-        if reserved::is_reserved(name) {
-            return reserved::reserved_name_error(name);
+pub fn find_job_definition(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
+    tiebeam_jobs::find_job_at_level(name, engine.applied.state().feature_level).ok_or_else(|| {
+        if reserved_names::is_reserved_job_name(name) {
+            return reserved_names::reserved_name_error(name);
         }
         let sanitized: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
         let names = tiebeam_jobs::JOBS.iter().map(|job| job.declaration.name);
@@ -54,37 +54,38 @@ pub fn find_job(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.
-pub async fn start_by_name(
+pub async fn start_job_by_name(
     engine: &Arc<Engine>,
-    call: &Call,
+    call: &RpcCallContext,
     name: &str,
     kwargs: Kwargs,
 ) -> Result<StartedJob, RpcError> {
     let key = kwargs.request_id.clone();
-    let started = match find_job(engine, name) {
+    let started = match find_job_definition(engine, name) {
         Ok(job) => start_job(engine, call, job, kwargs).await,
         Err(error) => Err(error),
     };
     started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
 }
 
-/// Like `start_by_name`, but takes the job's definition, so the job may be unlisted.
+/// Like `start_job_by_name`, but takes the job's definition, so the job may be unlisted.
 ///
 /// # Errors
-/// As `start_by_name`.
+/// As `start_job_by_name`.
 pub async fn start_job(
     engine: &Arc<Engine>,
-    call: &Call,
+    call: &RpcCallContext,
     job: &'static Job,
     kwargs: Kwargs,
 ) -> Result<StartedJob, RpcError> {
-    start_admitted(engine, admit(engine, &Submitter::from_call(call)?, job, kwargs)?).await
+    start_admitted_job(engine, admit_job_call(engine, &Submitter::from_call(call)?, job, kwargs)?)
+        .await
 }
 
 /// Starts a child job of a job (see [`tiebeam_jobs::world::ChildJob`]) for the job's user.
 ///
 /// # Errors
-/// As `start_by_name`.
+/// As `start_job_by_name`.
 pub async fn start_child(
     engine: &Arc<Engine>,
     parent: &JobRecord,
@@ -101,13 +102,13 @@ pub async fn start_child(
         facts: Arc::new(facts),
         child_options: child_options.clone(),
     };
-    start_admitted(engine, admit(engine, &submitter, job, kwargs)?).await
+    start_admitted_job(engine, admit_job_call(engine, &submitter, job, kwargs)?).await
 }
 
 /// Starts a controller's job as root, the one user that cannot be deleted.
 ///
 /// # Errors
-/// As `start_by_name`.
+/// As `start_job_by_name`.
 pub async fn start_as_root(
     engine: &Arc<Engine>,
     name: &str,
@@ -123,16 +124,20 @@ pub async fn start_as_root(
         child_options: ChildOptions::default(),
     };
     let kwargs = Kwargs { params, reason: Some(reason.to_owned()), ..Kwargs::default() };
-    start_admitted(engine, admit(engine, &submitter, find_job(engine, name)?, kwargs)?).await
+    start_admitted_job(
+        engine,
+        admit_job_call(engine, &submitter, find_job_definition(engine, name)?, kwargs)?,
+    )
+    .await
 }
 
-async fn start_admitted(
+async fn start_admitted_job(
     engine: &Arc<Engine>,
     admitted: AdmittedJobCall,
 ) -> Result<StartedJob, RpcError> {
     let state = engine.applied.state();
     if let Some(id) = admitted.call.existing_job_id(&state) {
-        if !engine.viewer(&admitted.call.user).owns(&admitted.call.user, &id) {
+        if !engine.job_viewer(&admitted.call.user).owns_job(&admitted.call.user, &id) {
             let text = "a deleted user of your name has used this `request_id`";
             return Err(RpcError::invalid("request_id", text).hint("give another one"));
         }
@@ -140,12 +145,12 @@ async fn start_admitted(
     }
     (admitted.job.declaration.state_check)(
         &state,
-        principal(engine, &admitted.call.user),
+        principal_for_user(engine, &admitted.call.user),
         &admitted.call.params,
     )?;
     admission_limits::check_admission(engine, &state, &admitted.call)?;
     let engine = engine.clone();
-    let task = tokio::spawn(async move { run_or_queue(&engine, admitted).await });
+    let task = tokio::spawn(async move { run_or_queue_job(&engine, admitted).await });
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
 }
 
@@ -154,28 +159,29 @@ async fn start_admitted(
 ///
 /// # Errors
 /// Any refusal or failure that prevents a result.
-pub async fn run_volatile(
+pub async fn run_unrecorded_read(
     engine: &Arc<Engine>,
-    call: &Call,
+    call: &RpcCallContext,
     name: &str,
     kwargs: Kwargs,
 ) -> Result<tiebeam_proto::ResultObject, RpcError> {
-    let job = find_job(engine, name)?;
-    let admitted = admit(engine, &Submitter::from_call(call)?, job, kwargs)?;
+    let job = find_job_definition(engine, name)?;
+    let admitted = admit_job_call(engine, &Submitter::from_call(call)?, job, kwargs)?;
     if job.declaration.execution == ExecutionMode::Long {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
             .field("volatile"));
     }
-    let state = engine.confirmed_state().await.map_err(|error| error.to_rpc(true))?;
+    let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
     if !engine.role.borrow().leadership().is_master(&state) {
         // This State may have a newer master's changes, which that master does not show yet. A
         // client must not see them here and then miss them there.
-        return Err(ProposeError::NotMaster.to_rpc(true));
+        return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
-    let submit::AdmittedCall { user, params, nonce, .. } = admitted.call;
-    (job.declaration.state_check)(&state, principal(engine, &user), &params)?;
+    let job_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
+    (job.declaration.state_check)(&state, principal_for_user(engine, &user), &params)?;
     let facts = JobRunContext { nonce, live: None };
-    let plan = execute::run_job_function(engine, job, &user, &params, state, facts, false).await;
+    let plan =
+        job_function::run_job_function(engine, job, &user, &params, state, facts, false).await;
     let id = engine.volatile.next_id();
     let mut result =
         tiebeam_proto::ResultObject::finished(&id, plan.outcome, plan.error.as_deref());
@@ -194,23 +200,23 @@ struct Submitter {
 }
 
 impl Submitter {
-    fn from_call(call: &Call) -> Result<Submitter, RpcError> {
+    fn from_call(call: &RpcCallContext) -> Result<Submitter, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
         Ok(Submitter {
             user,
-            source: format_source(call.source),
+            source: format_request_source(call.source),
             facts: call.facts.clone(),
             child_options: ChildOptions::default(),
         })
     }
 }
 
-fn principal<'a>(engine: &Engine, user: &'a str) -> Principal<'a> {
-    Principal { user, now: engine.expiry_clock() }
+fn principal_for_user<'a>(engine: &Engine, user: &'a str) -> Principal<'a> {
+    Principal { user, now: engine.now_for_expiry() }
 }
 
-fn admit(
+fn admit_job_call(
     engine: &Arc<Engine>,
     submitter: &Submitter,
     job: &'static Job,
@@ -225,11 +231,15 @@ fn admit(
     let caller = CallContext { user: user.clone(), request, nonce, submitted };
     let state = engine.applied.state();
     let digest = |call: &Value| {
-        engine.keys.cluster.digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
+        engine.keys.cluster.keyed_digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
     };
     let needs = |declaration: &Declaration, params: &Params| {
-        let mut needs =
-            tiebeam_jobs::scoped_rights(&state, principal(engine, &user), declaration, params);
+        let mut needs = tiebeam_jobs::rights_with_permit_scope(
+            &state,
+            principal_for_user(engine, &user),
+            declaration,
+            params,
+        );
         let ChildOptions { permits, charged_permit: paid, .. } = &submitter.child_options;
         if !permits.is_empty() || paid.is_some() {
             let scope = needs.scope.get_or_insert_default();
@@ -238,7 +248,7 @@ fn admit(
         needs
     };
     let callbacks = (needs, digest, NoFaults);
-    let admission = submit::admit(&state, declaration, caller, kwargs, callbacks);
+    let admission = job_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
     match admission {
         Ok(call) => Ok(AdmittedJobCall { job, call }),
         Err(AdmissionError::Malformed(error)) => Err(error),
@@ -267,7 +277,7 @@ fn check_integer_range(params: &Params) -> Result<(), RpcError> {
 }
 
 /// Formats a call's source for audit records.
-pub fn format_source(source: RequestSource) -> String {
+pub fn format_request_source(source: RequestSource) -> String {
     match source {
         RequestSource::Address(address) => address.to_string(),
         RequestSource::Unix => "unix".to_owned(),
@@ -279,13 +289,13 @@ fn internal_error(what: &str, error: &dyn std::error::Error) -> RpcError {
     RpcError::new(ErrorCode::Internal, format!("cannot {what}"))
 }
 
-async fn run_or_queue(
+async fn run_or_queue_job(
     engine: &Arc<Engine>,
     admitted: AdmittedJobCall,
 ) -> Result<StartedJob, RpcError> {
     let state = engine.applied.state();
-    match engine.inflight_locks.reserve(&state, &admitted.call) {
-        Some(_reserved) => run_in_one_entry(engine, &admitted, state).await,
+    match engine.inflight_locks.try_reserve_locks(&state, &admitted.call) {
+        Some(_reserved) => run_single_entry_job(engine, &admitted, state).await,
         None => Box::pin(queue_job(engine, &admitted.call, &state)).await,
     }
 }
@@ -293,17 +303,17 @@ async fn run_or_queue(
 /// The queued path: submits the job, which then waits in State for its locks.
 async fn queue_job(
     engine: &Arc<Engine>,
-    call: &submit::AdmittedCall,
+    call: &job_admission::AdmittedCall,
     state: &State,
 ) -> Result<StartedJob, RpcError> {
-    super::base_revision::check_unchanged(
+    super::base_revision_check::check_base_revision(
         engine,
         call,
         state,
         call.declaration.execution == ExecutionMode::Once || state.has_lock_conflict(&call.locks),
     )?;
-    admission_limits::check_waiting_bytes(state, call)?;
-    let inputs = sealed_inputs(engine, &call.params)?;
+    admission_limits::check_queued_parameter_bytes(state, call)?;
+    let inputs = encrypt_params(engine, &call.params)?;
     let submission = build_submission(engine, call, state, Some(inputs))?;
     propose_call(engine, call, Body::Submit(Box::new(submission)))
         .await?
@@ -313,7 +323,7 @@ async fn queue_job(
 /// The one-entry path: plans against the newest State and proposes the result. Replans if the
 /// values that were read have changed. If another job has taken a conflicting lock in the meantime,
 /// the plan is dropped and the job is queued.
-async fn run_in_one_entry(
+async fn run_single_entry_job(
     engine: &Arc<Engine>,
     admitted: &AdmittedJobCall,
     mut state: Arc<State>,
@@ -321,14 +331,14 @@ async fn run_in_one_entry(
     let AdmittedJobCall { job, call } = admitted;
     let mut attempts = PlanAttempts::default();
     loop {
-        super::base_revision::check_unchanged(engine, call, &state, false)?;
+        super::base_revision_check::check_base_revision(engine, call, &state, false)?;
         let scheduled = engine.proposer.wall_now();
-        let plan = match attempts.conflict_plan(state.revision) {
+        let plan = match attempts.replans_exhausted_result(state.revision) {
             Some(ended) => ended,
             None => {
                 let facts = JobRunContext { nonce: call.nonce.clone(), live: None };
                 let (view, dry_run) = (state.clone(), call.kwargs.dry_run);
-                execute::run_job_function(
+                job_function::run_job_function(
                     engine,
                     job,
                     &call.user,
@@ -341,12 +351,13 @@ async fn run_in_one_entry(
             }
         };
         let submission = build_submission(engine, call, &state, None)?;
-        let entry = call.run_once_entry(submission, plan, (scheduled, engine.proposer.wall_now()));
+        let entry =
+            call.build_single_entry_job(submission, plan, (scheduled, engine.proposer.wall_now()));
         if let Some(started) = propose_call(engine, call, Body::RunOnce(Box::new(entry))).await? {
             return Ok(started);
         }
         state = engine.applied.state();
-        match attempts.on_stale(&state, &call.locks) {
+        match attempts.decide_retry_after_conflict(&state, &call.locks) {
             RetryDecision::Queue => return Box::pin(queue_job(engine, call, &state)).await,
             RetryDecision::Replan => engine.metrics.replans.inc(),
         };
@@ -356,14 +367,14 @@ async fn run_in_one_entry(
 /// Proposes a call's entry. Returns `None` if its plan was stale.
 async fn propose_call(
     engine: &Engine,
-    call: &submit::AdmittedCall,
+    call: &job_admission::AdmittedCall,
     body: Body,
 ) -> Result<Option<StartedJob>, RpcError> {
     let key = &call.kwargs.request_id;
     let with_key = |error: RpcError| RpcError { request_id: key.clone(), ..error };
     let answer = engine.proposer.propose(body).await;
-    let answer = answer.map_err(|error| with_key(error.to_rpc(key.is_some())))?;
-    match submit::submit_outcome(answer) {
+    let answer = answer.map_err(|error| with_key(error.to_rpc_error(key.is_some())))?;
+    match job_admission::to_submit_outcome(answer) {
         SubmitOutcome::Started(started) => Ok(Some(started)),
         SubmitOutcome::Stale => Ok(None),
         SubmitOutcome::Refused(error) => Err(with_key(error)),
@@ -372,21 +383,21 @@ async fn propose_call(
 
 fn build_submission(
     engine: &Engine,
-    call: &submit::AdmittedCall,
+    call: &job_admission::AdmittedCall,
     state: &State,
     inputs: Option<String>,
 ) -> Result<Submission, RpcError> {
     let keys = &engine.keys.cluster;
-    let commit = |name: &str, bytes: &[u8]| keys.commitment(&call.nonce, name, bytes);
+    let commit = |name: &str, bytes: &[u8]| keys.secret_commitment(&call.nonce, name, bytes);
     let shown = call
         .redacted_params(state, commit)
         .map_err(|error| internal_error("commit to a secret", &error))?;
     let master = (engine.identity.node_id, engine.role.borrow().term);
-    Ok(call.submission(state, master, shown, inputs))
+    Ok(call.build_submission(state, master, shown, inputs))
 }
 
 /// Encrypts the job function's parameters for the log.
-fn sealed_inputs(engine: &Engine, params: &Params) -> Result<String, RpcError> {
+fn encrypt_params(engine: &Engine, params: &Params) -> Result<String, RpcError> {
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&Value::Object(params.clone())));
     engine.keys.cluster.seal(&plain).map_err(|error| internal_error("seal the parameters", &error))
 }

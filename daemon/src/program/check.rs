@@ -1,20 +1,20 @@
 //! `tiebeamd check`: verifies a stopped node's log, snapshots, history and chain, and prints the
 //! problems that it finds. It changes nothing.
 
-use crate::background::health::expected_proof;
+use crate::background::health::expected_digest_chain;
 use crate::local::ca;
 use crate::local::hardening::{self, HardeningError};
-use crate::local::identity::{Identity, IdentityError};
 use crate::local::keys::NodeKeys;
+use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::raft_disk::DataDisk;
 use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
 use std::path::Path;
 use tiebeam_core::State;
-use tiebeam_core::state::HistoryChain;
+use tiebeam_core::replicated_state::HistoryChain;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{canonical::hex, chain};
-use tiebeam_replica::env::Disk;
-use tiebeam_replica::log::{self, FindingKind, LogError};
+use tiebeam_replica::io_traits::Disk;
+use tiebeam_replica::raft_log::{self, FindingKind, LogError};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::history::{
@@ -53,8 +53,8 @@ pub fn print_digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
     let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
     let own = identity.raft_id();
     let replayed = OfflineState::read(data).and_then(|offline| match at {
-        Some(index) => offline.committed_at(index, own),
-        None => offline.newest_committed(own),
+        Some(index) => offline.replay_committed_to(index, own),
+        None => offline.replay_committed(own),
     });
     print!("{}", format_digest(&replayed.map_err(CheckError::Digest)?.state));
     Ok(())
@@ -65,7 +65,7 @@ fn format_digest(state: &State) -> String {
     format!(
         "applied {}\nstate {}\nrevision {} {}\nchain {} {}\n",
         state.applied,
-        chain::to_text(&state.digest()),
+        chain::to_text(&state.state_digest()),
         state.revision,
         chain::to_text(&state.config.hash()),
         state.chain.index,
@@ -77,7 +77,7 @@ fn format_digest(state: &State) -> String {
 ///
 /// # Errors
 /// The data directory or one of its files cannot be read at all.
-pub fn check(data: &Path) -> Result<bool, CheckError> {
+pub fn check_data_dir(data: &Path) -> Result<bool, CheckError> {
     let identity = Identity::read(data).map_err(CheckError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
     println!("node {} ({}) of cluster {}", identity.node_id, identity.name, identity.cluster_id);
@@ -130,13 +130,13 @@ impl NewestSnapshot {
 fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), CheckError> {
     let mut disk = DataDisk::new(data);
     let mut sound = true;
-    let names = disk.list(SNAPSHOT_FOLDER).unwrap_or_default();
+    let names = disk.list_files(SNAPSHOT_FOLDER).unwrap_or_default();
     let mut newest: Option<NewestSnapshot> = None;
     // A file that was still being written or fetched is not a snapshot.
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
         let path = format!("{SNAPSHOT_FOLDER}/{name}");
-        match snapshot::read(&mut disk, &path) {
-            Ok(snapshot) => match tiebeam_core::snapshot::decode(&snapshot.body) {
+        match snapshot::read_and_verify(&mut disk, &path) {
+            Ok(snapshot) => match tiebeam_core::state_snapshot::decode(&snapshot.body) {
                 Ok(state) => {
                     let position = snapshot.meta.position;
                     newest = newest
@@ -172,15 +172,15 @@ fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), CheckE
 }
 
 /// Whether a directory is empty or missing.
-fn is_empty(folder: &Path) -> bool {
+fn is_empty_dir(folder: &Path) -> bool {
     std::fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none())
 }
 
 fn check_log(data: &Path) -> Result<bool, CheckError> {
     let mut disk = DataDisk::new(data);
-    let findings = log::verify(&mut disk, LOG_FOLDER).map_err(CheckError::Log)?;
+    let findings = raft_log::verify(&mut disk, LOG_FOLDER).map_err(CheckError::Log)?;
     // `init` makes the first segment, and compaction never drops the last one.
-    let mut sound = !is_empty(&data.join(LOG_FOLDER));
+    let mut sound = !is_empty_dir(&data.join(LOG_FOLDER));
     if !sound {
         println!("log: WRONG: it is gone; what this node acknowledged cannot be known");
     }
@@ -219,7 +219,7 @@ fn check_history(
     let HistoryChain { floor_index, floor_previous, index, .. } = chain.unwrap_or_default();
     let begin = Head { index: floor_index.max(1) - 1, hash: floor_previous };
     let report = match &chain {
-        Some(chain) => verify_against_state(&folder, begin, expected_proof(chain)),
+        Some(chain) => verify_against_state(&folder, begin, expected_digest_chain(chain)),
         None => verify_segments(&folder, None),
     };
     let mut report = report.map_err(CheckError::History)?;
@@ -232,7 +232,10 @@ fn check_history(
     let sound = report.problem_count == 0 && (report.gaps.is_empty() || !alone);
     for (from, to) in &report.gaps {
         let word = if alone { "WRONG" } else { "gap" };
-        println!("history: {word}: {}", crate::background::health::describe_gap(*from, *to, alone));
+        println!(
+            "history: {word}: {}",
+            crate::background::health::describe_history_gap(*from, *to, alone)
+        );
     }
     if report.torn_bytes > 0 {
         println!(
@@ -268,9 +271,10 @@ fn check_truncation(
     newest: Option<&NewestSnapshot>,
     history: Option<&HistoryVerifyReport>,
 ) -> Result<bool, CheckError> {
-    let (log, _) = log::read(&mut DataDisk::new(data), LOG_FOLDER).map_err(CheckError::Log)?;
+    let (log, _) = raft_log::read_intact_prefix(&mut DataDisk::new(data), LOG_FOLDER)
+        .map_err(CheckError::Log)?;
     let (last, snapshot_index) =
-        (log.last().index, newest.map_or(0, |newest| newest.meta.position.index));
+        (log.last_position().index, newest.map_or(0, |newest| newest.meta.position.index));
     let alone = newest.is_some_and(|newest| newest.is_only_voter(identity));
     if last < snapshot_index && alone {
         println!(
@@ -296,7 +300,7 @@ fn check_truncation(
 
 /// Reports records in the history that snapshot and log do not produce.
 fn history_mismatch(replayed: &ReplayedState, history: &HistoryVerifyReport) -> Option<String> {
-    let chain = replayed.head().index;
+    let chain = replayed.chain_head().index;
     if history.to > chain {
         return Some(format!(
             "log: WRONG: it has lost its end: the history has records up to {}, snapshot and log \
@@ -320,7 +324,7 @@ fn history_mismatch(replayed: &ReplayedState, history: &HistoryVerifyReport) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::init::{InitOptions, init};
+    use crate::program::init::{InitOptions, init_cluster};
 
     #[tokio::test]
     async fn missing_log_fails_the_check() {
@@ -335,29 +339,29 @@ mod tests {
             cluster: "check".to_owned(),
             admin_password_file: None,
         };
-        init(&options).await.unwrap();
-        assert!(check(&data).unwrap());
+        init_cluster(&options).await.unwrap();
+        assert!(check_data_dir(&data).unwrap());
         std::fs::remove_dir_all(data.join(LOG_FOLDER)).unwrap();
         std::fs::create_dir(data.join(LOG_FOLDER)).unwrap();
-        assert!(!check(&data).unwrap());
+        assert!(!check_data_dir(&data).unwrap());
         std::fs::remove_dir_all(&data).unwrap();
     }
 
     #[tokio::test]
     async fn missing_keys_fail_the_check() {
-        let folder = crate::program::recover::fixture::single_node_folder().await;
+        let folder = crate::program::recover::fixture::init_single_node_dir().await;
         assert!(check_keys(folder.path()));
         std::fs::remove_file(folder.path().join("keys/cluster.key")).unwrap();
-        assert!(!check(folder.path()).unwrap());
+        assert!(!check_data_dir(folder.path()).unwrap());
     }
 
     #[tokio::test]
     async fn partial_snapshot_files_are_ignored() {
-        let folder = crate::program::recover::fixture::single_node_folder().await;
+        let folder = crate::program::recover::fixture::init_single_node_dir().await;
         for left in ["fetched-00000000000000000009", "writing-00000000000000000009"] {
             std::fs::write(folder.path().join(SNAPSHOT_FOLDER).join(left), "half").unwrap();
         }
-        assert!(check(folder.path()).unwrap());
+        assert!(check_data_dir(folder.path()).unwrap());
     }
 
     #[test]
@@ -365,7 +369,7 @@ mod tests {
         use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
         use tiebeamd_store::history::{HistoryOptions, HistoryThread};
         let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
-        let records = maker.jobs(30);
+        let records = maker.next_jobs(30);
         let write = |start: &HistoryOptions, of: std::ops::Range<usize>| {
             let thread = HistoryThread::spawn(start).unwrap();
             of.clone().for_each(|at| thread.handle.archive(records[at].clone()).unwrap());

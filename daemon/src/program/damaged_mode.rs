@@ -6,9 +6,9 @@ use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::service::{
-    AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo,
-    MethodClass, RequestSource, Routing, Service,
+use tiebeamd_front::service_trait::{
+    AuthMethod, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo, MethodClass,
+    RequestSource, Routing, RpcCallContext, Service,
 };
 
 /// The only method served. It reports the damage.
@@ -38,7 +38,7 @@ impl DamagedService {
         })
     }
 
-    fn refusal(&self) -> RpcError {
+    fn damaged_node_error(&self) -> RpcError {
         RpcError::new(ErrorCode::NoMaster, "this node found damage and serves nothing")
             .hint("GET /health/live reports what it found")
     }
@@ -53,7 +53,7 @@ impl Service for DamagedService {
         Routing::NoMaster
     }
 
-    fn methods(&self) -> Vec<&'static str> {
+    fn method_names(&self) -> Vec<&'static str> {
         vec![STATUS_METHOD]
     }
 
@@ -69,7 +69,7 @@ impl Service for DamagedService {
         (method == STATUS_METHOD).then(|| vec![vec!["struct"]])
     }
 
-    fn openrpc(&self) -> Value {
+    fn openrpc_document(&self) -> Value {
         json!({"openrpc": "1.2.6", "methods": []})
     }
 
@@ -101,18 +101,21 @@ impl Service for DamagedService {
         LoginStatus::Valid
     }
 
-    fn revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
+    fn wait_until_revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
 
     fn call(
         &self,
-        _call: Call,
+        _call: RpcCallContext,
         method: String,
         _params: Params,
     ) -> BoxFuture<'static, Result<Value, RpcError>> {
-        let answer =
-            if method == STATUS_METHOD { Ok(self.damage_report()) } else { Err(self.refusal()) };
+        let answer = if method == STATUS_METHOD {
+            Ok(self.damage_report())
+        } else {
+            Err(self.damaged_node_error())
+        };
         Box::pin(async { answer })
     }
 
@@ -121,7 +124,7 @@ impl Service for DamagedService {
         _caller: Arc<Caller>,
         _filter: Value,
     ) -> BoxFuture<'static, Result<Events, RpcError>> {
-        let refusal = self.refusal();
+        let refusal = self.damaged_node_error();
         Box::pin(async { Err(refusal) })
     }
 

@@ -2,21 +2,21 @@
 //! the processes that it started, by process id.
 //!
 //! As an operator would, it creates the first node with `init` and the others with a token and
-//! `join`. `node_process` manages the processes, and `setup_client` runs the setup jobs.
+//! `join`. `node_process` manages the processes, and `admin_client` runs the setup jobs.
 
+mod admin_client;
 mod demo;
 mod node_process;
-mod setup_client;
 mod simulator;
 
 use crate::local::ca;
-use crate::local::identity::{self, Identity};
 use crate::local::keys;
+use crate::local::node_identity::{self, Identity};
+use admin_client::{AdminCallError, AdminClient};
 use demo::Demo;
 use nix::sys::signal::Signal;
 use node_process::{NodeProcess, StopSignals};
 use serde_json::{Value, json};
-use setup_client::{AdminClient, CallError};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -63,13 +63,13 @@ pub enum DevError {
     Io(String, #[source] std::io::Error),
     /// A file could not be written.
     #[error("a file cannot be written")]
-    Write(#[source] tiebeamd_store::durable::DurableError),
+    Write(#[source] tiebeamd_store::durable_file::DurableError),
     /// A password cannot be made.
     #[error("a password cannot be made")]
     Password(#[source] keys::KeyError),
     /// A node's folder has no identity that can be read.
     #[error("a node's directory cannot be used")]
-    Identity(#[source] identity::IdentityError),
+    Identity(#[source] node_identity::IdentityError),
     /// The first node could not be made.
     #[error("tiebeamd init failed")]
     Init,
@@ -84,7 +84,7 @@ pub enum DevError {
     NotReady(PathBuf),
     /// A job that the cluster needs could not be run.
     #[error("the cluster cannot be set up")]
-    Call(#[source] CallError),
+    Call(#[source] AdminCallError),
     #[error("the demo's machines did not start: {0}. If another demo runs, take another --listen")]
     Simulator(String),
     /// A stop signal arrived.
@@ -132,7 +132,7 @@ struct DevCluster {
 impl Drop for DevCluster {
     fn drop(&mut self) {
         // Stop all nodes together. Stopped one at a time, they would wait for each other.
-        node_process::stop_all(&mut self.nodes);
+        node_process::stop_nodes(&mut self.nodes);
     }
 }
 
@@ -140,12 +140,12 @@ impl Drop for DevCluster {
 ///
 /// # Errors
 /// See [`DevError`].
-pub fn dev(options: &DevOptions) -> Result<ExitCode, DevError> {
+pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevError> {
     if options.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
         return Err(DevError::Nodes);
     }
     let signals = StopSignals::install()?;
-    let folder = create_folder(options)?;
+    let folder = create_cluster_dir(options)?;
     let password = folder.path.join("password");
     let mut cluster = DevCluster { nodes: Vec::new(), demo: None, password, folder, signals };
     if std::io::stderr().is_terminal() {
@@ -158,17 +158,17 @@ pub fn dev(options: &DevOptions) -> Result<ExitCode, DevError> {
     cluster.bring_up(options).inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
     if let Some(demo) = &cluster.demo {
         let client = cluster.admin_client()?;
-        cluster.signals.unless_stopped(demo.populate(&client))??;
+        cluster.signals.run_unless_stopped(demo.populate(&client))??;
     }
-    let json_file = cluster.write_json()?;
-    cluster.print_hints(options, &json_file);
+    let json_file = cluster.write_dev_json()?;
+    cluster.print_usage_hints(options, &json_file);
     match &options.exec {
-        Some(command) => cluster.run_command(command, &json_file),
+        Some(command) => cluster.run_user_command(command, &json_file),
         None => node_process::wait_for_shutdown(&mut cluster.nodes, &mut cluster.signals),
     }
 }
 
-fn create_folder(options: &DevOptions) -> Result<ClusterFolder, DevError> {
+fn create_cluster_dir(options: &DevOptions) -> Result<ClusterFolder, DevError> {
     let (path, temporary) = match &options.data {
         Some(path) => (path.clone(), false),
         None => {
@@ -179,7 +179,7 @@ fn create_folder(options: &DevOptions) -> Result<ClusterFolder, DevError> {
             (std::env::temp_dir().join(name), true)
         }
     };
-    tiebeamd_store::durable::make_folder(&path, 0o700).map_err(DevError::Write)?;
+    tiebeamd_store::durable_file::ensure_dir(&path, 0o700).map_err(DevError::Write)?;
     let path = std::path::absolute(&path).map_err(io_error("find the directory"))?;
     Ok(ClusterFolder { path, temporary })
 }
@@ -203,7 +203,7 @@ fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevError> {
 
 /// `PATH` followed by this program's directory, so that an uninstalled `tiebeam` beside it is
 /// found.
-fn path_with_own_programs() -> OsString {
+fn extended_search_path() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(executable_folder());
     std::env::join_paths(folders).unwrap_or(path)
@@ -220,7 +220,7 @@ impl DevCluster {
     }
 
     fn node_exists(&self, id: u32) -> bool {
-        self.data_folder(id).join(identity::FILE).exists()
+        self.data_folder(id).join(node_identity::FILE).exists()
     }
 
     /// Starts the existing nodes, creates the missing ones, and waits until all are ready.
@@ -233,16 +233,16 @@ impl DevCluster {
             (None, _) => 0,
         };
         let is_new = existing.is_empty();
-        let ids = if is_new { vec![self.init(options)?] } else { existing };
+        let ids = if is_new { vec![self.init_first_node(options)?] } else { existing };
         for id in &ids {
-            self.start(*id, options)?;
+            self.start_node(*id, options)?;
         }
         self.wait_until_ready()?;
         let started = self.nodes.len();
         for id in FIRST_ID..FIRST_ID + count {
             if !self.node_exists(id) {
-                self.join(options, id)?;
-                self.start(id, options)?;
+                self.join_node(options, id)?;
+                self.start_node(id, options)?;
                 self.wait_until_ready()?;
             }
         }
@@ -266,18 +266,18 @@ impl DevCluster {
     /// not reach it.
     fn run_setup_command(&mut self, mut command: Command) -> Result<bool, DevError> {
         command.process_group(0).stdout(Stdio::null());
-        match self.signals.run(command, None)? {
+        match self.signals.run_child_process(command, None)? {
             (_, true) => Err(DevError::Stopped),
             (status, false) => Ok(status.success()),
         }
     }
 
     /// Makes the first node and the password of admin.
-    fn init(&mut self, options: &DevOptions) -> Result<u32, DevError> {
+    fn init_first_node(&mut self, options: &DevOptions) -> Result<u32, DevError> {
         if !self.password.exists() {
             let made = keys::cluster_key::random_bytes::<12>().map_err(DevError::Password)?;
             let text = format!("{}\n", tiebeam_proto::canonical::hex(&made));
-            tiebeamd_store::durable::write_new(&self.password, text.as_bytes(), 0o600)
+            tiebeamd_store::durable_file::create_new_file(&self.password, text.as_bytes(), 0o600)
                 .map_err(DevError::Write)?;
         }
         let mut init = node_process::tiebeamd_command()?;
@@ -291,7 +291,7 @@ impl DevCluster {
     }
 
     /// Makes another node: a token from the cluster, and `tiebeamd join` with it.
-    fn join(&mut self, options: &DevOptions, id: u32) -> Result<(), DevError> {
+    fn join_node(&mut self, options: &DevOptions, id: u32) -> Result<(), DevError> {
         let request = json!({"nid": id, "role": "voter"});
         let made = self.run_job("node_token", request)?;
         let token = made["token"].as_str().unwrap_or_default();
@@ -309,11 +309,11 @@ impl DevCluster {
         if self.run_setup_command(join)? { Ok(()) } else { Err(DevError::Join(id)) }
     }
 
-    fn start(&mut self, id: u32, options: &DevOptions) -> Result<(), DevError> {
+    fn start_node(&mut self, id: u32, options: &DevOptions) -> Result<(), DevError> {
         let data = self.data_folder(id);
         Identity::read(&data).map_err(DevError::Identity)?;
         if let Some(demo) = &self.demo {
-            demo.configure_node(id, &data)?;
+            demo.enable_image_server(id, &data)?;
         }
         let settings = crate::local::settings::Settings::load(&data, std::iter::empty(), &[]);
         let address = match settings {
@@ -331,12 +331,12 @@ impl DevCluster {
     }
 
     /// The URL of the first node.
-    fn url(&self) -> String {
+    fn first_node_url(&self) -> String {
         self.nodes.first().map(NodeProcess::url).unwrap_or_default()
     }
 
     /// The addresses of all nodes, for when the first one is down.
-    fn urls(&self) -> String {
+    fn node_urls(&self) -> String {
         self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
     }
 
@@ -345,17 +345,17 @@ impl DevCluster {
         AdminClient::new(addresses, &self.ca_file(), &self.password).map_err(DevError::Call)
     }
 
-    fn chat_url(&self) -> Option<&str> {
-        self.demo.as_ref()?.chat_url()
+    fn mock_chat_url(&self) -> Option<&str> {
+        self.demo.as_ref()?.mock_chat_url()
     }
 
     /// Runs a job as `admin`, waits for it to finish, and returns its output.
     fn run_job(&mut self, job: &str, params: Value) -> Result<Value, DevError> {
         let client = self.admin_client()?;
-        self.signals.unless_stopped(client.exec(job, params))?.map_err(DevError::Call)
+        self.signals.run_unless_stopped(client.run_job(job, params))?.map_err(DevError::Call)
     }
 
-    fn write_json(&self) -> Result<PathBuf, DevError> {
+    fn write_dev_json(&self) -> Result<PathBuf, DevError> {
         let path = self.folder.path.join("dev.json");
         let nodes = self.nodes.iter().map(|node| {
             json!({
@@ -373,15 +373,16 @@ impl DevCluster {
             "nodes": nodes.collect::<Vec<_>>(),
         });
         let text = format!("{value:#}\n");
-        tiebeamd_store::durable::replace(&path, text.as_bytes(), 0o600).map_err(DevError::Write)?;
+        tiebeamd_store::durable_file::replace_atomically(&path, text.as_bytes(), 0o600)
+            .map_err(DevError::Write)?;
         Ok(path)
     }
 
-    fn print_hints(&self, options: &DevOptions, json_file: &Path) {
+    fn print_usage_hints(&self, options: &DevOptions, json_file: &Path) {
         for node in &self.nodes {
             println!("node {}: {}  (pid {})", node.id, node.url(), node.child.id());
         }
-        let (url, ca) = (self.url(), self.ca_file());
+        let (url, ca) = (self.first_node_url(), self.ca_file());
         let (ca, password) = (ca.display(), self.password.display());
         println!("user: admin   password file: {password}   CA: {ca}");
         println!("described in {}", json_file.display());
@@ -396,10 +397,10 @@ impl DevCluster {
         executable_folder()
             .iter()
             .for_each(|own| println!("  export PATH=\"$PATH:{}\"", own.display()));
-        print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.urls());
+        print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.node_urls());
         print!(" TIEBEAM_USER=admin");
         println!(" TIEBEAM_PASSWORD_FILE={password}");
-        if let Some(chat) = self.chat_url() {
+        if let Some(chat) = self.mock_chat_url() {
             println!("  export {}={chat}", demo::CHAT_VARIABLE);
             println!("  tiebeam devices");
         }
@@ -412,20 +413,20 @@ impl DevCluster {
         println!("Ctrl-C stops it.");
     }
 
-    fn run_command(&mut self, command: &str, json_file: &Path) -> Result<ExitCode, DevError> {
+    fn run_user_command(&mut self, command: &str, json_file: &Path) -> Result<ExitCode, DevError> {
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-c", command])
-            .env("PATH", path_with_own_programs())
-            .env("TIEBEAM_URL", self.url())
-            .env("TIEBEAM_MEMBERS", self.urls())
+            .env("PATH", extended_search_path())
+            .env("TIEBEAM_URL", self.first_node_url())
+            .env("TIEBEAM_MEMBERS", self.node_urls())
             .env("TIEBEAM_CA", self.ca_file())
             .env("TIEBEAM_USER", "admin")
             .env("TIEBEAM_PASSWORD_FILE", &self.password)
-            .envs(self.chat_url().map(|url| (demo::CHAT_VARIABLE, url)))
+            .envs(self.mock_chat_url().map(|url| (demo::CHAT_VARIABLE, url)))
             .env("TIEBEAM_DEV", json_file);
         // A signal to this process stops the command, which still gives an exit status.
-        let (status, _) = self.signals.run(shell, Some(Signal::SIGTERM))?;
+        let (status, _) = self.signals.run_child_process(shell, Some(Signal::SIGTERM))?;
         // Like a shell, report death by a signal as 128 plus the signal number.
         let code = status.code().or(status.signal().map(|signal| 128 + signal));
         let code = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
@@ -468,7 +469,7 @@ mod tests {
 
     #[test]
     fn a_temporary_folder_is_a_new_one() {
-        let made = || create_folder(&options("127.0.0.1:20003")).expect("a folder");
+        let made = || create_cluster_dir(&options("127.0.0.1:20003")).expect("a folder");
         let (first, second) = (made(), made());
         assert_ne!(first.path, second.path);
     }

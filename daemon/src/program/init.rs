@@ -2,23 +2,23 @@
 
 use crate::auth::password::{PasswordError, PasswordService};
 use crate::local::ca::{self, CaError, CertificateAuthority};
-use crate::local::clock::wall_now;
 use crate::local::disk_space::DiskSpace;
 use crate::local::hardening;
-use crate::local::identity::{self, Identity, IdentityError};
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
-use crate::local::secret::Secret;
+use crate::local::secret_wrapper::Secret;
 use crate::local::settings::{self, Settings};
+use crate::local::wall_clock::wall_now;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::genesis::{GENESIS, Genesis};
+use tiebeam_core::initial_state::{GENESIS, Genesis};
 use tiebeam_proto::canonical::hex;
-use tiebeam_replica::log::LogSettings;
+use tiebeam_replica::raft_log::LogSettings;
 use tiebeam_replica::recovery::{self, RecoveryError};
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableError};
 
 #[derive(Clone, Debug)]
 pub struct InitOptions {
@@ -68,7 +68,7 @@ pub enum InitError {
     Write(#[source] DurableError),
     /// The initial State exceeds its own limits.
     #[error("the first configuration cannot be made")]
-    Genesis(#[source] tiebeam_core::tree::TreeError),
+    Genesis(#[source] tiebeam_core::config_tree::TreeError),
     /// The first snapshot or log cannot be written.
     #[error("the first snapshot and log cannot be written")]
     Replica(#[source] RecoveryError),
@@ -89,13 +89,13 @@ const SOCKET_BYTES_MAX: usize = 107;
 /// # Errors
 /// See [`InitError`]. Files that were already written stay in the directory, so a second `init`
 /// refuses it.
-pub async fn init(options: &InitOptions) -> Result<InitReport, InitError> {
+pub async fn init_cluster(options: &InitOptions) -> Result<InitReport, InitError> {
     validate_options(options)?;
-    let (password, generated) = admin_password(options)?;
+    let (password, generated) = read_or_generate_password(options)?;
     let passwords = PasswordService::new().map_err(InitError::Password)?;
     let hash = passwords.hash(Arc::new(password)).await.map_err(InitError::Password)?;
-    check_empty(&options.data)?;
-    durable::make_folder(&options.data, 0o700).map_err(InitError::Write)?;
+    require_empty_dir(&options.data)?;
+    durable_file::ensure_dir(&options.data, 0o700).map_err(InitError::Write)?;
     let settings = Settings {
         listen: options.listen,
         advertise: options.advertise.clone(),
@@ -104,29 +104,29 @@ pub async fn init(options: &InitOptions) -> Result<InitReport, InitError> {
     let keys = NodeKeys::create(&options.data).map_err(InitError::Keys)?;
     let cluster_id = hex(&random_bytes::<8>().map_err(InitError::Keys)?);
     let identity = Identity {
-        format: identity::FORMAT,
+        format: node_identity::FORMAT,
         cluster_id: cluster_id.clone(),
         node_id: options.node_id,
         incarnation: 1,
         name: options.name.clone(),
     };
     create_certificates(options, &keys, &identity, &settings)?;
-    let state = State::genesis(&Genesis {
+    let state = State::from_genesis(&Genesis {
         cluster_id,
         cluster_name: options.cluster.clone(),
         node: (options.node_id, options.name.clone(), settings.advertised_address()),
         raft_id: identity.raft_id(),
-        key_hash: ca::key_hash(&keys.node_key).map_err(InitError::Certificates)?,
+        key_hash: ca::public_key_hash(&keys.node_key).map_err(InitError::Certificates)?,
         admin_hash: hash,
         wall: wall_now(),
     })
     .map_err(InitError::Genesis)?;
-    write_snapshot(&options.data, &identity, &state)?;
-    let text = settings::template::render_file(&settings);
-    durable::write_new(&options.data.join(settings::FILE), text.as_bytes(), 0o600)
+    write_initial_snapshot(&options.data, &identity, &state)?;
+    let text = settings::template::render_settings_file(&settings);
+    durable_file::create_new_file(&options.data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(InitError::Write)?;
     // Low disk space is not an error here. The node reports it when it runs.
-    DiskSpace::new(&options.data).measure(&settings.disk);
+    DiskSpace::new(&options.data).measure_and_adjust_reserve(&settings.disk);
     // Write the identity last, because it marks the directory as a complete node.
     identity.write_once(&options.data).map_err(InitError::Identity)?;
     let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
@@ -139,7 +139,7 @@ pub(crate) fn validate_options(options: &InitOptions) -> Result<(), InitError> {
     if options.node_id == 0 || options.node_id > 0xffff {
         return name("--node-id must be from 1 to 65535");
     }
-    if !identity::is_node_name(&options.name) {
+    if !node_identity::is_node_name(&options.name) {
         return name("--name must have 1 to 63 letters, digits, dots or dashes");
     }
     let cluster = &options.cluster;
@@ -151,7 +151,7 @@ pub(crate) fn validate_options(options: &InitOptions) -> Result<(), InitError> {
     }
     // Validate the address now, because it goes into State and the certificate before the settings
     // are checked.
-    if options.advertise.as_deref().is_some_and(|text| settings::host_and_port(text).is_none()) {
+    if options.advertise.as_deref().is_some_and(|text| settings::split_host_port(text).is_none()) {
         return name("--advertise must be HOST:PORT");
     }
     let socket = std::path::absolute(&options.data).unwrap_or_else(|_| options.data.clone());
@@ -165,7 +165,7 @@ pub(crate) fn validate_options(options: &InitOptions) -> Result<(), InitError> {
 }
 
 /// Checks that a directory is empty or missing.
-pub(crate) fn check_empty(data: &Path) -> Result<(), InitError> {
+pub(crate) fn require_empty_dir(data: &Path) -> Result<(), InitError> {
     match hardening::is_empty_dir(data) {
         Ok(true) => Ok(()),
         Ok(false) => Err(InitError::NotEmpty(data.to_owned())),
@@ -174,7 +174,7 @@ pub(crate) fn check_empty(data: &Path) -> Result<(), InitError> {
 }
 
 /// Reads or generates the password of `admin`. The second value is a copy of a generated password.
-fn admin_password(
+fn read_or_generate_password(
     options: &InitOptions,
 ) -> Result<(Secret<String>, Option<Secret<String>>), InitError> {
     if let Some(file) = &options.admin_password_file {
@@ -196,22 +196,28 @@ fn create_certificates(
     let now = wall_now();
     let failed = InitError::Certificates;
     let ca_key = keys.ca_key.as_ref().expect("a new cluster's keys have the authority's");
-    let ca = ca::create_authority(&identity.cluster_id, ca_key, now).map_err(failed)?;
+    let ca = ca::create_ca_certificate(&identity.cluster_id, ca_key, now).map_err(failed)?;
     let authority = CertificateAuthority::new(&ca, ca_key).map_err(failed)?;
-    let public = ca::public_key(&keys.node_key).map_err(failed)?;
-    let node = authority.issue_node(&public, identity, &settings.hosts(), now).map_err(failed)?;
+    let public = ca::derive_public_key(&keys.node_key).map_err(failed)?;
+    let node = authority
+        .issue_node_certificate(&public, identity, &settings.certificate_hosts(), now)
+        .map_err(failed)?;
     ca::write_certificate(&options.data, ca::CA_CERTIFICATE, &ca).map_err(failed)?;
     ca::write_certificate(&options.data, ca::NODE_CERTIFICATE, &node).map_err(failed)
 }
 
-fn write_snapshot(data: &Path, identity: &Identity, state: &State) -> Result<(), InitError> {
-    let meta = recovery::first_snapshot(identity.raft_id());
+fn write_initial_snapshot(
+    data: &Path,
+    identity: &Identity,
+    state: &State,
+) -> Result<(), InitError> {
+    let meta = recovery::initial_snapshot_meta(identity.raft_id());
     assert_eq!(
         (meta.position.index, meta.position.term),
         GENESIS,
         "State begins where the log does"
     );
-    let body = tiebeam_core::snapshot::encode(state);
+    let body = tiebeam_core::state_snapshot::encode(state);
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, LogSettings::default(), rng, meta, &body).map_err(InitError::Replica)
 }

@@ -5,18 +5,18 @@
 //! and `offline_state` reads the State of a stopped node. `offline_commands` has the arguments and
 //! output of the commands that need no daemon.
 
+mod background_tasks;
 pub mod backup;
 pub mod check;
 pub mod damaged_mode;
 pub mod dev;
-pub mod error;
 pub mod init;
 pub mod join;
-pub mod node_args;
+pub mod new_node_args;
+pub mod node_error;
 pub mod offline_commands;
 pub mod offline_state;
 pub mod recover;
 pub mod restore;
 pub mod run;
 pub mod startup;
-mod tasks;

@@ -5,7 +5,7 @@
 use crate::local::hardening;
 use crate::program::backup::{self, BackupOptions};
 use crate::program::check;
-use crate::program::node_args::NewNode;
+use crate::program::new_node_args::NewNodeArgs;
 use crate::program::recover::skip_entry::{self, SkipOptions, SkipOutcome};
 use crate::program::recover::{self, OnlyVoterOptions};
 use crate::program::restore::{self, RestoreOptions};
@@ -68,7 +68,7 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
     #[command(flatten)]
-    node: NewNode,
+    node: NewNodeArgs,
     /// File whose first line is the backup's passphrase
     #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
     passphrase_file: Option<PathBuf>,
@@ -96,11 +96,11 @@ fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
 }
 
 /// `tiebeamd check`.
-pub fn check(args: &CheckArguments) -> ExitCode {
+pub fn check_main(args: &CheckArguments) -> ExitCode {
     if args.digest {
         return exit_code(check::print_digest(&args.data, args.at).map_err(Error::from));
     }
-    match check::check(&args.data) {
+    match check::check_data_dir(&args.data) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => exit_code(Err(error.into())),
@@ -108,14 +108,14 @@ pub fn check(args: &CheckArguments) -> ExitCode {
 }
 
 /// `tiebeamd recover`.
-pub fn recover(args: RecoverArguments) -> ExitCode {
+pub fn recover_main(args: RecoverArguments) -> ExitCode {
     exit_code(match args.skip_entry {
-        Some(index) => run_skip_entry(&args, index),
-        None => run_only_voter(&args),
+        Some(index) => recover_by_skipping_entry(&args, index),
+        None => recover_as_only_voter(&args),
     })
 }
 
-fn run_only_voter(args: &RecoverArguments) -> Result<(), Error> {
+fn recover_as_only_voter(args: &RecoverArguments) -> Result<(), Error> {
     hardening::harden_process()?;
     let data = absolute_path(&args.data)?;
     let options = OnlyVoterOptions { data, cluster: args.cluster.clone(), new_ca: args.new_ca };
@@ -133,7 +133,7 @@ fn run_only_voter(args: &RecoverArguments) -> Result<(), Error> {
     Ok(())
 }
 
-fn run_skip_entry(args: &RecoverArguments, index: u64) -> Result<(), Error> {
+fn recover_by_skipping_entry(args: &RecoverArguments, index: u64) -> Result<(), Error> {
     hardening::harden_process()?;
     let data = absolute_path(&args.data)?;
     let options = SkipOptions { data, index, cluster: args.cluster.clone() };
@@ -151,7 +151,7 @@ fn run_skip_entry(args: &RecoverArguments, index: u64) -> Result<(), Error> {
 }
 
 /// `tiebeamd backup`.
-pub fn backup(args: BackupArguments) -> ExitCode {
+pub fn backup_main(args: BackupArguments) -> ExitCode {
     exit_code(run_backup(args))
 }
 
@@ -185,13 +185,13 @@ fn run_backup(args: BackupArguments) -> Result<(), Error> {
 }
 
 /// `tiebeamd restore`.
-pub fn restore(args: RestoreArguments) -> ExitCode {
+pub fn restore_main(args: RestoreArguments) -> ExitCode {
     exit_code(run_restore(args))
 }
 
 fn run_restore(args: RestoreArguments) -> Result<(), Error> {
     hardening::harden_process()?;
-    let NewNode { data, node_id, name, listen, advertise } = args.node;
+    let NewNodeArgs { data, node_id, name, listen, advertise } = args.node;
     let options = RestoreOptions {
         from: args.from,
         data: absolute_path(&data)?,
@@ -202,7 +202,7 @@ fn run_restore(args: RestoreArguments) -> Result<(), Error> {
         passphrase_file: args.passphrase_file,
         without_secrets: args.without_secrets,
     };
-    let restored = restore::restore(&options)?;
+    let restored = restore::restore_from_backup(&options)?;
     let (manifest, state) = (&restored.manifest, &restored.state);
     println!(
         "cluster {}, incarnation {}, restored from the backup of {} ({})",

@@ -9,15 +9,15 @@ use crate::local::raft_disk::DataDisk;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use tiebeam_core::State;
-use tiebeam_core::effect::Effect;
-use tiebeam_core::member::MemberRole;
-use tiebeam_core::proposal::{DecodeError, Proposal};
-use tiebeam_core::state::FEATURE_LEVEL;
-use tiebeam_core::state::HistoryChain;
+use tiebeam_core::apply_effects::Effect;
+use tiebeam_core::membership::MemberRole;
+use tiebeam_core::raft_proposal::{DecodeError, Proposal};
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
+use tiebeam_core::replicated_state::HistoryChain;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
-use tiebeam_replica::log::{self, Damage, LogError, Recovered};
-use tiebeam_replica::membership::{Change, ChangeError, decode_change};
+use tiebeam_replica::membership::{ChangeError, RaftMemberChange, decode_change};
+use tiebeam_replica::raft_log::{self, LogCorruption, LogError, RecoveredLog};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
 use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition};
@@ -29,7 +29,7 @@ pub enum OfflineStateError {
     Log(#[source] LogError),
     /// Acknowledged log data is lost.
     #[error("the log is damaged: {0}")]
-    Damaged(Damage),
+    Damaged(LogCorruption),
     /// There is a snapshot and no log.
     #[error("the log is gone; what this node acknowledged cannot be known")]
     LogGone,
@@ -42,7 +42,7 @@ pub enum OfflineStateError {
         /// The snapshot's index.
         index: u64,
         #[source]
-        source: tiebeam_core::snapshot::SnapshotError,
+        source: tiebeam_core::state_snapshot::SnapshotError,
     },
     /// The index is older than the retained snapshots and log.
     #[error(
@@ -111,7 +111,7 @@ pub struct OfflineState {
     newest: Snapshot,
     /// The indices of all snapshots.
     snapshots: Vec<u64>,
-    log: Recovered,
+    log: RecoveredLog,
 }
 
 /// The State at an index, and the records that the replay produced.
@@ -134,11 +134,12 @@ impl OfflineState {
         let mut disk = DataDisk::new(data);
         // Read the snapshots first. On a running node, a log that is read later still connects to
         // them.
-        let loaded =
-            snapshot::load(&mut disk, SNAPSHOT_FOLDER).map_err(OfflineStateError::Snapshots)?;
+        let loaded = snapshot::load_newest_intact(&mut disk, SNAPSHOT_FOLDER)
+            .map_err(OfflineStateError::Snapshots)?;
         let snapshots = snapshot::list_indices(&mut disk, SNAPSHOT_FOLDER)
             .map_err(OfflineStateError::Snapshots)?;
-        let (mut log, damage) = log::read(&mut disk, LOG_FOLDER).map_err(OfflineStateError::Log)?;
+        let (mut log, damage) =
+            raft_log::read_intact_prefix(&mut disk, LOG_FOLDER).map_err(OfflineStateError::Log)?;
         if let Some(damage) = damage {
             return Err(OfflineStateError::Damaged(damage));
         }
@@ -151,18 +152,18 @@ impl OfflineState {
         if position.index >= floor && !has_position(&log, position) {
             // The snapshot came from a leader, and the next start resets the log to it.
             log.hard_state.commit = position.index;
-            log = Recovered { floor: position, entries: Vec::new(), ..log };
+            log = RecoveredLog { floor: position, entries: Vec::new(), ..log };
         }
         Ok(OfflineState { disk, newest, snapshots, log })
     }
 
     /// The log. It is empty if it does not connect to the newest snapshot.
-    pub fn log(&self) -> &Recovered {
+    pub fn log(&self) -> &RecoveredLog {
         &self.log
     }
 
     /// Index of the newest intact snapshot.
-    pub fn newest_snapshot(&self) -> u64 {
+    pub fn newest_snapshot_index(&self) -> u64 {
         self.newest.meta.position.index
     }
 
@@ -176,12 +177,12 @@ impl OfflineState {
 
     /// Index of the last entry.
     pub fn last_index(&self) -> u64 {
-        self.log.last().index
+        self.log.last_position().index
     }
 
     /// The highest index that the files prove committed. A snapshot only ever covers committed
     /// entries.
-    pub fn known_committed(&self) -> u64 {
+    pub fn known_commit_index(&self) -> u64 {
         self.newest.meta.position.index.max(self.log.hard_state.commit)
     }
 
@@ -190,11 +191,15 @@ impl OfflineState {
     /// # Errors
     /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or the data directory is
     /// damaged.
-    pub fn committed_at(&self, index: u64, own: u64) -> Result<ReplayedState, OfflineStateError> {
-        if index <= self.known_committed() {
+    pub fn replay_committed_to(
+        &self,
+        index: u64,
+        own: u64,
+    ) -> Result<ReplayedState, OfflineStateError> {
+        if index <= self.known_commit_index() {
             return self.replay_to(index);
         }
-        let newest = self.newest_committed(own)?.state.applied;
+        let newest = self.replay_committed(own)?.state.applied;
         if index > newest {
             let last = self.last_index();
             return Err(OfflineStateError::NotCommitted { wanted: index, known: newest, last });
@@ -207,8 +212,8 @@ impl OfflineState {
     ///
     /// # Errors
     /// The data directory is damaged.
-    pub fn newest_committed(&self, own: u64) -> Result<ReplayedState, OfflineStateError> {
-        let mut replayed = self.replay_to(self.known_committed())?;
+    pub fn replay_committed(&self, own: u64) -> Result<ReplayedState, OfflineStateError> {
+        let mut replayed = self.replay_to(self.known_commit_index())?;
         for entry in self.entries_after(replayed.state.applied) {
             let alone = replayed.state.voters().all(|(_, member)| member.raft_id == own);
             if !alone || replayed.state.voters().next().is_none() {
@@ -228,7 +233,7 @@ impl OfflineState {
     }
 
     fn replay_to(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
-        let mut replayed = self.snapshot_below(index)?;
+        let mut replayed = self.load_snapshot_up_to(index)?;
         let (oldest, floor) = (replayed.state.applied, self.log.floor.index);
         if oldest < index && oldest < floor {
             return Err(OfflineStateError::TooOld { wanted: index, oldest, floor });
@@ -244,7 +249,7 @@ impl OfflineState {
     }
 
     /// Loads the newest intact snapshot at or below `index`.
-    fn snapshot_below(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
+    fn load_snapshot_up_to(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
         let mut disk = self.disk.clone();
         let floor = self.log.floor.index;
         let newest = self.newest.meta.position.index;
@@ -253,11 +258,12 @@ impl OfflineState {
             return self.decode_snapshot(&self.newest);
         }
         for at in self.snapshots.iter().rev().copied().filter(|at| *at < newest) {
-            let found = match snapshot::read(&mut disk, &snapshot_path(SNAPSHOT_FOLDER, at)) {
-                Ok(found) => found,
-                Err(SnapshotError::Damaged { .. }) => continue,
-                Err(error) => return Err(OfflineStateError::Snapshots(error)),
-            };
+            let found =
+                match snapshot::read_and_verify(&mut disk, &snapshot_path(SNAPSHOT_FOLDER, at)) {
+                    Ok(found) => found,
+                    Err(SnapshotError::Damaged { .. }) => continue,
+                    Err(error) => return Err(OfflineStateError::Snapshots(error)),
+                };
             oldest = at;
             if at <= index {
                 return self.decode_snapshot(&found);
@@ -268,7 +274,7 @@ impl OfflineState {
 
     fn decode_snapshot(&self, snapshot: &Snapshot) -> Result<ReplayedState, OfflineStateError> {
         let index = snapshot.meta.position.index;
-        let state = tiebeam_core::snapshot::decode(&snapshot.body)
+        let state = tiebeam_core::state_snapshot::decode(&snapshot.body)
             .map_err(|source| OfflineStateError::State { index, source })?;
         Ok(ReplayedState { from: state.chain, state, records: Vec::new() })
     }
@@ -280,7 +286,7 @@ impl OfflineState {
 }
 
 /// Whether the log contains this index with this term.
-fn has_position(log: &Recovered, position: LogPosition) -> bool {
+fn has_position(log: &RecoveredLog, position: LogPosition) -> bool {
     match position.index.checked_sub(log.floor.index) {
         None => false,
         Some(0) => position == log.floor,
@@ -304,7 +310,7 @@ impl ReplayedState {
             EntryKind::Conf => {
                 let (change, context) = decode_change(&entry.payload)
                     .map_err(|source| OfflineStateError::Change { index, source })?;
-                (Some(role_after(change)), Some(decoded(&context)?))
+                (Some(role_after_conf_change(change)), Some(decoded(&context)?))
             }
         };
         let state = &mut self.state;
@@ -326,54 +332,62 @@ impl ReplayedState {
     }
 
     /// The history's head after the replay.
-    pub fn head(&self) -> Head {
+    pub fn chain_head(&self) -> Head {
         Head { index: self.state.chain.index, hash: self.state.chain.head }
     }
 }
 
 /// The raft id and the role after a conf change.
-fn role_after(change: Change) -> (u64, MemberRole) {
+fn role_after_conf_change(change: RaftMemberChange) -> (u64, MemberRole) {
     match change {
-        Change::AddVoter(id) => (id, MemberRole::Voter),
-        Change::AddLearner(id) => (id, MemberRole::Learner),
-        Change::Remove(id) => (id, MemberRole::Removed),
+        RaftMemberChange::AddVoter(id) => (id, MemberRole::Voter),
+        RaftMemberChange::AddLearner(id) => (id, MemberRole::Learner),
+        RaftMemberChange::Remove(id) => (id, MemberRole::Removed),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::recover::fixture::{append, proposal, single_node_folder, take_snapshot};
+    use crate::program::recover::fixture::{
+        append_log_entries, config_set_proposal, init_single_node_dir, take_snapshot,
+    };
 
     #[tokio::test]
     async fn state_is_the_same_from_whichever_snapshot_it_is_replayed() {
-        let folder = single_node_folder().await;
+        let folder = init_single_node_dir().await;
         let data = folder.path();
         let own = 11 << 16 | 1;
         let first = OfflineState::read(data).unwrap().replay_all().unwrap().state;
-        let entries = |from: u64| (from..from + 4).map(|n| proposal(&first, n).encode()).collect();
-        append(data, entries(100), 3);
+        let entries =
+            |from: u64| (from..from + 4).map(|n| config_set_proposal(&first, n).encode()).collect();
+        append_log_entries(data, entries(100), 3);
         let before = OfflineState::read(data).unwrap();
         // The node is the only voter, so its entire log is committed.
-        assert_eq!((before.known_committed(), before.last_index()), (3, 5));
-        let digests: Vec<_> =
-            (1..=5).map(|at| before.committed_at(at, own).unwrap().state.digest()).collect();
-        let beyond = before.committed_at(6, own).unwrap_err();
+        assert_eq!((before.known_commit_index(), before.last_index()), (3, 5));
+        let digests: Vec<_> = (1..=5)
+            .map(|at| before.replay_committed_to(at, own).unwrap().state.state_digest())
+            .collect();
+        let beyond = before.replay_committed_to(6, own).unwrap_err();
         assert!(
             matches!(beyond, OfflineStateError::NotCommitted { known: 5, last: 5, .. }),
             "{beyond}"
         );
         // Another node could not know that these entries are committed.
-        let other = before.committed_at(5, own + 1).unwrap_err();
+        let other = before.replay_committed_to(5, own + 1).unwrap_err();
         assert!(matches!(other, OfflineStateError::NotCommitted { known: 3, .. }), "{other}");
         take_snapshot(data);
-        append(data, entries(200), 9);
+        append_log_entries(data, entries(200), 9);
         let after = OfflineState::read(data).unwrap();
         for (at, digest) in (1..).zip(&digests) {
-            assert_eq!(after.committed_at(at, own).unwrap().state.digest(), *digest, "{at}");
+            assert_eq!(
+                after.replay_committed_to(at, own).unwrap().state.state_digest(),
+                *digest,
+                "{at}"
+            );
         }
         take_snapshot(data);
-        let old = OfflineState::read(data).unwrap().committed_at(4, own).unwrap_err();
+        let old = OfflineState::read(data).unwrap().replay_committed_to(4, own).unwrap_err();
         assert!(matches!(old, OfflineStateError::TooOld { wanted: 4, oldest: 5, .. }), "{old}");
     }
 }

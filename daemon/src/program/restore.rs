@@ -8,17 +8,17 @@
 //! As in `init`, the identity is written last, because it marks the directory as a complete node.
 
 use crate::local::ca::{self, CaError};
-use crate::local::clock::wall_now;
 use crate::local::disk_space::DiskSpace;
-use crate::local::identity::{self, Identity, IdentityError};
 use crate::local::keys::{ClusterKeys, KeyError, NodeKeys};
+use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::{self, Settings};
-use crate::program::backup::file::{self, BackupFileError, VerifiedBackup};
-use crate::program::backup::sealed_keys::{self, DecryptedKeys, SealedKeysError};
-use crate::program::init::{InitError, InitOptions, check_empty, validate_options};
+use crate::local::wall_clock::wall_now;
+use crate::program::backup::archive_format::{self, BackupFileError, VerifiedBackup};
+use crate::program::backup::key_encryption::{self, DecryptedKeys, SealedKeysError};
+use crate::program::init::{InitError, InitOptions, require_empty_dir, validate_options};
 use crate::program::recover::confirm::os_user;
-use crate::program::recover::write_certificates;
+use crate::program::recover::issue_certificates;
 use serde_json::{Map, json};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -26,18 +26,18 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::incarnation::{Incarnation, IncarnationCause};
-use tiebeam_core::member::RaftId;
-use tiebeam_core::snapshot::SnapshotError as StateError;
-use tiebeam_core::tree::TreeError;
+use tiebeam_core::apply::cluster_recovery::{Incarnation, IncarnationCause};
+use tiebeam_core::config_tree::TreeError;
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::state_snapshot::SnapshotError as StateError;
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::Archived;
 use tiebeam_replica::LogPosition;
-use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::membership::Membership;
+use tiebeam_replica::raft_log::LogSettings;
 use tiebeam_replica::recovery::{self, RecoveryError};
 use tiebeam_replica::snapshot::SnapshotMeta;
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableError};
 use tiebeamd_store::history::{HistoryError, HistoryOptions, HistoryThread, verify_segments};
 
 #[derive(Clone, Debug)]
@@ -135,7 +135,7 @@ impl From<BackupFileError> for RestoreError {
 
 #[derive(Debug)]
 pub struct RestoreReport {
-    pub manifest: file::BackupManifest,
+    pub manifest: archive_format::BackupManifest,
     /// The backup's digest.
     pub digest: String,
     /// The first State of the new incarnation.
@@ -151,12 +151,14 @@ pub struct RestoreReport {
 /// # Errors
 /// See [`RestoreError`]. Files that were already written stay in the directory, so a second run
 /// refuses it.
-pub fn restore(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> {
+pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> {
     let backup = VerifiedBackup::open(&options.from)?;
     validate_restore_options(options, &backup)?;
-    let opened = open_keys(options, &backup)?;
-    let body = backup.read_entry(file::STATE)?.ok_or(RestoreError::MissingEntry(file::STATE))?;
-    let mut state = tiebeam_core::snapshot::decode(&body).map_err(RestoreError::State)?;
+    let opened = decrypt_backup_keys(options, &backup)?;
+    let body = backup
+        .read_entry(archive_format::STATE)?
+        .ok_or(RestoreError::MissingEntry(archive_format::STATE))?;
+    let mut state = tiebeam_core::state_snapshot::decode(&body).map_err(RestoreError::State)?;
     drop(body);
     let records = verify_tail_records(&backup, &state)?;
     let raft_id = state.next_raft_id(options.node_id);
@@ -164,9 +166,9 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> 
         return Err(RestoreError::UsedUp(options.node_id));
     }
     let data = &options.data;
-    durable::make_folder(data, 0o700).map_err(RestoreError::Write)?;
+    durable_file::ensure_dir(data, 0o700).map_err(RestoreError::Write)?;
     let identity = Identity {
-        format: identity::FORMAT,
+        format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
         node_id: options.node_id,
         incarnation: u32::from(RaftId(raft_id).incarnation()),
@@ -177,23 +179,24 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> 
         advertise: options.advertise.clone(),
         ..Settings::default()
     };
-    let (keys, new_ca) = make_keys(data, &backup, opened, (&identity, &settings))?;
-    unpack(data, &backup)?;
-    let new = new_incarnation(options, &backup, &state, (&keys, &settings))?;
-    let from = parse_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
+    let (keys, new_ca) =
+        write_keys_and_certificates(data, &backup, opened, (&identity, &settings))?;
+    unpack_history_and_outputs(data, &backup)?;
+    let new = build_restored_incarnation(options, &backup, &state, (&keys, &settings))?;
+    let from = parse_chain_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
     let new_records = state.begin_incarnation(&new).map_err(RestoreError::Config)?;
-    write_history(data, from, records.into_iter().chain(new_records), &state)?;
+    append_and_verify_history(data, from, records.into_iter().chain(new_records), &state)?;
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
-    let body = tiebeam_core::snapshot::encode(&state);
+    let body = tiebeam_core::state_snapshot::encode(&state);
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, LogSettings::default(), rng, meta, &body)
         .map_err(RestoreError::Replica)?;
-    let text = settings::template::render_file(&settings);
-    durable::write_new(&data.join(settings::FILE), text.as_bytes(), 0o600)
+    let text = settings::template::render_settings_file(&settings);
+    durable_file::create_new_file(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(RestoreError::Write)?;
     // As in `init`, low disk space is not an error here. The node reports it when it runs.
-    DiskSpace::new(data).measure(&settings.disk);
+    DiskSpace::new(data).measure_and_adjust_reserve(&settings.disk);
     identity.write_once(data).map_err(RestoreError::Identity)?;
     let ca_file = data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     let VerifiedBackup { manifest, digest, .. } = backup;
@@ -213,7 +216,7 @@ fn validate_restore_options(
         cluster: backup.manifest.cluster.clone(),
         admin_password_file: None,
     };
-    let checked = validate_options(&as_init).and_then(|()| check_empty(&options.data));
+    let checked = validate_options(&as_init).and_then(|()| require_empty_dir(&options.data));
     checked.map_err(|error| match error {
         InitError::NotEmpty(folder) => RestoreError::NotEmpty(folder),
         other => RestoreError::Node(other),
@@ -221,17 +224,17 @@ fn validate_restore_options(
 }
 
 /// Decrypts the cluster's keys. Returns `None` with `--without-secrets`.
-fn open_keys(
+fn decrypt_backup_keys(
     options: &RestoreOptions,
     backup: &VerifiedBackup,
 ) -> Result<Option<DecryptedKeys>, RestoreError> {
     if options.without_secrets {
         return Ok(None);
     }
-    let sealed = backup.read_entry(file::KEYS)?.ok_or(RestoreError::NoKeys)?;
+    let sealed = backup.read_entry(archive_format::KEYS)?.ok_or(RestoreError::NoKeys)?;
     let file = options.passphrase_file.as_ref().ok_or(RestoreError::NoPassphrase)?;
-    let passphrase = sealed_keys::read_passphrase(file).map_err(RestoreError::Open)?;
-    sealed_keys::open(&sealed, &passphrase).map(Some).map_err(RestoreError::Open)
+    let passphrase = key_encryption::read_passphrase(file).map_err(RestoreError::Open)?;
+    key_encryption::decrypt_keys(&sealed, &passphrase).map(Some).map_err(RestoreError::Open)
 }
 
 /// Checks State against the manifest, and returns the records that follow the history segments,
@@ -246,9 +249,10 @@ fn verify_tail_records(
     if expected != (state.applied, state.revision, state.chain.index) {
         return Err(RestoreError::Inconsistent("State is of another index than the manifest"));
     }
-    let mut at = parse_head(&manifest.segments_head, manifest.segments_to)?;
-    let lines =
-        backup.read_entry(file::RECORDS)?.ok_or(RestoreError::MissingEntry(file::RECORDS))?;
+    let mut at = parse_chain_head(&manifest.segments_head, manifest.segments_to)?;
+    let lines = backup
+        .read_entry(archive_format::RECORDS)?
+        .ok_or(RestoreError::MissingEntry(archive_format::RECORDS))?;
     let records: Vec<Archived> = lines
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
@@ -262,13 +266,13 @@ fn verify_tail_records(
     Ok(records)
 }
 
-fn parse_head(hash: &str, index: u64) -> Result<Head, RestoreError> {
+fn parse_chain_head(hash: &str, index: u64) -> Result<Head, RestoreError> {
     let hash = chain::from_text(hash).ok_or(RestoreError::Inconsistent("a hash is none"))?;
     Ok(Head { index, hash })
 }
 
 /// Writes the keys and certificates. Returns the keys and whether the CA is new.
-fn make_keys(
+fn write_keys_and_certificates(
     data: &Path,
     backup: &VerifiedBackup,
     opened: Option<DecryptedKeys>,
@@ -278,27 +282,30 @@ fn make_keys(
         Some(opened) => (opened.cluster, opened.ca_key),
         None => (ClusterKeys::generate().map_err(RestoreError::Keys)?, None),
     };
-    let certificate = backup.read_entry(file::CA)?.ok_or(RestoreError::MissingEntry(file::CA))?;
+    let certificate = backup
+        .read_entry(archive_format::CA)?
+        .ok_or(RestoreError::MissingEntry(archive_format::CA))?;
     let certificate = String::from_utf8_lossy(&certificate).into_owned();
     let ca_key = ca_key.filter(|key| ca::key_matches_cert(key, &certificate));
     let new_ca = ca_key.is_none();
-    let keys = NodeKeys::create_with(data, cluster, ca_key).map_err(RestoreError::Keys)?;
+    let keys =
+        NodeKeys::create_with_cluster_keys(data, cluster, ca_key).map_err(RestoreError::Keys)?;
     if !new_ca {
         ca::write_certificate(data, ca::CA_CERTIFICATE, &certificate)
             .map_err(RestoreError::Certificates)?;
     }
     let ca_key = keys.ca_private_key().ok_or(RestoreError::NoKeys)?;
-    write_certificates(data, &keys, ca_key, node, new_ca).map_err(RestoreError::Certificates)?;
+    issue_certificates(data, &keys, ca_key, node, new_ca).map_err(RestoreError::Certificates)?;
     Ok((keys, new_ca))
 }
 
 /// Extracts the history files and the command outputs into the data directory.
-fn unpack(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
+fn unpack_history_and_outputs(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
     for folder in ["history", "blobs"] {
-        durable::make_folder(&data.join(folder), 0o700).map_err(RestoreError::Write)?;
+        durable_file::ensure_dir(&data.join(folder), 0o700).map_err(RestoreError::Write)?;
     }
     backup.for_each_entry(&mut |name, reader| {
-        if !name.starts_with(file::HISTORY) && !name.starts_with(file::BLOBS) {
+        if !name.starts_with(archive_format::HISTORY) && !name.starts_with(archive_format::BLOBS) {
             return Ok(());
         }
         // Opening the backup has verified that no entry name escapes its directory.
@@ -306,7 +313,7 @@ fn unpack(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
         write_file(&path, reader).map_err(|error| RestoreError::Unpack(path, error))
     })?;
     for folder in ["history", "blobs"] {
-        durable::sync_folder(&data.join(folder)).map_err(RestoreError::Write)?;
+        durable_file::sync_folder(&data.join(folder)).map_err(RestoreError::Write)?;
     }
     Ok(())
 }
@@ -318,7 +325,7 @@ fn write_file(path: &Path, reader: &mut dyn Read) -> io::Result<()> {
     file.sync_all()
 }
 
-fn new_incarnation(
+fn build_restored_incarnation(
     options: &RestoreOptions,
     backup: &VerifiedBackup,
     state: &State,
@@ -338,7 +345,7 @@ fn new_incarnation(
         node: options.node_id,
         name: options.name.clone(),
         address: settings.advertised_address(),
-        key_hash: ca::key_hash(&keys.node_key).map_err(RestoreError::Certificates)?,
+        key_hash: ca::public_key_hash(&keys.node_key).map_err(RestoreError::Certificates)?,
         by: os_user(),
         wall: wall_now(),
         reason: format!("restored from the backup of {made}"),
@@ -350,7 +357,7 @@ fn new_incarnation(
 
 /// Appends the records that follow the segments and those of the new incarnation, then verifies the
 /// entire history.
-fn write_history(
+fn append_and_verify_history(
     data: &Path,
     from: Head,
     records: impl Iterator<Item = Archived>,

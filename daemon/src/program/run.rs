@@ -5,34 +5,34 @@
 //! listens. Shutdown closes the listeners, transfers leadership, completes the open requests,
 //! syncs, and exits with 0.
 
-use crate::background::certificates::serving;
-use crate::background::members::reconcile;
-use crate::background::observations;
-use crate::cluster::succession;
+use crate::background::certificates::served_certificate;
+use crate::background::membership::membership_loop;
+use crate::background::observation_sender;
+use crate::cluster::master_succession;
 use crate::engine::Engine;
-use crate::local::clock::wall_now;
 use crate::local::hardening;
-use crate::local::identity::Identity;
 use crate::local::keys::NodeKeys;
 use crate::local::last_run;
+use crate::local::node_identity::Identity;
 use crate::local::settings::Settings;
-use crate::pipeline::job_world;
+use crate::local::wall_clock::wall_now;
+use crate::pipeline::job_environment;
+use crate::program::background_tasks;
 use crate::program::damaged_mode::DamagedService;
-use crate::program::error::NodeError;
+use crate::program::node_error::NodeError;
 use crate::program::startup;
 use crate::program::startup::{RunningNode, assemble_node};
-use crate::program::tasks;
-use crate::service::clients::ClientService;
-use crate::state::supervisor;
+use crate::service::client_service::ClientService;
+use crate::state::task_supervisor;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tiebeam_core::member::RaftId;
-use tiebeam_core::observation::ObservedEvent;
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::node_observation::ObservedEvent;
 use tiebeam_proto::report;
-use tiebeamd_front::tls::TlsState;
+use tiebeamd_front::tls_config::TlsState;
 use tiebeamd_front::{Front, ListenerHandle};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -51,14 +51,14 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// See [`NodeError`].
-pub fn run(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
-    run_node(data, flags).map_err(|error| error.or_wrong_owner(data))
+pub fn run_daemon(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
+    run_node(data, flags).map_err(|error| error.diagnose_wrong_owner(data))
 }
 
 fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
     hardening::harden_process().map_err(NodeError::Hygiene)?;
     // Raise the open-file limit before the API server reads it.
-    tiebeamd_host::open_files::raise_limit();
+    tiebeamd_host::open_file_limit::raise_limit();
     let data = std::path::absolute(data).map_err(NodeError::Runtime)?;
     let identity =
         Identity::read(&data).map_err(|error| NodeError::Identity(data.clone(), error))?;
@@ -67,7 +67,7 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
         flags.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
     let settings =
         Settings::load(&data, std::env::vars_os(), &flags).map_err(NodeError::Settings)?;
-    crate::local::logging::start(&settings);
+    crate::local::logging::init_logging(&settings);
     let workers = std::thread::available_parallelism().map_or(2, |n| n.get().min(8));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
@@ -75,32 +75,32 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
         .enable_all()
         .build()
         .map_err(NodeError::Runtime)?;
-    let ended = runtime.block_on(serve(data, identity, settings, flags));
+    let ended = runtime.block_on(serve_until_shutdown(data, identity, settings, flags));
     // All important data is durable at this point. Do not wait for read-only work, because
     // verifying the history could delay the exit by minutes.
     runtime.shutdown_timeout(BLOCKING_GRACE);
     ended
 }
 
-async fn serve(
+async fn serve_until_shutdown(
     data: PathBuf,
     identity: Identity,
     settings: Settings,
     flags: Vec<(&str, String)>,
 ) -> Result<(), NodeError> {
     let node = match assemble_node(data.clone(), identity.clone(), settings.clone()) {
-        Err(error) if error.is_damage() => {
-            return serve_damaged(&data, &identity, settings, &error).await;
+        Err(error) if error.is_data_corruption() => {
+            return serve_in_damaged_mode(&data, &identity, settings, &error).await;
         }
         node => node?,
     };
     let engine = node.engine.clone();
     if node.alone {
-        wait_for_leader(&engine).await?;
+        wait_until_elected(&engine).await?;
         if let Err(error) = check_log_truncation(&engine).await {
             stop_node(node).await;
-            return match error.is_damage() {
-                true => serve_damaged(&data, &identity, settings, &error).await,
+            return match error.is_data_corruption() {
+                true => serve_in_damaged_mode(&data, &identity, settings, &error).await,
                 false => Err(error),
             };
         }
@@ -111,16 +111,21 @@ async fn serve(
     if let Some(peers) = engine.cluster.peers() {
         front.set_peer_acceptor(peers.acceptor());
     }
-    let ssl_revision = serving::catch_up(&engine).map_err(NodeError::Certificates)?;
+    let ssl_revision =
+        served_certificate::serve_latest_certificates(&engine).map_err(NodeError::Certificates)?;
     // Handle signals before reporting readiness, because one may come at once.
-    let signals = Signals::follow()?;
+    let signals = DaemonSignals::install()?;
     let settings = engine.settings.load_full();
-    serve_images(&engine).await?;
-    let listening = listen(&engine.data, &settings, &engine.tls, &front).await?;
-    report_start(&engine);
-    tasks::spawn_all(&engine, &node.raft, ssl_revision);
+    start_firmware_server(&engine).await?;
+    let listening = start_listeners(&engine.data, &settings, &engine.tls, &front).await?;
+    record_startup_event(&engine);
+    background_tasks::spawn_background_loops(&engine, &node.raft, ssl_revision);
     notify_systemd("READY=1");
-    tasks::spawn(&engine, "systemd-status", report_status(engine.clone()));
+    background_tasks::spawn_supervised(
+        &engine,
+        "systemd-status",
+        report_role_to_systemd(engine.clone()),
+    );
     tracing::info!(
         // Scripts wait for this line, so its target must not change when the code moves.
         target: "tiebeamd::node",
@@ -129,12 +134,12 @@ async fn serve(
         applied = engine.applied.state().applied,
         "ready"
     );
-    signals.wait(|| reload(&engine, &flags)).await;
+    signals.wait_for_shutdown(|| reload_settings(&engine, &flags)).await;
     notify_systemd("STOPPING=1");
-    last_run::note_stopped();
-    observations::spool_event(
+    last_run::record_clean_stop();
+    observation_sender::spool_event(
         &engine,
-        node_event(&engine, "stopped", "stopped", "it was stopped".to_owned()),
+        new_node_event(&engine, "stopped", "stopped", "it was stopped".to_owned()),
     );
     // Announce the clean stop, so that the next master can record the cause of its election.
     engine.cluster.broadcast_stop_reason("");
@@ -146,14 +151,14 @@ async fn serve(
     transfer_leadership(&engine).await;
     engine.stop.cancel();
     // Send a final report, so that the peers stop waiting for this node's progress.
-    engine.cluster.announce_shutdown(reconcile::current_report(&engine));
-    front.drain().await;
+    engine.cluster.announce_shutdown(membership_loop::build_member_report(&engine));
+    front.shut_down_gracefully().await;
     stop_node(node).await;
     Ok(())
 }
 
 /// Creates an event about this node with the current time.
-fn node_event(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEvent {
+fn new_node_event(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEvent {
     let node = Some(engine.identity.node_id);
     let (event, reason) = (event.to_owned(), Some(reason.to_owned()));
     ObservedEvent {
@@ -168,18 +173,18 @@ fn node_event(engine: &Engine, event: &str, reason: &str, text: String) -> Obser
 
 /// Records the start of this node and how its previous run ended. Also installs the hook that
 /// broadcasts the reason for a fatal error.
-fn report_start(engine: &Arc<Engine>) {
+fn record_startup_event(engine: &Arc<Engine>) {
     let (last, last_alive) = last_run::record_start(&engine.data);
     let last_alive =
         last_alive.map(|last_alive| format!(", last there at {last_alive}")).unwrap_or_default();
     // Versions before feature level 3 did not write `last-run`.
-    let is_upgrade = engine.applied.state().feature_level < tiebeam_core::level::RECORDED;
+    let is_upgrade = engine.applied.state().feature_level < tiebeam_core::feature_level::RECORDED;
     let how = match last {
         last_run::LastRun::None if is_upgrade => "for the first time with this version".to_owned(),
         _ => last.description(),
     };
     let text = format!("version {}, {how}{last_alive}", env!("CARGO_PKG_VERSION"));
-    observations::spool_event(engine, node_event(engine, "started", last.as_str(), text));
+    observation_sender::spool_event(engine, new_node_event(engine, "started", last.as_str(), text));
     let cluster = Arc::downgrade(&engine.cluster);
     crate::state::set_fatal_hook(move |why| {
         cluster.upgrade().map_or(Duration::ZERO, |cluster| cluster.broadcast_fatal_error(why))
@@ -188,17 +193,17 @@ fn report_start(engine: &Arc<Engine>) {
 
 /// Transfers leadership to another voter, if one is available.
 async fn transfer_leadership(engine: &Engine) {
-    let successors = succession::ranked_successors(&engine.cluster, &engine.applied.state());
+    let successors = master_succession::ranked_successors(&engine.cluster, &engine.applied.state());
     if !engine.role.borrow().leads || successors.is_empty() {
         return;
     }
     let begun = Instant::now();
-    let given = job_world::transfer_leadership(engine, &[]).await.is_ok();
+    let given = job_environment::transfer_leadership(engine, &[]).await.is_ok();
     tracing::info!(given, took_ms = begun.elapsed().as_millis(), "leadership handed over");
 }
 
 /// Reports this node's role to systemd whenever it changes.
-async fn report_status(engine: Arc<Engine>) {
+async fn report_role_to_systemd(engine: Arc<Engine>) {
     let mut role = engine.role.clone();
     loop {
         let now = *role.borrow_and_update();
@@ -233,13 +238,13 @@ fn notify_systemd(state: &str) {
     }
 }
 
-async fn wait_for_leader(engine: &Arc<Engine>) -> Result<(), NodeError> {
+async fn wait_until_elected(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let mut role = engine.role.clone();
     let led = role.wait_for(|role| role.leads);
     let led = matches!(tokio::time::timeout(FIRST_LEADER_WAIT, led).await, Ok(Ok(_)));
     // Wait for the first entry of this term. Applying it implies that all earlier committed entries
     // are applied.
-    let applied = engine.applied.follow_applied();
+    let applied = engine.applied.watch_applied_index();
     match led && wait_while_applying(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
         true => Ok(()),
         false => Err(NodeError::NoLeader),
@@ -266,8 +271,8 @@ async fn wait_while_applying(
 /// local log, so the log must have lost its tail. Such a loss leaves no corrupt byte to detect.
 async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), NodeError> {
     // Read the history first, so that the confirmed State is at least as new.
-    let history = engine.history.newest();
-    let Ok(state) = engine.confirmed_state().await else { return Err(NodeError::NoLeader) };
+    let history = engine.history.newest_index();
+    let Ok(state) = engine.linearizable_state().await else { return Err(NodeError::NoLeader) };
     let chain = state.chain.index;
     if history > chain {
         return Err(NodeError::LogLost { data: engine.data.clone(), history, chain });
@@ -276,7 +281,7 @@ async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), NodeError> {
 }
 
 /// A node that found damage serves `/health`, `/metrics` and one status call until it is stopped.
-async fn serve_damaged(
+async fn serve_in_damaged_mode(
     data: &Path,
     identity: &Identity,
     settings: Settings,
@@ -287,23 +292,24 @@ async fn serve_damaged(
     let keys = NodeKeys::load(data).map_err(NodeError::Keys)?;
     // State cannot be trusted, so serve the node's own certificate.
     let own = tiebeam_core::State::default();
-    let tls = serving::build_tls(data, &keys, &own).map_err(NodeError::Certificates)?;
+    let tls =
+        served_certificate::build_tls_config(data, &keys, &own).map_err(NodeError::Certificates)?;
     let status = format!("READY=1\nSTATUS=damaged: {found}");
     let front = Front::new(Arc::new(DamagedService { node_id: identity.node_id, damage: found }))
         .map_err(NodeError::Front)?;
-    let signals = Signals::follow()?;
-    let listening = listen(data, &settings, &tls, &front).await?;
+    let signals = DaemonSignals::install()?;
+    let listening = start_listeners(data, &settings, &tls, &front).await?;
     notify_systemd(&status);
-    signals.wait(|| {}).await;
+    signals.wait_for_shutdown(|| {}).await;
     notify_systemd("STOPPING=1");
     for one in &listening {
         one.close();
     }
-    front.drain().await;
+    front.shut_down_gracefully().await;
     Ok(())
 }
 
-async fn listen(
+async fn start_listeners(
     data: &Path,
     settings: &Settings,
     tls: &Arc<TlsState>,
@@ -320,16 +326,20 @@ async fn listen(
     }
     let socket = data.join(SOCKET);
     listening.push(front.serve_unix(&socket).map_err(NodeError::Front)?);
-    share_socket(&settings.unix_socket.group, data, &socket);
+    grant_group_socket_access(&settings.unix_socket.group, data, &socket);
     for listener in &listening {
-        tokio::spawn(supervisor::run_until("listener", listener.close_token(), listener.ended()));
+        tokio::spawn(task_supervisor::supervise_until_stopped(
+            "listener",
+            listener.close_token(),
+            listener.wait_until_ended(),
+        ));
     }
     Ok(listening)
 }
 
 /// Gives `group` access to the socket, if the group exists and this process has permission. The
 /// group may traverse the data directory, but cannot list it or read other files in it.
-fn share_socket(group: &str, data: &Path, socket: &Path) {
+fn grant_group_socket_access(group: &str, data: &Path, socket: &Path) {
     use std::os::unix::fs::PermissionsExt;
     let Ok(Some(group)) = nix::unistd::Group::from_name(group) else { return };
     let shared = nix::unistd::chown(socket, None, Some(group.gid))
@@ -341,17 +351,17 @@ fn share_socket(group: &str, data: &Path, socket: &Path) {
     }
 }
 
-/// The signals that a node handles. No signal is lost after [`Signals::follow`] returns.
-struct Signals {
+/// The signals that a node handles. No signal is lost after [`DaemonSignals::install`] returns.
+struct DaemonSignals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
 }
 
-impl Signals {
-    fn follow() -> Result<Signals, NodeError> {
+impl DaemonSignals {
+    fn install() -> Result<DaemonSignals, NodeError> {
         let follow = |kind| signal(kind).map_err(NodeError::Runtime);
-        Ok(Signals {
+        Ok(DaemonSignals {
             terminate: follow(SignalKind::terminate())?,
             interrupt: follow(SignalKind::interrupt())?,
             hangup: follow(SignalKind::hangup())?,
@@ -359,7 +369,7 @@ impl Signals {
     }
 
     /// Waits for SIGTERM or Ctrl-C; SIGHUP calls `reload`.
-    async fn wait(mut self, reload: impl Fn()) {
+    async fn wait_for_shutdown(mut self, reload: impl Fn()) {
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => return,
@@ -370,7 +380,7 @@ impl Signals {
     }
 }
 
-fn reload(engine: &Engine, flags: &[(&str, String)]) {
+fn reload_settings(engine: &Engine, flags: &[(&str, String)]) {
     let new = match Settings::load(&engine.data, std::env::vars_os(), flags) {
         Ok(new) => new,
         Err(error) => {
@@ -378,7 +388,8 @@ fn reload(engine: &Engine, flags: &[(&str, String)]) {
             return;
         }
     };
-    let change = crate::local::settings::reload::reload(&engine.settings.load(), &new);
+    let change =
+        crate::local::settings::reload::merge_reloaded_settings(&engine.settings.load(), &new);
     engine.host.set_policy(startup::exec_policy(&change.settings));
     crate::local::logging::reload_level(&change.settings);
     engine.settings.store(Arc::new(change.settings));
@@ -388,7 +399,7 @@ fn reload(engine: &Engine, flags: &[(&str, String)]) {
 /// Stops the node's threads and peer connections. Call it after the API server has drained.
 async fn stop_node(node: RunningNode) {
     let RunningNode { engine, replica, history, job_files, peers_end, .. } = node;
-    observations::flush(&engine).await;
+    observation_sender::flush_at_shutdown(&engine).await;
     if !engine.cluster.other_members().is_empty() {
         // Let the responses to forwarded calls go out. They were produced when the drain began.
         tokio::time::sleep(RESPONSE_GRACE).await;
@@ -407,7 +418,7 @@ async fn stop_node(node: RunningNode) {
 }
 
 /// Whether the node on this unix socket reports that it is ready.
-pub fn is_ready(socket: &Path) -> bool {
+pub fn is_node_ready(socket: &Path) -> bool {
     let Ok(mut stream) = UnixStream::connect(socket) else { return false };
     let timeout = Some(Duration::from_secs(2));
     if stream.set_read_timeout(timeout).is_err() {
@@ -420,11 +431,15 @@ pub fn is_ready(socket: &Path) -> bool {
         && answer.starts_with("HTTP/1.1 200")
 }
 
-async fn serve_images(engine: &Arc<Engine>) -> Result<(), NodeError> {
+async fn start_firmware_server(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let Some(address) = engine.settings.load().images.listen else { return Ok(()) };
     let bound = TcpListener::bind(address).await;
     let listener = bound.map_err(|error| NodeError::Listen(address, error))?;
-    tasks::spawn(engine, "image-listener", crate::service::images::serve(engine.clone(), listener));
+    background_tasks::spawn_supervised(
+        engine,
+        "image-listener",
+        crate::service::firmware_image_server::serve_firmware_images(engine.clone(), listener),
+    );
     Ok(())
 }
 

@@ -2,29 +2,29 @@
 //! them. `run` starts the client listeners afterwards.
 
 use crate::auth::Authenticator;
-use crate::background::certificates::serving;
-use crate::background::members::reconcile;
-use crate::background::outputs::replicate;
+use crate::background::certificates::served_certificate;
+use crate::background::membership::membership_loop;
+use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerTls, Peers};
 use crate::cluster::{Cluster, ClusterOutbox};
 use crate::engine::Engine;
+use crate::engine::unrecorded_read_results::VolatileResults;
 use crate::engine::user_directory::StateUsers;
-use crate::engine::volatile_results::VolatileResults;
 use crate::local::ca;
-use crate::local::identity::Identity;
 use crate::local::keys::NodeKeys;
+use crate::local::node_identity::Identity;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
-use crate::program::error::NodeError;
-use crate::program::tasks;
-use crate::service::peers::PeerHandler;
-use crate::state::applied::AppliedState;
+use crate::program::background_tasks;
+use crate::program::node_error::NodeError;
+use crate::service::peer_handler::PeerHandler;
+use crate::state::applied_state::AppliedState;
 use crate::state::metrics::Metrics;
 use crate::state::proposer::{ElapsedCounter, Proposer};
-use crate::state::raft::ToRaft;
-use crate::state::role::RaftRole;
-use crate::state::start::{RecoveredReplica, ReplicaThreads, ReplicaWiring};
-use crate::state::supervisor;
+use crate::state::raft_role::RaftRole;
+use crate::state::raft_thread::ToRaft;
+use crate::state::replica_threads::{RecoveredReplica, ReplicaThreads, ReplicaWiring};
+use crate::state::task_supervisor;
 use arc_swap::ArcSwap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use tiebeam_core::State;
 use tiebeam_proto::chain::Head;
 use tiebeamd_host::{CommandHost, ExecPolicy, RecoveredCommand, RecoveredState};
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
-use tiebeamd_store::jobfile;
+use tiebeamd_store::job_yaml;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -49,7 +49,7 @@ pub struct RunningNode {
     pub replica: ReplicaThreads,
     pub history: HistoryThread,
     /// The thread that writes the job files.
-    pub job_files: jobfile::JobFileProjection,
+    pub job_files: job_yaml::JobFileWriterThread,
     /// The raft thread's queue.
     pub raft: Sender<ToRaft>,
     /// Whether this node is certainly the only voter.
@@ -72,12 +72,12 @@ pub fn assemble_node(
     settings: Settings,
 ) -> Result<RunningNode, NodeError> {
     let startup = NodeBuilder { data, identity, settings };
-    let (stored, host, commands) = startup.open()?;
-    let applied = Arc::new(AppliedState::new(stored.recovered.state().clone()));
+    let (stored, host, commands) = startup.open_storage()?;
+    let applied = Arc::new(AppliedState::new(stored.recovered.snapshot_state().clone()));
     let members = startup.connect_peers(&stored.keys, &applied)?;
-    let node = startup.start(stored, host, applied, members)?;
+    let node = startup.start_node(stored, host, applied, members)?;
     let cleanup = stop_orphaned_commands(node.engine.clone(), commands);
-    tokio::spawn(supervisor::stop_on_panic("command-cleanup", cleanup));
+    tokio::spawn(task_supervisor::stop_on_panic("command-cleanup", cleanup));
     Ok(node)
 }
 
@@ -98,11 +98,11 @@ struct PeerNetwork {
 }
 
 impl NodeBuilder {
-    fn open(&self) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), NodeError> {
+    fn open_storage(&self) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), NodeError> {
         let (stored, host) = std::thread::scope(|scope| {
             // Open the command journal's thousands of small files in parallel with the few large
             // files.
-            let host = scope.spawn(|| open_host(&self.data, &self.settings));
+            let host = scope.spawn(|| open_command_host(&self.data, &self.settings));
             (NodeStorage::open(&self.data, &self.identity), host.join())
         });
         let stored = stored?;
@@ -127,7 +127,7 @@ impl NodeBuilder {
         ));
         let peer_handler = Arc::new(PeerHandler::new(cluster.clone(), queue.0.clone()));
         let end = CancellationToken::new();
-        let tls = Arc::new(peer_tls(&self.data, keys)?);
+        let tls = Arc::new(load_peer_tls(&self.data, keys)?);
         cluster.set_peers(Peers::start(
             tls.clone(),
             cluster.clone(),
@@ -137,7 +137,7 @@ impl NodeBuilder {
         Ok(PeerNetwork { cluster, peer_handler, tls, end, role, queue })
     }
 
-    fn start(
+    fn start_node(
         self,
         stored: NodeStorage,
         host: CommandHost,
@@ -146,15 +146,15 @@ impl NodeBuilder {
     ) -> Result<RunningNode, NodeError> {
         let NodeBuilder { data, identity, settings } = self;
         let NodeStorage { keys, recovered, alone, history } = stored;
-        let tls =
-            serving::build_tls(&data, &keys, recovered.state()).map_err(NodeError::Certificates)?;
+        let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
+            .map_err(NodeError::Certificates)?;
         let cluster_id = identity.cluster_id.clone();
         let users = Arc::new(StateUsers::new(applied.clone(), members.cluster.clone(), cluster_id));
         let observations = Arc::new(ObservationSpool::open(&data));
         let auth = Authenticator::new(users, keys.cluster.clone(), observations.clone());
         let auth = auth.map_err(NodeError::Keys)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
-        let job_files = start_job_files(&data, &history, &jobs_waiting)?;
+        let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
         let (raft, stamp) = (members.queue.0.clone(), Arc::new(ElapsedCounter::default()));
         let wiring = ReplicaWiring {
             applied: applied.clone(),
@@ -166,16 +166,16 @@ impl NodeBuilder {
             role: members.role,
         };
         let metrics = wiring.metrics.clone();
-        let volatile = VolatileResults::new(identity.node_id, recovered.term());
-        let replica = recovered.start(&settings, wiring).map_err(NodeError::Replica)?;
-        let inbox = Box::new(replica.inbox());
+        let volatile = VolatileResults::new(identity.node_id, recovered.last_known_term());
+        let replica = recovered.spawn_threads(&settings, wiring).map_err(NodeError::Replica)?;
+        let inbox = Box::new(replica.request_sender());
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpace::new(&data)),
-            image_store: Arc::new(tiebeamd_store::images::ImageStore::new(&data)),
+            image_store: Arc::new(tiebeamd_store::firmware_images::ImageStore::new(&data)),
             codes: Default::default(),
             retry_errors: Default::default(),
             probe: crate::engine::probe_process::ProbeHandle::new(
-                host.own_program().to_owned(),
+                host.daemon_binary_path().to_owned(),
                 &data,
             ),
             data,
@@ -185,7 +185,7 @@ impl NodeBuilder {
             proposer: Proposer::new(inbox, identity.node_id, jobs_waiting.clone(), stamp),
             cluster: members.cluster,
             members_facts: ArcSwap::default(),
-            role: replica.role(),
+            role: replica.watch_role(),
             history: history.history.clone(),
             history_thread: history.handle.clone(),
             job_files: job_files.metrics.clone(),
@@ -208,7 +208,7 @@ impl NodeBuilder {
             identity,
         });
         members.peer_handler.attach_engine(&engine);
-        start_reports(&engine, jobs_waiting);
+        start_apply_progress_reports(&engine, jobs_waiting);
         Ok(RunningNode { engine, replica, history, job_files, raft, alone, peers_end: members.end })
     }
 }
@@ -224,8 +224,8 @@ impl NodeStorage {
     fn open(data: &Path, identity: &Identity) -> Result<NodeStorage, NodeError> {
         let keys = Arc::new(NodeKeys::load(data).map_err(NodeError::Keys)?);
         let recovered = RecoveredReplica::load(data, identity).map_err(NodeError::Replica)?;
-        let alone = recovered.is_alone();
-        let chain = recovered.state().chain;
+        let alone = recovered.is_only_voter();
+        let chain = recovered.snapshot_state().chain;
         // A sole voter never installs a snapshot from a peer, so its history must not end before
         // its State.
         let start = match alone {
@@ -240,7 +240,7 @@ impl NodeStorage {
     }
 }
 
-fn open_host(
+fn open_command_host(
     data: &Path,
     settings: &Settings,
 ) -> Result<(CommandHost, Vec<RecoveredCommand>), NodeError> {
@@ -264,7 +264,7 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
     for RecoveredCommand { job, key, .. } in orphaned {
         tracing::warn!(job, key, "a command still runs, and its job is over: it is stopped");
         if let Err(error) = engine.host.stop(&job, &key).await {
-            tracing::warn!(job, key, error = %error.chain(), "it cannot be stopped");
+            tracing::warn!(job, key, error = %error.format_with_sources(), "it cannot be stopped");
         }
     }
 }
@@ -272,27 +272,31 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
 /// The running commands whose jobs have left State and hold no locks in doubt.
 fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
     commands.retain(|one| {
-        one.state == RecoveredState::Running && replicate::has_left_state(state, &one.job)
+        one.state == RecoveredState::Running && replicate::is_job_archived(state, &one.job)
     });
     commands
 }
 
-fn start_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
-    tasks::spawn(engine, "load", reconcile::track_apply_load(engine.clone(), jobs_waiting));
-    reconcile::report_each_batch(engine);
+fn start_apply_progress_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+    background_tasks::spawn_supervised(
+        engine,
+        "load",
+        membership_loop::track_apply_load(engine.clone(), jobs_waiting),
+    );
+    membership_loop::report_after_each_apply(engine);
 }
 
-fn start_job_files(
+fn spawn_job_file_writer(
     data: &Path,
     history: &HistoryThread,
     jobs_waiting: &Arc<AtomicU64>,
-) -> Result<jobfile::JobFileProjection, NodeError> {
-    jobfile::JobFileProjection::spawn(jobfile::ProjectionOptions {
+) -> Result<job_yaml::JobFileWriterThread, NodeError> {
+    job_yaml::JobFileWriterThread::spawn(job_yaml::JobFileWriterOptions {
         folder: data.join("jobs"),
         history: history.history.clone(),
         handle: history.handle.clone(),
         jobs_waiting: jobs_waiting.clone(),
-        limits: jobfile::JobFileLimits::default(),
+        limits: job_yaml::JobFileLimits::default(),
     })
     .map_err(NodeError::JobFiles)
 }
@@ -303,10 +307,12 @@ fn election_timeout(settings: &Settings) -> Duration {
     Duration::from_millis(u64::from(raft.tick_ms) * u64::from(raft.election_ticks))
 }
 
-fn peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, NodeError> {
+fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, NodeError> {
     let own = |name: &str| {
         let read = ca::read_certificate(data, name);
-        read.map_err(|error| NodeError::Certificates(serving::CertificatesError::Read(error)))
+        read.map_err(|error| {
+            NodeError::Certificates(served_certificate::CertificatesError::Read(error))
+        })
     };
     let (node, authority) = (own(ca::NODE_CERTIFICATE)?, own(ca::CA_CERTIFICATE)?);
     PeerTls::new(&node, &keys.node_key, &authority).map_err(NodeError::Peers)
@@ -337,13 +343,13 @@ pub fn exec_policy(settings: &Settings) -> ExecPolicy {
 mod tests {
     use super::*;
     use tiebeam_core::fixture;
-    use tiebeam_core::proposal::Body;
+    use tiebeam_core::raft_proposal::Body;
 
     #[test]
     fn running_command_of_an_ended_job_is_orphaned() {
-        let mut state = fixture::state();
-        let call = fixture::submission(&state);
-        fixture::apply(&mut state, Body::Submit(Box::new(call)));
+        let mut state = fixture::single_node_state();
+        let call = fixture::config_set_submission(&state);
+        fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         let (job, key) = ("11.1".to_owned(), "run-n11".to_owned());
         let running = RecoveredCommand { job, key, epoch: 1, state: RecoveredState::Running };
         let found = vec![

@@ -1,14 +1,14 @@
 //! Request handlers for clients, peers and joining nodes.
 //!
-//! `clients` implements the front's service, and `methods` is the table of methods. `peers` answers
-//! the other nodes, `forward` passes a call to the master, `joining` admits a new node, and
-//! `no_master` answers `what_happened` while there is no master.
+//! `client_service` implements the front's service, and `rpc_methods` is the table of methods. `peer_handler` answers
+//! the other nodes, `forward_to_master` passes a call to the master, `joining` admits a new node, and
+//! `masterless_diagnosis` answers `what_happened` while there is no master.
 
-pub mod clients;
-mod console;
-pub mod forward;
-pub mod images;
+pub mod client_service;
+mod console_sessions;
+pub mod firmware_image_server;
+pub mod forward_to_master;
 pub mod joining;
-pub mod methods;
-pub mod no_master;
-pub mod peers;
+pub mod masterless_diagnosis;
+pub mod peer_handler;
+pub mod rpc_methods;

@@ -19,7 +19,7 @@ const BYTES_MAX: u64 = 16 << 20;
 const SNAPSHOT_FACTOR: u64 = 8;
 
 /// Whether this node is the only member. Learners count, because they need entries too.
-pub fn is_alone(members: &Membership, own: u64) -> bool {
+pub fn is_sole_member(members: &Membership, own: u64) -> bool {
     members.is_only_voter(own) && members.learners.is_empty()
 }
 
@@ -38,17 +38,17 @@ impl EntryCache {
     pub fn new(floor: u64, alone: bool) -> EntryCache {
         let mut memory =
             EntryCache { batches: VecDeque::new(), bytes: 0, floor, keep: RETAINED_ALONE };
-        memory.set_alone(alone);
+        memory.set_sole_member(alone);
         memory
     }
 
     /// Sets the retention limit according to whether this node is the only member.
-    pub fn set_alone(&mut self, alone: bool) {
+    pub fn set_sole_member(&mut self, alone: bool) {
         self.keep = if alone { RETAINED_ALONE } else { RETAINED_SHARED };
     }
 
     /// Adds a batch of committed entries to the accounting.
-    pub fn add_committed(&mut self, entries: &[Entry]) {
+    pub fn track_committed_entries(&mut self, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
         let bytes = entries.iter().map(|entry| entry.payload.len() as u64).sum();
         self.bytes += bytes;
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use tiebeam_replica::EntryKind;
-    use tiebeam_replica::membership::Change;
+    use tiebeam_replica::membership::RaftMemberChange;
 
     fn entry(index: u64, bytes: usize) -> Entry {
         let payload = Bytes::from(vec![0; bytes]);
@@ -104,16 +104,16 @@ mod tests {
     #[test]
     fn a_node_with_a_learner_is_not_alone() {
         let alone = Membership::from_voters([1]);
-        assert!(is_alone(&alone, 1) && !is_alone(&alone, 2));
-        let joined = alone.with_change(Change::AddLearner(2)).expect("it can be added");
-        assert!(!is_alone(&joined, 1));
+        assert!(is_sole_member(&alone, 1) && !is_sole_member(&alone, 2));
+        let joined = alone.with_change(RaftMemberChange::AddLearner(2)).expect("it can be added");
+        assert!(!is_sole_member(&joined, 1));
     }
 
     #[test]
     fn evicts_only_applied_entries_over_the_limits() {
         let mut memory = EntryCache::new(0, false);
         for index in 1..=RETAINED_SHARED + 10 {
-            memory.add_committed(&[entry(index, 1)]);
+            memory.track_committed_entries(&[entry(index, 1)]);
         }
         assert_eq!(memory.evict_applied(100, false), None);
         assert_eq!(
@@ -122,12 +122,12 @@ mod tests {
             "somebody will need them"
         );
         assert_eq!(memory.evict_applied(RETAINED_SHARED + 10, false), Some(9));
-        memory.set_alone(true);
+        memory.set_sole_member(true);
         assert_eq!(
             memory.evict_applied(RETAINED_SHARED + 10, false),
             Some(RETAINED_SHARED + 9 - RETAINED_ALONE)
         );
-        memory.add_committed(&[entry(RETAINED_SHARED + 11, 20 << 20)]);
+        memory.track_committed_entries(&[entry(RETAINED_SHARED + 11, 20 << 20)]);
         assert_eq!(
             memory.evict_applied(RETAINED_SHARED + 10, false),
             Some(RETAINED_SHARED + 10),

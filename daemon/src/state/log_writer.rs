@@ -2,7 +2,7 @@
 //! sync, and reports its progress to the raft thread. After a failed write, this node acknowledges
 //! no further entries.
 
-use super::raft::ToRaft;
+use super::raft_thread::ToRaft;
 use crate::local::raft_disk::DataDisk;
 use crate::state::metrics::Metrics;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 use tiebeam_proto::report;
 use tiebeam_replica::WriteBatch;
-use tiebeam_replica::log::Log;
+use tiebeam_replica::raft_log::Log;
 
 /// A message to the log writer.
 pub enum ToLog {
@@ -29,7 +29,7 @@ const IDLE_DELAY: Duration = Duration::from_millis(20);
 const MERGED_MAX: usize = 8_192;
 
 /// Processes the queue until the raft thread exits.
-pub fn run(
+pub fn run_writer_loop(
     mut log: Log<DataDisk>,
     queue: &Receiver<ToLog>,
     raft: &Sender<ToRaft>,
@@ -56,7 +56,7 @@ pub fn run(
         more_to_prepare = true;
         let mut next = Some(work);
         while let Some(work) = next {
-            let (work, left) = merge_queued(work, queue);
+            let (work, left) = merge_queued_appends(work, queue);
             if !handle_message(&mut log, work, raft) {
                 return;
             }
@@ -70,7 +70,7 @@ pub fn run(
 
 /// Merges the batches that queued up during the last sync, so that they share one write and one
 /// sync. Also returns the first message that could not be merged.
-fn merge_queued(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
+fn merge_queued_appends(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
     let ToLog::Append(mut group) = first else { return (first, None) };
     while group.entries.len() < MERGED_MAX {
         match queue.try_recv() {
@@ -115,7 +115,7 @@ fn handle_message(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -
                 let why = report::chain(&error);
                 tracing::error!(why, "the log cannot be written: nothing is acknowledged");
                 // The raft thread halts the node.
-                super::report_fatal_cause(format!("its log cannot be written: {why}"));
+                super::broadcast_fatal_cause(format!("its log cannot be written: {why}"));
                 let _ = raft.send(ToRaft::PersistFailed);
                 false
             }

@@ -2,7 +2,7 @@
 //!
 //! Label values come from a fixed set, never from client input.
 
-use crate::state::progress::ProgressTracker;
+use crate::state::job_progress::ProgressTracker;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -56,13 +56,13 @@ pub struct CompactionBacklog {
 
 impl CompactionBacklog {
     /// Sets the number of waiting entries.
-    pub fn set(&self, entries: u64) {
+    pub fn set_blocked_entries(&self, entries: u64) {
         self.entries.store(entries, Ordering::Relaxed);
         self.waits.set_active(entries > 0);
     }
 
     /// The number of waiting entries.
-    pub fn entries(&self) -> u64 {
+    pub fn blocked_entries(&self) -> u64 {
         self.entries.load(Ordering::Relaxed)
     }
 

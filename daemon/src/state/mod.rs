@@ -1,27 +1,27 @@
 //! Runs the replicated state machine on this node: the threads for raft, the log and apply.
 //!
-//! `raft` owns the raft node and does no I/O, `log_writer` owns the log, `apply` owns State, and
-//! `snapshot` writes snapshots of it. Group commit results from draining the queue at each stage,
+//! `raft_thread` owns the raft node and does no I/O, `log_writer` owns the log, `apply_thread` owns State, and
+//! `snapshotter` writes snapshots of it. Group commit results from draining the queue at each stage,
 //! without timers. `proposal_queue` buffers proposals while a replication round is in flight. The
-//! rest of the daemon proposes through `proposer` and reads State from `applied`.
+//! rest of the daemon proposes through `proposer` and reads State from `applied_state`.
 //!
 //! These modules assert their invariants. A failure logs its cause and exits the process, because a
 //! partly working node is worse than a stopped one.
 
-pub mod applied;
-pub mod apply;
+pub mod applied_state;
+pub mod apply_thread;
 mod entry_cache;
 mod halt_reason;
+pub mod job_progress;
 pub mod log_writer;
 pub mod metrics;
-pub mod progress;
 pub mod proposal_queue;
 pub mod proposer;
-pub mod raft;
-pub mod role;
-pub mod snapshot;
-pub mod start;
-pub mod supervisor;
+pub mod raft_role;
+pub mod raft_thread;
+pub mod replica_threads;
+pub mod snapshotter;
+pub mod task_supervisor;
 
 use crate::local::last_run;
 use std::io::Write;
@@ -29,7 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::proposal::Proposal;
+use tiebeam_core::raft_proposal::Proposal;
 use tiebeam_proto::report;
 use tiebeam_replica::Entry;
 
@@ -97,7 +97,7 @@ pub fn set_fatal_hook(hook: impl Fn(&str) -> Duration + Send + Sync + 'static) {
 
 /// Broadcasts why this node is about to stop. Only the first cause counts. It is sent before a
 /// failing master transfers leadership, so that the successor can record it.
-fn report_fatal_cause(why: String) -> &'static (String, Duration) {
+fn broadcast_fatal_cause(why: String) -> &'static (String, Duration) {
     static CAUSE: OnceLock<(String, Duration)> = OnceLock::new();
     CAUSE.get_or_init(|| {
         let wait = FATAL_HOOK.get().map_or(Duration::ZERO, |hook| hook(&why));
@@ -113,8 +113,8 @@ pub fn exit_fatally(what: &str, why: &dyn std::error::Error) -> ! {
     let _ = writeln!(std::io::stderr(), "tiebeamd: {what}: {why}: this node stops");
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
-        let (why, wait) = report_fatal_cause(format!("{what}: {why}"));
-        last_run::note_failed(why);
+        let (why, wait) = broadcast_fatal_cause(format!("{what}: {why}"));
+        last_run::record_fatal_error(why);
         std::thread::sleep(*wait);
     });
     std::process::exit(70);
@@ -130,7 +130,8 @@ mod tests {
         const INSIDE: &str = "TIEBEAM_TEST_PANICS";
         if std::env::var_os(INSIDE).is_some() {
             let thread =
-                super::start::spawn_critical_thread("apply", || panic!("on purpose")).unwrap();
+                super::replica_threads::spawn_critical_thread("apply", || panic!("on purpose"))
+                    .unwrap();
             let _ = thread.join();
             return;
         }

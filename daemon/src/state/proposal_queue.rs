@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use crate::state::proposer::ProposalResult;
     use std::sync::Arc;
-    use tiebeam_core::proposal::{Body, Header, Proposal};
+    use tiebeam_core::raft_proposal::{Body, Header, Proposal};
     use tokio::sync::oneshot;
 
     fn proposed(bytes: usize) -> (PendingProposal, oneshot::Receiver<ProposalResult>) {

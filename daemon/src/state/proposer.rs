@@ -4,16 +4,16 @@
 //! A proposal took effect if and only if the entry applied at its index has its term. This module
 //! adds the wall clock and the elapsed time to the header, and makes no decisions.
 
-use crate::local::clock;
+use crate::local::wall_clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tiebeam_core::effect::ApplyResult;
-use tiebeam_core::member::{MemberChange, MemberRole};
-use tiebeam_core::proposal::{Body, Header, Proposal};
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::membership::{MemberChange, MemberRole};
+use tiebeam_core::raft_proposal::{Body, Header, Proposal};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
-use tiebeam_replica::membership::Change;
+use tiebeam_replica::membership::RaftMemberChange;
 use tokio::sync::oneshot;
 
 /// Timeout for the result of a proposal or a read index.
@@ -37,7 +37,7 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// The error as the client sees it; `retry_safe` if the call had a request id.
-    pub fn to_rpc(self, retry_safe: bool) -> RpcError {
+    pub fn to_rpc_error(self, retry_safe: bool) -> RpcError {
         match self {
             ProposeError::NotMaster => {
                 RpcError::new(ErrorCode::NoMaster, "there is no master to take this call")
@@ -67,15 +67,15 @@ pub struct PendingProposal {
     pub proposal: Arc<Proposal>,
     pub reply: oneshot::Sender<ProposalResult>,
     /// The membership change, if the proposal is the context of one.
-    pub change: Option<Change>,
+    pub change: Option<RaftMemberChange>,
 }
 
 /// Converts a membership change to raft's representation.
-pub fn raft_change(change: &MemberChange) -> Change {
-    match change.role() {
-        (raft_id, MemberRole::Voter) => Change::AddVoter(raft_id),
-        (raft_id, MemberRole::Learner) => Change::AddLearner(raft_id),
-        (raft_id, MemberRole::Removed) => Change::Remove(raft_id),
+pub fn to_conf_change(change: &MemberChange) -> RaftMemberChange {
+    match change.raft_id_and_role() {
+        (raft_id, MemberRole::Voter) => RaftMemberChange::AddVoter(raft_id),
+        (raft_id, MemberRole::Learner) => RaftMemberChange::AddLearner(raft_id),
+        (raft_id, MemberRole::Removed) => RaftMemberChange::Remove(raft_id),
     }
 }
 
@@ -103,14 +103,14 @@ impl Default for ElapsedCounter {
 
 impl ElapsedCounter {
     /// Returns the microseconds that are not yet counted, and marks them as counted.
-    pub fn take_us(&self) -> u64 {
+    pub fn take_elapsed_us(&self) -> u64 {
         let now_us = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let last = self.last_us.fetch_max(now_us, Ordering::Relaxed);
         now_us.saturating_sub(last) + self.refunded_us.swap(0, Ordering::Relaxed)
     }
 
     /// Returns the time of a rejected proposal to the counter, so that the next entry carries it.
-    fn refund(&self, us: u64) {
+    fn refund_elapsed_us(&self, us: u64) {
         self.refunded_us.fetch_add(us, Ordering::Relaxed);
     }
 }
@@ -131,7 +131,7 @@ pub enum RaftRequest {
 /// The sending side of the raft thread's queue.
 pub trait RaftRequestSink: Send + Sync {
     /// Enqueues a request. Returns false if the raft thread has exited.
-    fn put(&self, request: RaftRequest) -> bool;
+    fn enqueue(&self, request: RaftRequest) -> bool;
 }
 
 /// The handle for proposals and read indexes. It is cheap to clone.
@@ -163,13 +163,17 @@ impl Proposer {
         Proposer { inbox, node, stamp, in_flight }
     }
 
-    fn header(&self) -> Header {
-        Header { wall: self.wall_now(), elapsed_us: self.stamp.take_us(), proposer: self.node }
+    fn new_proposal_header(&self) -> Header {
+        Header {
+            wall: self.wall_now(),
+            elapsed_us: self.stamp.take_elapsed_us(),
+            proposer: self.node,
+        }
     }
 
     /// The wall clock, for display.
     pub fn wall_now(&self) -> Time {
-        clock::wall_now()
+        wall_clock::wall_now()
     }
 
     /// Proposes `body` and awaits the result of applying it.
@@ -178,19 +182,19 @@ impl Proposer {
     }
 
     /// Proposes a change of membership with `body` as its context.
-    pub async fn propose_member(&self, change: &MemberChange, body: Body) -> ProposalResult {
-        self.propose_entry(body, Some(raft_change(change))).await
+    pub async fn propose_conf_change(&self, change: &MemberChange, body: Body) -> ProposalResult {
+        self.propose_entry(body, Some(to_conf_change(change))).await
     }
 
-    async fn propose_entry(&self, body: Body, change: Option<Change>) -> ProposalResult {
+    async fn propose_entry(&self, body: Body, change: Option<RaftMemberChange>) -> ProposalResult {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         let _counted = InFlight(&self.in_flight);
-        let proposal = Arc::new(Proposal { header: self.header(), body });
+        let proposal = Arc::new(Proposal { header: self.new_proposal_header(), body });
         let elapsed_us = proposal.header.elapsed_us;
         let (reply, answer) = oneshot::channel();
         let payload = proposal.encode();
         let proposed = PendingProposal { payload, proposal, reply, change };
-        if !self.inbox.put(RaftRequest::Propose(Box::new(proposed))) {
+        if !self.inbox.enqueue(RaftRequest::Propose(Box::new(proposed))) {
             return Err(ProposeError::NotMaster);
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
@@ -198,7 +202,7 @@ impl Proposer {
                 // Do not refund on `NotMaster`, because the other master's entries advance cluster
                 // time.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
-                    self.stamp.refund(elapsed_us);
+                    self.stamp.refund_elapsed_us(elapsed_us);
                 }
                 answered
             }
@@ -209,7 +213,7 @@ impl Proposer {
     /// Requests a read index. Reads are linearizable once that index is applied.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        if !self.inbox.put(RaftRequest::Read(reply)) {
+        if !self.inbox.enqueue(RaftRequest::Read(reply)) {
             return Err(ProposeError::NotMaster);
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
@@ -219,18 +223,18 @@ impl Proposer {
     }
 
     /// Requests a snapshot now. A snapshot already in progress satisfies the request.
-    pub fn take_snapshot(&self) {
-        self.inbox.put(RaftRequest::Snapshot);
+    pub fn request_snapshot(&self) {
+        self.inbox.enqueue(RaftRequest::Snapshot);
     }
 
     /// Transfers leadership to this member, or to the most up-to-date voter.
     pub fn transfer_leadership(&self, to: Option<u64>) {
-        self.inbox.put(RaftRequest::Transfer(to));
+        self.inbox.enqueue(RaftRequest::Transfer(to));
     }
 
     /// Asks the raft thread to stop.
-    pub fn stop(&self) {
-        self.inbox.put(RaftRequest::Stop);
+    pub fn stop_raft_thread(&self) {
+        self.inbox.enqueue(RaftRequest::Stop);
     }
 }
 
@@ -242,7 +246,7 @@ mod tests {
     struct FullInbox;
 
     impl RaftRequestSink for FullInbox {
-        fn put(&self, request: RaftRequest) -> bool {
+        fn enqueue(&self, request: RaftRequest) -> bool {
             let RaftRequest::Propose(proposed) = request else { return false };
             let PendingProposal { reply, .. } = *proposed;
             reply.send(Err(ProposeError::TooBusy)).is_ok()
@@ -256,7 +260,7 @@ mod tests {
         std::thread::sleep(Duration::from_millis(100));
         let refused = proposer.propose(Body::Audit(Vec::new())).await;
         assert_eq!(refused.err(), Some(ProposeError::TooBusy));
-        assert!(stamp.take_us() >= 100_000);
+        assert!(stamp.take_elapsed_us() >= 100_000);
         assert_eq!(stamp.refunded_us.load(Ordering::Relaxed), 0, "and in no other one");
     }
 }

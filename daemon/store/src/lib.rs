@@ -6,7 +6,7 @@
 
 pub mod blobs;
 pub mod crash_point;
-pub mod durable;
+pub mod durable_file;
+pub mod firmware_images;
 pub mod history;
-pub mod images;
-pub mod jobfile;
+pub mod job_yaml;

@@ -2,22 +2,23 @@
 
 use super::{AnsibleModel, Variables};
 use crate::builder::{InventoryBuilder, InventoryResult};
-use crate::name;
+use crate::name_validation;
 
 /// Parses a header such as `[web:vars]` into group and kind. Rejects `[1-4]`, which is a range in
 /// other formats.
 fn parse_section(line: &str) -> Option<(&str, &str)> {
     let inside = line.split(['#', ';']).next()?.trim().strip_prefix('[')?.strip_suffix(']')?;
     let (group, kind) = inside.split_once(':').unwrap_or((inside, "hosts"));
-    let is_name = name::is_word(group, 255) && group.contains(|c: char| c.is_ascii_alphabetic());
+    let is_name = name_validation::is_valid_identifier(group, 255)
+        && group.contains(|c: char| c.is_ascii_alphabetic());
     is_name.then_some((group, kind))
 }
 
-pub fn is_section(line: &str) -> bool {
+pub fn is_section_header(line: &str) -> bool {
     parse_section(line).is_some()
 }
 
-pub(super) fn read(
+pub(super) fn parse_ini(
     text: &str,
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
@@ -30,41 +31,46 @@ pub(super) fn read(
         }
         if let Some((group, kind)) = parse_section(line) {
             if !["hosts", "vars", "children"].contains(&kind) {
-                return Err(builder.error("a section is [group], [group:vars] or [group:children]"));
+                return Err(
+                    builder.error_at_line("a section is [group], [group:vars] or [group:children]")
+                );
             }
-            model.group(group, at + 1);
+            model.get_or_add_group(group, at + 1);
             current = (group, kind);
             continue;
         }
         match current {
             (group, "vars") => {
                 let pair = line.split_once('=');
-                let (key, value) = pair.ok_or_else(|| builder.error("write name=value"))?;
+                let (key, value) = pair.ok_or_else(|| builder.error_at_line("write name=value"))?;
                 let value = (at + 1, parse_scalar(value.trim()));
-                model.group(group, at + 1).variables.insert(key.trim().to_owned(), value);
+                model
+                    .get_or_add_group(group, at + 1)
+                    .variables
+                    .insert(key.trim().to_owned(), value);
             }
             (group, "children") => {
                 let child = line.split([' ', '\t', '#']).next().unwrap_or_default();
-                model.group(child, at + 1).parents.insert(group.to_owned());
+                model.get_or_add_group(child, at + 1).parents.insert(group.to_owned());
             }
-            (group, _) => read_hosts(line, group, model, builder)?,
+            (group, _) => parse_host_line(line, group, model, builder)?,
         }
     }
     Ok(())
 }
 
-fn read_hosts(
+fn parse_host_line(
     line: &str,
     group: &str,
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
 ) -> InventoryResult {
-    let words = shlex::split(line).ok_or_else(|| builder.error("a quote is not closed"))?;
+    let words = shlex::split(line).ok_or_else(|| builder.error_at_line("a quote is not closed"))?;
     let Some((pattern, pairs)) = words.split_first() else { return Ok(()) };
     let mut variables = Variables::new();
     for pair in pairs {
         let syntax_error =
-            || builder.error("write a host, then name=value; quote a value with blanks");
+            || builder.error_at_line("write a host, then name=value; quote a value with blanks");
         let (key, value) = pair.split_once('=').ok_or_else(syntax_error)?;
         variables.insert(key.to_owned(), (builder.line, parse_scalar(value)));
     }

@@ -1,15 +1,15 @@
 //! Reads Ansible inventories. `ini` and `yaml` parse the two syntaxes into one `AnsibleModel`,
 //! which resolves each host's groups and variables in Ansible's order of precedence.
 
+mod host_pattern;
 mod ini;
-mod pattern;
 mod yaml;
 
-pub use ini::is_section;
-pub use yaml::has_groups;
+pub use ini::is_section_header;
+pub use yaml::has_yaml_groups;
 
 use crate::builder::{InventoryBuilder, InventoryResult};
-use crate::columns::DeviceField;
+use crate::column_mapping::DeviceField;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Nesting deeper than this is treated as a cycle.
@@ -38,18 +38,18 @@ struct AnsibleModel {
     groups: BTreeMap<String, AnsibleGroup>,
 }
 
-pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_ansible_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
     let mut model = AnsibleModel::default();
     match yaml::parse_groups(text) {
-        Ok(Some(groups)) => yaml::read(&groups, &mut model, builder)?,
+        Ok(Some(groups)) => yaml::read_groups(&groups, &mut model, builder)?,
         Err(error) if yaml::looks_like_yaml(text) => return Err(error),
-        _ => ini::read(text, &mut model, builder)?,
+        _ => ini::parse_ini(text, &mut model, builder)?,
     }
-    model.build(builder)
+    model.add_devices_to(builder)
 }
 
 impl AnsibleModel {
-    fn group(&mut self, name: &str, line: usize) -> &mut AnsibleGroup {
+    fn get_or_add_group(&mut self, name: &str, line: usize) -> &mut AnsibleGroup {
         self.groups
             .entry(name.to_owned())
             .or_insert_with(|| AnsibleGroup { line, ..AnsibleGroup::default() })
@@ -64,9 +64,9 @@ impl AnsibleModel {
         builder: &mut InventoryBuilder,
     ) -> InventoryResult {
         let line = builder.line;
-        let (names, port) = pattern::expand(pattern, builder)?;
+        let (names, port) = host_pattern::expand_host_pattern(pattern, builder)?;
         builder.count_mentions(names.len() * variables.len())?;
-        self.group(group, line);
+        self.get_or_add_group(group, line);
         for name in names {
             let host = self
                 .hosts
@@ -82,7 +82,10 @@ impl AnsibleModel {
     }
 
     /// The distance of each group from `all`. A deeper group's variables win.
-    fn depths(&self, builder: &mut InventoryBuilder) -> InventoryResult<BTreeMap<&str, usize>> {
+    fn group_depths(
+        &self,
+        builder: &mut InventoryBuilder,
+    ) -> InventoryResult<BTreeMap<&str, usize>> {
         let mut depths: BTreeMap<&str, usize> =
             self.groups.keys().map(|name| (name.as_str(), usize::from(name != "all"))).collect();
         let mut has_changed = true;
@@ -92,7 +95,9 @@ impl AnsibleModel {
                 let depth = parents.max().map_or(0, |depth| depth + 1);
                 if depth > DEPTH_MAX {
                     builder.line = group.line;
-                    return Err(builder.error(format!("the group `{name:.63}` contains itself")));
+                    return Err(
+                        builder.error_at_line(format!("the group `{name:.63}` contains itself"))
+                    );
                 }
                 if depth > depths[name.as_str()] {
                     depths.insert(name, depth);
@@ -104,7 +109,7 @@ impl AnsibleModel {
     }
 
     /// A host's own groups and all groups above them.
-    fn groups_of<'a>(&'a self, host: &'a AnsibleHost) -> BTreeSet<&'a str> {
+    fn transitive_groups<'a>(&'a self, host: &'a AnsibleHost) -> BTreeSet<&'a str> {
         let mut found = BTreeSet::new();
         let mut waiting: Vec<&str> =
             host.groups.iter().map(String::as_str).chain(["all"]).collect();
@@ -118,23 +123,24 @@ impl AnsibleModel {
         found
     }
 
-    fn build(&self, builder: &mut InventoryBuilder) -> InventoryResult {
-        let depths = self.depths(builder)?;
+    fn add_devices_to(&self, builder: &mut InventoryBuilder) -> InventoryResult {
+        let depths = self.group_depths(builder)?;
         for (name, host) in &self.hosts {
-            let mut groups = Vec::from_iter(self.groups_of(host));
+            let mut groups = Vec::from_iter(self.transitive_groups(host));
             groups.sort_by_key(|group| depths[group]);
             let layers = groups.iter().map(|group| &self.groups[*group].variables);
             let mut variables = BTreeMap::new();
             for layer in layers.chain([&host.variables]) {
                 builder.count_mentions(1 + layer.len())?;
-                variables.extend(layer.iter().map(|(key, value)| (current_name(key), value)));
+                variables
+                    .extend(layer.iter().map(|(key, value)| (modern_variable_name(key), value)));
             }
             builder.line = host.line;
             if name == "localhost" {
                 builder.warn(format!("{name} is left out: it is Ansible's own machine"));
                 continue;
             }
-            builder.device(name)?;
+            builder.get_or_add_device(name)?;
             for group in groups.into_iter().filter(|group| *group != "ungrouped") {
                 builder.add_to_group(name, group)?;
             }
@@ -148,7 +154,7 @@ impl AnsibleModel {
 }
 
 /// Ansible still reads the names that its connection variables had before version 2.
-fn current_name(variable: &str) -> &str {
+fn modern_variable_name(variable: &str) -> &str {
     match variable {
         "ansible_ssh_host" => "ansible_host",
         "ansible_ssh_port" => "ansible_port",
@@ -167,10 +173,14 @@ fn apply_variable(
         "ansible_host" => DeviceField::Text(&["address"]),
         "ansible_port" => DeviceField::SshPort,
         "ansible_user" => DeviceField::Text(&["ssh", "user"]),
-        other => DeviceField::from_bmc_name(other).unwrap_or_else(|| DeviceField::label(other)),
+        other => {
+            DeviceField::from_bmc_name(other).unwrap_or_else(|| DeviceField::label_or_secret(other))
+        }
     };
     let reason = match value {
-        _ if matches!(field, DeviceField::Secret(_)) => return field.set(device, "", builder),
+        _ if matches!(field, DeviceField::Secret(_)) => {
+            return field.set_on_device(device, "", builder);
+        }
         // Ansible's other settings say nothing about the machine.
         _ if variable.starts_with("ansible_") && matches!(field, DeviceField::Label(_)) => {
             return Ok(());
@@ -179,7 +189,7 @@ fn apply_variable(
         None => "it is a list or a map",
         Some(text) if text.contains("{{") || text.contains("{%") => "templates are not filled in",
         Some(text) if text.starts_with("$ANSIBLE_VAULT") => "it is encrypted",
-        Some(text) => return field.set(device, text, builder),
+        Some(text) => return field.set_on_device(device, text, builder),
     };
     builder.warn(format!("`{variable:.63}` is left out: {reason}"));
     Ok(())

@@ -9,7 +9,7 @@ const GROUP_KEYS: [&str; 4] = ["hosts", "children", "vars", "hostvars"];
 
 type Members = [(Name, Node)];
 
-fn members(node: &Node) -> &Members {
+fn map_members(node: &Node) -> &Members {
     if let Content::Map(members) = &node.content { members } else { &[] }
 }
 
@@ -29,18 +29,18 @@ pub(super) fn looks_like_yaml(text: &str) -> bool {
 }
 
 /// Whether the input contains Ansible groups in YAML or JSON.
-pub fn has_groups(text: &str) -> bool {
+pub fn has_yaml_groups(text: &str) -> bool {
     if !GROUP_KEYS.iter().any(|key| text.contains(key)) {
         return false;
     }
     let is_group = |(_, node): &(Name, Node)| {
-        members(node).iter().any(|(key, _)| GROUP_KEYS.contains(&key.text.as_str()))
+        map_members(node).iter().any(|(key, _)| GROUP_KEYS.contains(&key.text.as_str()))
     };
     parse_groups(text)
         .map_or_else(|_| looks_like_yaml(text), |groups| groups.iter().flatten().any(is_group))
 }
 
-pub(super) fn read(
+pub(super) fn read_groups(
     groups: &Members,
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
@@ -56,28 +56,31 @@ fn read_group(
 ) -> InventoryResult {
     // `_meta` holds host variables and is not a group.
     let name = if group.text == "_meta" { "all" } else { &group.text };
-    model.group(name, group.place.line);
-    for (key, node) in members(node) {
+    model.get_or_add_group(name, group.place.line);
+    for (key, node) in map_members(node) {
         builder.line = key.place.line;
         match key.text.as_str() {
-            "vars" => model.group(name, 0).variables.extend(variables(node)),
+            "vars" => model.get_or_add_group(name, 0).variables.extend(parse_variables(node)),
             "hosts" | "hostvars" => {
-                for (host, node) in entries(node) {
+                for (host, node) in named_entries(node) {
                     builder.line = host.place.line;
-                    let variables = node.map(variables).unwrap_or_default();
+                    let variables = node.map(parse_variables).unwrap_or_default();
                     model.add_hosts(&host.text, name, &variables, builder)?;
                 }
             }
             "children" => {
-                for (child, node) in entries(node) {
-                    model.group(&child.text, child.place.line).parents.insert(name.to_owned());
+                for (child, node) in named_entries(node) {
+                    model
+                        .get_or_add_group(&child.text, child.place.line)
+                        .parents
+                        .insert(name.to_owned());
                     node.map_or(Ok(()), |node| read_group(&child, node, model, builder))?;
                 }
             }
             _ if group.text == "_meta" => {}
             other => {
                 let why = format!("a group has `hosts`, `children` and `vars`, not `{other:.63}`");
-                return Err(builder.error(why));
+                return Err(builder.error_at_line(why));
             }
         }
     }
@@ -85,12 +88,12 @@ fn read_group(
 }
 
 /// The members of a map, the names in a list, or one name.
-fn entries(node: &Node) -> Vec<(Name, Option<&Node>)> {
+fn named_entries(node: &Node) -> Vec<(Name, Option<&Node>)> {
     match &node.content {
         Content::Map(members) => {
             members.iter().map(|(name, node)| (name.clone(), Some(node))).collect()
         }
-        Content::List(items) => items.iter().flat_map(entries).collect(),
+        Content::List(items) => items.iter().flat_map(named_entries).collect(),
         Content::Scalar { value: Ok(Value::Null), .. } => Vec::new(),
         Content::Scalar { text, .. } => {
             vec![(Name { place: node.place, text: text.clone() }, None)]
@@ -98,13 +101,13 @@ fn entries(node: &Node) -> Vec<(Name, Option<&Node>)> {
     }
 }
 
-fn variables(node: &Node) -> Variables {
+fn parse_variables(node: &Node) -> Variables {
     let value = |node: &Node| match &node.content {
         Content::Scalar { value: Ok(Value::Null), .. } => Some(String::new()),
         Content::Scalar { text, .. } => Some(text.clone()),
         Content::List(_) | Content::Map(_) => None,
     };
-    members(node)
+    map_members(node)
         .iter()
         .map(|(name, node)| (name.text.clone(), (name.place.line, value(node))))
         .collect()

@@ -25,9 +25,9 @@ pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String>
 pub fn incidents(placed: &[Placed], names: &Names) -> Vec<String> {
     let all = outages(placed);
     let notable = all.iter().filter(|outage| !outage.is_meant || outage.heir.is_some());
-    let mut answers: Vec<String> = full_outage(&all, names).into_iter().collect();
+    let mut answers: Vec<String> = describe_full_outage(&all, names).into_iter().collect();
     answers.extend(notable.map(|outage| outage.text(names)));
-    answers.extend(open_problems(placed, names));
+    answers.extend(describe_open_problems(placed, names));
     answers.extend(hand_edits(placed, names));
     answers
 }
@@ -47,7 +47,7 @@ pub fn hand_edits(placed: &[Placed], names: &Names) -> Vec<String> {
 }
 
 /// Describes the period in which all nodes were down, if there was one.
-fn full_outage(outages: &[Outage], names: &Names) -> Option<String> {
+fn describe_full_outage(outages: &[Outage], names: &Names) -> Option<String> {
     let last =
         |node: &u32| outages.iter().rfind(|outage| outage.node == *node && outage.has_started);
     let off: Vec<&Outage> = names.keys().map(last).collect::<Option<_>>()?;
@@ -58,7 +58,7 @@ fn full_outage(outages: &[Outage], names: &Names) -> Option<String> {
 }
 
 /// Problems that were not solved.
-fn open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
+fn describe_open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
     let mut open: BTreeMap<(Option<u32>, Option<&str>), &Placed> = BTreeMap::new();
     for one in placed {
         let key = (one.seen.node, one.seen.reason.as_deref());
@@ -149,7 +149,7 @@ pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<Str
     }
     let own_rows = |one: &Placed| one.seen.node == Some(node);
     let own: Vec<Placed> = placed.iter().filter(|one| own_rows(one)).cloned().collect();
-    answers.extend(open_problems(&own, names));
+    answers.extend(describe_open_problems(&own, names));
     answers.extend(hand_edits(&own, names));
     answers
 }

@@ -6,18 +6,18 @@
 //! guessing. All of this is pure, so any caller with records can use it.
 
 pub mod answers;
-mod changes;
+mod change_formatting;
 pub mod order;
 pub mod outages;
 mod record_view;
+mod row_counts;
 pub mod rows;
-mod tally;
 
-pub use changes::{narrow, narrowed};
+pub use change_formatting::{narrow, narrowed};
 pub use order::{Placed, in_order};
 pub use record_view::Seen;
+pub use row_counts::Tally;
 pub use rows::{Row, rows};
-pub use tally::Tally;
 
 use std::collections::BTreeMap;
 

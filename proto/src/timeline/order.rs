@@ -27,7 +27,7 @@ pub struct Placed {
 }
 
 impl Placed {
-    fn apply_offset(&mut self, off_us: i64) {
+    fn correct_clock_offset(&mut self, off_us: i64) {
         if off_us.abs() > EXACT_US {
             (self.time, self.off_s) = (Time(self.time.0 - off_us), rounded_s(off_us));
         }
@@ -58,7 +58,7 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
         list.push(Placed { index, time: seen.at(), off_s: 0, log, seen });
     }
     logged.sort_by_key(|one| (one.log, one.seen.is("clock_step"), one.index));
-    advance_steps(&mut logged);
+    move_clock_steps_earlier(&mut logged);
     let offsets = correct_times(&mut logged, off_us);
     let mut places: Vec<_> =
         observed.into_iter().map(|one| place_observation(&logged, &offsets, one)).collect();
@@ -77,7 +77,7 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
 
 /// Moves each clock step before the records that already have the new time. This is needed because
 /// a master detects a step slightly late.
-fn advance_steps(logged: &mut [Placed]) {
+fn move_clock_steps_earlier(logged: &mut [Placed]) {
     for at in 0..logged.len() {
         if logged[at].seen.clock_step_us().is_some() {
             let noticed = logged[at].time.0;
@@ -94,7 +94,7 @@ fn advance_steps(logged: &mut [Placed]) {
 fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
     let mut offsets = vec![off_us; logged.len() + 1];
     for (at, one) in logged.iter_mut().enumerate().rev() {
-        one.apply_offset(off_us);
+        one.correct_clock_offset(off_us);
         off_us = off_us.saturating_sub(one.seen.clock_step_us().unwrap_or(0));
         offsets[at] = off_us;
     }
@@ -122,7 +122,7 @@ fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (us
     let time = one.time.0;
     let fits = |off_us: &i64| (earliest..=latest).contains(&time.saturating_sub(*off_us));
     let nearest = time.saturating_sub(likely[0]).min(latest).max(earliest);
-    one.apply_offset(likely.into_iter().find(fits).unwrap_or(time - nearest));
+    one.correct_clock_offset(likely.into_iter().find(fits).unwrap_or(time - nearest));
     let later = logged[begin..end].iter().position(|other| other.time > one.time);
     (later.map_or(end, |at| begin + at), one)
 }

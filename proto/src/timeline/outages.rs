@@ -55,7 +55,7 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
                 {
                     outage.to.take_if(|heard| time.0 - heard.0 < START_LAG_US);
                 }
-                let outage = ongoing_or_new(&mut all, node);
+                let outage = ongoing_or_new_outage(&mut all, node);
                 (outage.to, outage.has_started) = (Some(time), true);
                 let text = seen.text.as_deref().unwrap_or_default();
                 let (text, last_alive) = text.rsplit_once(LAST_ALIVE_PREFIX).unwrap_or((text, ""));
@@ -103,12 +103,12 @@ fn end_outage(all: &mut [Outage], node: u32, time: Time) {
 
 /// The node's ongoing outage or a new one, with its start set to `from` at the latest.
 fn begin_outage(all: &mut Vec<Outage>, node: u32, from: Time) -> &mut Outage {
-    let outage = ongoing_or_new(all, node);
+    let outage = ongoing_or_new_outage(all, node);
     outage.from = Some(outage.from.map_or(from, |known| known.min(from)));
     outage
 }
 
-fn ongoing_or_new(all: &mut Vec<Outage>, node: u32) -> &mut Outage {
+fn ongoing_or_new_outage(all: &mut Vec<Outage>, node: u32) -> &mut Outage {
     let at = all.iter().rposition(|outage| outage.node == node && outage.to.is_none());
     let at = at.unwrap_or_else(|| {
         all.push(Outage { node, ..Outage::default() });

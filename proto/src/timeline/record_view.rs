@@ -135,7 +135,7 @@ pub struct SeenCommand {
     /// The end time, by that node's clock.
     pub ended: Option<Time>,
     /// The last line of the command's output.
-    #[serde(rename = "output", deserialize_with = "last_line")]
+    #[serde(rename = "output", deserialize_with = "deserialize_last_line")]
     pub last_line: String,
 }
 
@@ -146,7 +146,7 @@ impl SeenCommand {
     }
 }
 
-fn last_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+fn deserialize_last_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     let output = Option::<String>::deserialize(input)?.unwrap_or_default();
     let line = output.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty());
     Ok(line.unwrap_or_default().chars().filter(|c| !c.is_control()).take(LINE_CHARS).collect())
@@ -220,7 +220,7 @@ impl Seen {
     /// changes, commands and locks.
     pub fn condense(&mut self, names: &super::Names) {
         if self.job.is_some() {
-            self.result.row_text = Some(super::rows::job_text(self, names));
+            self.result.row_text = Some(super::rows::describe_job(self, names));
         }
         self.parameters = Map::new();
         self.change = Vec::new();

@@ -1,6 +1,6 @@
 //! The rows of a timeline. Consecutive similar records are folded into one row.
 
-use super::changes::{format_difference, format_entry};
+use super::change_formatting::{format_changed_value, format_difference};
 use super::{Names, Placed, Seen, name_of};
 use crate::record::{Change, ChangeOp};
 use crate::time::Time;
@@ -76,7 +76,7 @@ pub fn rows(placed: &[Placed], names: &Names) -> Vec<Row> {
         let Some(mut row) = row(one, names) else { continue };
         elections
             .extend(one.seen.node.filter(|_| one.seen.is("master")).map(|node| (one.time, node)));
-        row.text.extend(masters_note(one, &elections, names));
+        row.text.extend(master_change_note(one, &elections, names));
         match rows.last_mut().filter(|last| folds(last, &row)) {
             Some(last) => last.count += row.count,
             None => rows.push(row),
@@ -92,7 +92,7 @@ pub fn folds(last: &Row, row: &Row) -> bool {
 }
 
 /// A note that lists the masters of a job, if the master changed while it ran.
-fn masters_note(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<String> {
+fn master_change_note(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<String> {
     let submitted = job.corrected(job.seen.stages.submitted?);
     let later = elections.iter().filter(|(time, _)| *time > submitted).map(|(_, node)| *node);
     let mut all: Vec<u32> = [job.seen.scheduling.master].into_iter().chain(later).collect();
@@ -123,7 +123,7 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
             RowKind::Event,
             who,
             event,
-            with_node_name(&seen.text.clone().unwrap_or_default(), names),
+            substitute_node_name(&seen.text.clone().unwrap_or_default(), names),
         ));
     }
     if let Some(audit) = &seen.audit {
@@ -150,12 +150,12 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
         Some(Outcome::Ok) => RowKind::Change,
         _ => RowKind::Failed,
     };
-    let text = seen.result.row_text.clone().unwrap_or_else(|| job_text(seen, names));
+    let text = seen.result.row_text.clone().unwrap_or_else(|| describe_job(seen, names));
     Some(new(kind, who, &seen.name, text))
 }
 
 /// Describes a job's effect or its error.
-pub(super) fn job_text(seen: &Seen, names: &Names) -> String {
+pub(super) fn describe_job(seen: &Seen, names: &Names) -> String {
     let text = match seen.outcome {
         // Some jobs, such as granting a permit, change no configuration.
         Some(Outcome::Ok) if seen.kind == Some(Kind::Act) || seen.change.is_empty() => {
@@ -177,7 +177,7 @@ pub(super) fn deferral_note(seen: &Seen) -> Option<String> {
 }
 
 /// Replaces a leading `node 12` with that node's name.
-fn with_node_name(text: &str, names: &Names) -> String {
+fn substitute_node_name(text: &str, names: &Names) -> String {
     let mut out = text.to_owned();
     for (node, name) in names.iter().rev() {
         let long = format!("node {node}");
@@ -238,7 +238,7 @@ pub fn changes(changes: &[Change]) -> String {
 /// One change: `app/web/port: 80 → 8080`.
 pub fn change(change: &Change) -> String {
     let path = &change.path;
-    let one = |value: &Option<Value>| value.as_ref().map(|value| format_entry(path, value));
+    let one = |value: &Option<Value>| value.as_ref().map(|value| format_changed_value(path, value));
     match (change.op, &change.old, &change.value) {
         (ChangeOp::Add, _, value) => format!("{path}: {} (new)", one(value).unwrap_or_default()),
         (ChangeOp::Remove, old, _) => {

@@ -7,9 +7,9 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
 use tiebeamd::local::ca::{self, CertificateAuthority};
 use tiebeamd::local::certificate::{CertSummary, summaries_from_pem};
-use tiebeamd::local::clock::wall_now as now;
-use tiebeamd::local::identity::Identity;
-use tiebeamd::local::secret::Secret;
+use tiebeamd::local::node_identity::Identity;
+use tiebeamd::local::secret_wrapper::Secret;
+use tiebeamd::local::wall_clock::wall_now as now;
 
 const DAY_US: i64 = 86_400 * 1_000_000;
 
@@ -27,10 +27,10 @@ fn backdate(cluster: &TestCluster, at: usize, days: i64) -> CertSummary {
     let authority = read_to_string(&node.ca_file).expect("the authority's certificate");
     let authority = CertificateAuthority::new(&authority, &secret(&cluster.nodes[0], "ca.key"));
     let identity = Identity::read(&node.data).expect("an identity");
-    let key = ca::public_key(&secret(node, "node.key")).expect("a key");
+    let key = ca::derive_public_key(&secret(node, "node.key")).expect("a key");
     let hosts = [node.address.ip().to_string()];
     let issued = tiebeam_proto::time::Time(now().0 - days * DAY_US);
-    let pem = authority.expect("it signs").issue_node(&key, &identity, &hosts, issued);
+    let pem = authority.expect("it signs").issue_node_certificate(&key, &identity, &hosts, issued);
     ca::write_certificate(&node.data, ca::NODE_CERTIFICATE, &pem.expect("a certificate"))
         .expect("it is written");
     certificate(node)

@@ -13,7 +13,7 @@ use tiebeamd::local::keys::NodeKeys;
 use tiebeamd::program::offline_state::OfflineState;
 
 fn newest_key(node: &TestNode) -> u32 {
-    NodeKeys::load(&node.data).map_or(0, |keys| keys.cluster.newest_number())
+    NodeKeys::load(&node.data).map_or(0, |keys| keys.cluster.newest_key_number())
 }
 
 fn set_secret(cluster: &TestCluster, name: &str) {
@@ -27,7 +27,8 @@ fn decrypt_secret(data: &Path, name: &str) -> (u32, String) {
     let state = OfflineState::read(data).expect("a folder").replay_all().expect("a State").state;
     let at = At::parse("app/s").expect("a path").child(name);
     let sealed = state.config.get(&at).expect("it is there").to_sealed_value();
-    let sealed = tiebeam_core::tree::sealed_text(&sealed).expect("it is sealed").to_owned();
+    let sealed =
+        tiebeam_core::config_tree::sealed_ciphertext(&sealed).expect("it is sealed").to_owned();
     let number = sealed.split('.').nth(1).and_then(|number| number.parse().ok());
     let keys = NodeKeys::load(data).unwrap_or_else(|error| panic!("{error}"));
     let plain = keys.cluster.open(&sealed).unwrap_or_else(|error| panic!("{name}: {error}"));

@@ -4,7 +4,7 @@ use super::{post, request};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
-use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;

@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
-use tiebeam_core::schema::BUILT_IN_GROUPS;
+use tiebeam_core::config_validation::BUILT_IN_GROUPS;
 use tiebeam_proto::time::Time;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire, need};
 use tiebeamd::local::ca::{self, CertificateAuthority};
-use tiebeamd::local::identity::Identity;
 use tiebeamd::local::keys::{self, NodeKeys};
+use tiebeamd::local::node_identity::Identity;
 
 /// The uid of `nobody`, an operating system user that is not a cluster user.
 const NOBODY_UID: u32 = 65534;
@@ -278,8 +278,12 @@ pub(super) fn user_certificate(node: &TestNode, user: &str) -> (String, String) 
     let identity = Identity::read(&node.data).expect("the node's identity");
     let key = rcgen::KeyPair::generate().expect("a key");
     let (public, now) = (key.public_key_pem(), Time(now_us()));
-    let issued =
-        authority.expect("an authority").issue_user(&public, &identity.cluster_id, user, now);
+    let issued = authority.expect("an authority").issue_user_certificate(
+        &public,
+        &identity.cluster_id,
+        user,
+        now,
+    );
     (issued.expect("a certificate"), key.serialize_pem())
 }
 

@@ -17,7 +17,7 @@ use crate::e2e::released_data::{pack, recorded_node};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::json;
 use std::path::PathBuf;
-use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;

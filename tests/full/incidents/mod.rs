@@ -16,7 +16,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Login, Options, TestNode};
-use tiebeamd::local::clock::wall_now;
+use tiebeamd::local::wall_clock::wall_now;
 
 /// Varies people, values, moments and nodes. `TIEBEAM_INCIDENT_SEED` chooses another run.
 pub struct IncidentRng(u64);

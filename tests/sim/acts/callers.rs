@@ -6,7 +6,7 @@ use super::machine::{DEVICES, VOTERS};
 use super::setup::HOLDER;
 use super::site::{Sim, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_core::validate_call::Kwargs;
+use tiebeam_core::job_call_validation::Kwargs;
 
 /// Events of one seed. Seeds are short, because one failed act on a voter protects the other
 /// voters for a quarter of an hour.

@@ -12,11 +12,12 @@ fn a_power_request_serializes_as_at_the_feature_level_before_acts() {
     let sim = Sim::new(setup::state(), 0, None);
     let call = kwargs(json!({"devices": "d1", "to": "off"}));
     let (id, waiter) = (sim.site().start("admin", "device_power", call).unwrap(), sim.clone());
-    let has_intent = |site: &SimulatedSite| site.state.jobs.values().any(|job| job.has_acted());
+    let has_intent =
+        |site: &SimulatedSite| site.state.jobs.values().any(|job| job.has_device_request_intent());
     sim.run(async move { assert!(waiter.wait_until(60 * SECOND, has_intent).await) });
     let state = sim.site().state.clone();
     let command = &state.live_job(&id).unwrap().commands[0];
-    let revision = state.config.at(&["credentials", "a"]).unwrap().revision();
+    let revision = state.config.get_by_segments(&["credentials", "a"]).unwrap().revision();
     let target = json!({"name": "d1", "address": {"host": "d1", "port": null},
         "bmc": {"kind": "redfish", "address": {"host": "d1-bmc", "port": 443}, "credential": "a",
             "system": null, "authority": null, "answer_s": null},

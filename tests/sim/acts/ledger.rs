@@ -7,10 +7,10 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::act::ActTarget;
-use tiebeam_core::job::parse_job_id;
-use tiebeam_core::proposal::Plan;
-use tiebeam_devices::act::DRAIN_REASON_PREFIX;
+use tiebeam_core::device_action::ActTarget;
+use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::raft_proposal::Plan;
+use tiebeam_devices::action_request::DRAIN_REASON_PREFIX;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
 
@@ -79,13 +79,13 @@ impl SimulatedSite {
     /// Checks a request for duplicates and permit use, before it takes effect.
     pub fn check_arrival(&mut self, sequence: u64, key: &str) {
         let job = self.state.jobs[&sequence].clone();
-        let (record, device) = (&job.record, job.act_target().unwrap().device.as_str());
+        let (record, device) = (&job.record, job.own_device_action().unwrap().device.as_str());
         self.trace(format!("job {sequence}: {key} arrives for {device}"));
         self.count("request");
         let call = record.request.request_id.clone().unwrap_or_else(|| record.job.to_string());
         let is_new = self.ledger.arrived.insert((call, key.to_owned()));
         self.require(is_new, format_args!("{key} of job {sequence} arrives twice"));
-        if job.command(key).unwrap().terms.counts && self.ledger.acted.insert(sequence) {
+        if job.command_by_key(key).unwrap().terms.counts && self.ledger.acted.insert(sequence) {
             self.count("act with a request");
             if *record.user == *HOLDER {
                 self.spend_use(sequence);
@@ -116,7 +116,7 @@ impl SimulatedSite {
             let is_dry = job.commands.is_empty() && job.locks.is_empty() && !has_parts;
             return self.require(is_dry, format_args!("the dry run {id} did something"));
         }
-        let Some(aim) = job.act_target() else { return };
+        let Some(aim) = job.own_device_action() else { return };
         let output = record.result.result_output.as_ref();
         let device_result = output.map_or(&Value::Null, |all| &all[&aim.device]);
         let machine = &self.machines[aim.device.as_str()];
@@ -124,7 +124,10 @@ impl SimulatedSite {
         let drains = machine.drain == Some(format!("{DRAIN_REASON_PREFIX}{id}")) && !warns;
         let hides_cut =
             machine.cut_by == Some(job.sequence) && device_result["result"] != "left off";
-        self.require(job.has_acted() || !drains, format_args!("job {id} leaves its drain"));
+        self.require(
+            job.has_device_request_intent() || !drains,
+            format_args!("job {id} leaves its drain"),
+        );
         self.require(
             !hides_cut,
             format_args!("job {id} leaves the power off and says {device_result}"),
@@ -132,7 +135,10 @@ impl SimulatedSite {
         match record.outcome {
             Some(Outcome::Ok) => self.check_ok(job, aim, device_result),
             Some(Outcome::Declined) => {
-                self.require(!job.has_acted(), format_args!("job {id} acted and is declined"));
+                self.require(
+                    !job.has_device_request_intent(),
+                    format_args!("job {id} acted and is declined"),
+                );
             }
             _ if device_result["result"] == "left off" => self.count("left off"),
             _ => {}
@@ -141,7 +147,7 @@ impl SimulatedSite {
 
     fn check_ok(&mut self, job: &Job, aim: &ActTarget, device_result: &Value) {
         self.count(&format!("ok {}", job.record.name));
-        if aim.member.is_some() && job.has_acted() {
+        if aim.member.is_some() && job.has_device_request_intent() {
             self.count("ok on a voter");
         }
         if aim.restarts {

@@ -3,11 +3,11 @@
 use super::clock::SECOND;
 use super::site::{ActFault, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_devices::check::Check;
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::{Cell, CheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_state::DeviceState;
 use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
-use tiebeam_devices::state::DeviceState;
 
 pub const VOTERS: [u32; 3] = [11, 12, 13];
 /// The voters' machines come first.
@@ -124,7 +124,7 @@ impl SimulatedSite {
 
     pub fn survey(&self, node: u32, survey: &DeviceSurvey) -> SurveyResult {
         self.current_boot(node)
-            .ok_or_else(|| CheckFailureKind::Failed.with_reason("the member is down"))?;
+            .ok_or_else(|| CheckFailureKind::Failed.into_failure("the member is down"))?;
         if survey.question == SurveyKind::Slurm {
             return Ok(DEVICES.map(|name| (name.to_owned(), self.slurm_report(name))).into());
         }
@@ -164,13 +164,15 @@ impl SimulatedSite {
         let boot = if is_planted { self.now_us() } else { machine.boots };
         match (check, machine.phase) {
             (Check::Power | Check::Bmc, Phase::Unpowered) => {
-                Err(CheckFailureKind::Silent.with_reason("no answer"))
+                Err(CheckFailureKind::Silent.into_failure("no answer"))
             }
             (Check::Power, Phase::Off) => Ok(json!("off")),
             (Check::Power, _) => Ok(json!("on")),
             _ if target.ssh.is_none() => Ok(Value::Null),
             (Check::Ssh | Check::Boot, Phase::Up) => Ok(json!(boot.to_string())),
-            (Check::Ssh | Check::Boot, _) => Err(CheckFailureKind::Silent.with_reason("no answer")),
+            (Check::Ssh | Check::Boot, _) => {
+                Err(CheckFailureKind::Silent.into_failure("no answer"))
+            }
             _ => Ok(Value::Null),
         }
     }

@@ -11,14 +11,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
-use tiebeam_core::declaration::{Declaration, Params, Principal};
-use tiebeam_core::proposal::{Body, Committed, Plan, Schedule};
-use tiebeam_core::validate_call::Kwargs;
+use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_declaration::{Declaration, Params, Principal};
+use tiebeam_core::raft_proposal::{Body, Committed, Plan, Schedule};
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::job_runner::{
+use tiebeam_executor::job_admission::{
+    self, AdmissionError, CallContext, RedactedParams, SubmitOutcome,
+};
+use tiebeam_executor::job_function_driver::{
     ClockReading, JobDriver, ProposalOutcome, RunAction, STOP_GRACE_US,
 };
-use tiebeam_executor::submit::{self, AdmissionError, CallContext, RedactedParams, SubmitOutcome};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::record::{Mode, RequestFacts};
 use tiebeam_proto::time::Time;
@@ -28,17 +30,19 @@ impl SimulatedSite {
     pub fn start(&mut self, user: &str, job: &str, kwargs: Kwargs) -> Result<String, JobError> {
         let (state, declaration) =
             (&*self.state, &tiebeam_jobs::find_job(job).unwrap().declaration);
-        let principal =
-            Principal { user, now: tiebeam_core::expiry::Now::from_cluster_time(self.now_us()) };
+        let principal = Principal {
+            user,
+            now: tiebeam_core::credential_expiry::Now::from_cluster_time(self.now_us()),
+        };
         let protocol = if kwargs.request_id.is_some() { "internal" } else { "jsonrpc" }.to_owned();
         let request = Arc::new(RequestFacts { protocol, ..RequestFacts::default() });
         let caller =
             CallContext { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
         let needs = |declaration: &Declaration, params: &Params| {
-            tiebeam_jobs::scoped_rights(state, principal, declaration, params)
+            tiebeam_jobs::rights_with_permit_scope(state, principal, declaration, params)
         };
         let others = (needs, Value::to_string, NoFaults);
-        let call = match submit::admit(state, declaration, caller, kwargs, others) {
+        let call = match job_admission::admit_job_call(state, declaration, caller, kwargs, others) {
             Ok(call) => call,
             Err(AdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
             Err(AdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
@@ -49,8 +53,9 @@ impl SimulatedSite {
         (declaration.state_check)(state, principal, &call.params)?;
         let (inputs, master) = (json!(call.params).to_string(), (self.master, state.term));
         let submission =
-            call.submission(state, master, RedactedParams::default(), Some(inputs.clone()));
-        let answer = submit::submit_outcome(self.apply(Body::Submit(Box::new(submission))));
+            call.build_submission(state, master, RedactedParams::default(), Some(inputs.clone()));
+        let answer =
+            job_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
         let SubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };
         self.trace(format!("job {}: {user} calls {job} {inputs}", started.id));
         let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
@@ -68,7 +73,7 @@ pub fn run_scheduler(sim: &Sim) {
     for job in site.state.overdue_jobs(site.now_us()) {
         site.cancel(job, true);
     }
-    let (due, time) = (site.state.due(), Time(0));
+    let (due, time) = (site.state.due_jobs(), Time(0));
     for job in due.schedule {
         site.apply(Body::Schedule(Schedule { job, time }));
     }
@@ -93,7 +98,7 @@ async fn while_leading(world: JobWorld, term: u64) {
 
 fn begin(site: &mut SimulatedSite, job: u64) -> Option<JobDriver> {
     let job = site.state.jobs.get(&job)?.clone();
-    if job.has_acted() {
+    if job.has_device_request_intent() {
         site.count("run again after a request");
     }
     let began =
@@ -104,13 +109,13 @@ fn begin(site: &mut SimulatedSite, job: u64) -> Option<JobDriver> {
 async fn run_to_end(world: &JobWorld) {
     let Some(mut run) = begin(&mut world.sim.site(), world.job) else { return };
     loop {
-        let plan = match run.conflict_plan() {
+        let plan = match run.replans_exhausted_result() {
             Some(ended) => ended,
             None => plan(world, &mut run).await,
         };
         world.delay_for_log().await;
         let mut site = world.sim.site();
-        let finish = run.finish(site.leadership(), plan, Time(0)).expect("it leads");
+        let finish = run.build_finish_proposal(site.leadership(), plan, Time(0)).expect("it leads");
         let answer = site.apply(Body::Finish(Box::new(finish)));
         if run.on_proposal_outcome(
             ProposalOutcome::Applied(&answer),
@@ -124,7 +129,7 @@ async fn run_to_end(world: &JobWorld) {
 }
 
 async fn plan(world: &JobWorld, run: &mut JobDriver) -> Plan {
-    let (job, view) = (run.job().clone(), run.view().clone());
+    let (job, view) = (run.job().clone(), run.visible_state().clone());
     let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();
     let user = job.record.user.to_string();
     let handle = tiebeam_jobs::Run::new(user, params, view, Arc::new(world.clone()));
@@ -136,19 +141,19 @@ async fn plan(world: &JobWorld, run: &mut JobDriver) -> Plan {
             () = world.sim.clock.sleep(SECOND) => None,
         };
         let (state, now_us) = (world.sim.site().state.clone(), world.sim.clock.now_us());
-        let is_stopping = run.is_stopping(&state, now_us);
+        let is_stopping = run.check_stop_requested(&state, now_us);
         if let Some(result) = result {
             let plan = handle.into_plan(result, job.record.mode == Mode::DryRun);
             world.sim.site().check_plan(world.job, &plan);
-            return run.final_plan(&state, now_us, plan);
+            return run.final_job_result(&state, now_us, plan);
         }
         if is_stopping
             && now_us >= run.next_deadline_us()
-            && !run.extend_grace(&state, now_us)
+            && !run.extend_grace_period(&state, now_us)
             && world.given_up.swap(true, Relaxed)
         {
             world.sim.site().count("function abandoned");
-            return run.abandoned_plan(&state);
+            return run.abandoned_job_result(&state);
         }
     }
 }

@@ -4,12 +4,12 @@
 use super::clock::SECOND;
 use super::machine::Phase::{self, Booting, Hung, Off, Unpowered, Up};
 use super::site::{ActFault, Sim, SimulatedSite};
-use tiebeam_core::job::Command;
-use tiebeam_core::proposal::{Body, CommandEnded};
-use tiebeam_devices::act::{
+use tiebeam_core::live_job::Command;
+use tiebeam_core::raft_proposal::{Body, CommandEnded};
+use tiebeam_devices::action_request::{
     DeviceAction, DeviceRequest, DrainRequest, INCOMPLETE, NOT_SENT, PowerRequest,
 };
-use tiebeam_executor::expiry;
+use tiebeam_executor::device_request_expiry;
 use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
@@ -81,8 +81,11 @@ impl Request {
     }
 
     fn may_begin(&self, site: &SimulatedSite) -> bool {
-        let left_us =
-            expiry::send_window_us(&site.state, (self.job, &self.command.key), site.now_us());
+        let left_us = device_request_expiry::remaining_send_time_us(
+            &site.state,
+            (self.job, &self.command.key),
+            site.now_us(),
+        );
         let has_bmc = site.machines[self.act.target.name.as_str()].phase != Unpowered;
         let is_reached = match &self.act.to {
             DeviceRequest::Power(_) => has_bmc,

@@ -6,8 +6,8 @@ use super::member::KICK;
 use super::site::Sim;
 use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
-use tiebeam_core::member::{MemberChange, MemberStep};
-use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Write};
+use tiebeam_core::membership::{MemberChange, MemberStep};
+use tiebeam_core::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Write};
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Stages;
@@ -18,7 +18,7 @@ pub const HOLDER: &str = "bob";
 
 pub fn state() -> Arc<State> {
     static STATE: LazyLock<Arc<State>> = LazyLock::new(|| {
-        let mut state = fixture::state();
+        let mut state = fixture::single_node_state();
         VOTERS[1..].iter().for_each(|node| add_voter(&mut state, *node));
         let sim = Sim::new(Arc::new(state), 0, None);
         sim.run(register(sim.clone()));
@@ -32,18 +32,22 @@ fn add_voter(state: &mut State, node: u32) {
     let added = MemberChange::Add { node, raft_id, key_hash: node.to_string() };
     for change in [added, MemberChange::Promote { node, raft_id }] {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: VOTERS[0] };
-        let (role, body) = (change.role(), Body::Member(MemberStep::Seated { change }));
+        let (role, body) = (change.raft_id_and_role(), Body::Member(MemberStep::Seated { change }));
         assert!(
             state.apply_conf_change(state.applied + 1, 1, role, Some(&Proposal { header, body })).2
         );
     }
-    let mut value = state.config.value(&State::node_path(VOTERS[0])).unwrap();
+    let mut value = state.config.redacted_value(&State::node_path(VOTERS[0])).unwrap();
     (value["id"], value["name"]) = (json!(node), json!(format!("n{node}")));
     value["address"] = json!(format!("127.0.0.{node}:20003"));
     let writes = vec![Write::Set { path: State::node_path(node).to_string(), value }];
     let plan = Plan { writes, error: None, ..Plan::unsuccessful(state.revision, Outcome::Ok, "") };
-    let entry = RunOnce { submission: fixture::submission(state), plan, times: Stages::default() };
-    fixture::apply(state, Body::RunOnce(Box::new(entry)));
+    let entry = RunOnce {
+        submission: fixture::config_set_submission(state),
+        plan,
+        times: Stages::default(),
+    };
+    fixture::apply_next_entry(state, Body::RunOnce(Box::new(entry)));
 }
 
 async fn register(sim: Sim) {

@@ -6,11 +6,11 @@ use super::machine::{DEVICES, Machine, VOTERS};
 use super::{master, member};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-use tiebeam_core::effect::Effect;
-use tiebeam_core::proposal::{Body, Cancel, Header, Proposal};
+use tiebeam_core::apply_effects::Effect;
+use tiebeam_core::raft_proposal::{Body, Cancel, Header, Proposal};
 use tiebeam_core::{ApplyResult, State};
 use tiebeam_executor::Leadership;
-use tiebeam_executor::job_runner::should_stop;
+use tiebeam_executor::job_function_driver::should_stop_commands;
 use tiebeam_proto::time::Time;
 use tiebeam_tests::crash::SplitMixRng;
 
@@ -62,7 +62,7 @@ impl SimulatedSite {
     }
 
     pub fn must_stop(&self, job: u64) -> bool {
-        should_stop(&self.state, job, self.now_us())
+        should_stop_commands(&self.state, job, self.now_us())
     }
 
     pub fn apply(&mut self, body: Body) -> ApplyResult {

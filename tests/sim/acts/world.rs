@@ -7,20 +7,20 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use tiebeam_core::job::parse_job_id;
-use tiebeam_core::lock::Lock;
-use tiebeam_core::member::NodeState;
-use tiebeam_core::proposal::{AcquireLock, Body, ExpireRequest, Intent, RecordedValue};
-use tiebeam_core::validate_call::Kwargs;
+use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::raft_proposal::{AcquireLock, Body, ExpireRequest, Intent, RecordedValue};
 use tiebeam_core::{Job, Path, State};
 use tiebeam_devices::check_result::CheckFailureKind;
 use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
-use tiebeam_executor::command::{self, CommandAction, IntentOutcome, NodePresence};
-use tiebeam_executor::expiry;
-use tiebeam_executor::job_runner::ProposalOutcome;
-use tiebeam_jobs::world::stub;
-use tiebeam_jobs::world::{ChildJob, SealedSecret};
-use tiebeam_jobs::world::{Clock, Cluster, Devices, Secrets};
+use tiebeam_executor::device_request_expiry;
+use tiebeam_executor::job_function_driver::ProposalOutcome;
+use tiebeam_executor::node_command_steps::{self, CommandAction, IntentOutcome, NodePresence};
+use tiebeam_jobs::world_traits::stub;
+use tiebeam_jobs::world_traits::{ChildJob, SealedSecret};
+use tiebeam_jobs::world_traits::{Clock, Cluster, Devices, Secrets};
 use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -49,7 +49,7 @@ impl JobWorld {
         let answer = self.sim.site().apply(body);
         self.delay_for_log().await;
         let site = self.sim.site();
-        match command::after_intent(
+        match node_command_steps::handle_intent_outcome(
             &site.state,
             self.job,
             ProposalOutcome::Applied(&answer),
@@ -65,7 +65,7 @@ impl JobWorld {
         let online = site.seems_online(request.node) || site.must_stop(self.job);
         let node =
             NodePresence::from_wait(online, site.now_us() - began_us, request.timeout_s * SECOND);
-        command::next_action(
+        node_command_steps::next_command_action(
             &site.state,
             (self.job, &request.key),
             digest,
@@ -75,11 +75,14 @@ impl JobWorld {
     }
 
     async fn run_command(self, request: CommandRequest) -> Result<CommandRecord, JobError> {
-        let (intent, began_us) = (self.intent(&request), self.clock_us());
+        let (intent, began_us) = (self.intent(&request), self.cluster_time_us());
         loop {
-            let due_us = expiry::request_expiry_us(&self.latest_state(), (self.job, &request.key));
+            let due_us = device_request_expiry::request_expiry_us(
+                &self.latest_state(),
+                (self.job, &request.key),
+            );
             match due_us.ok_or_else(|| self.next_action(&request, &intent.digest, began_us)) {
-                Ok(due_us) if due_us <= self.clock_us() => {
+                Ok(due_us) if due_us <= self.cluster_time_us() => {
                     let expire = ExpireRequest { job: self.job, key: request.key.clone() };
                     self.clone().propose(Body::Expire(expire)).await?;
                     self.sim.site().count("request expired");
@@ -89,7 +92,9 @@ impl JobWorld {
                 }
                 Err(CommandAction::Ended(record)) => return Ok(*record),
                 Err(CommandAction::Refused(refusal)) => return Err(refusal.into()),
-                Err(CommandAction::GiveUpNode(key)) => drop(self.record(&key, Value::Null).await?),
+                Err(CommandAction::GiveUpNode(key)) => {
+                    drop(self.record_value(&key, Value::Null).await?)
+                }
                 Err(CommandAction::ProposeIntent) => {
                     self.clone().propose(Body::Intent(intent.clone())).await?
                 }
@@ -113,9 +118,9 @@ impl JobWorld {
 
     async fn run_child_job(self, part: ChildJob) -> Result<Arc<JobRecord>, JobError> {
         let key = format!("part {}", part.key);
-        let id = match self.recorded(&key) {
+        let id = match self.recorded_value(&key) {
             Some(id) => id,
-            None => self.record(&key, json!(self.start_child_job(part)?)).await?,
+            None => self.record_value(&key, json!(self.start_child_job(part)?)).await?,
         };
         let (_, child) = parse_job_id(id.as_str().unwrap()).unwrap();
         let has_ended = |site: &SimulatedSite| site.ledger.history.contains_key(&child);
@@ -129,10 +134,10 @@ impl JobWorld {
 
     fn start_child_job(&self, part: ChildJob) -> Result<String, JobError> {
         let (parent, mut site) = (self.own_job().unwrap(), self.sim.site());
-        if let Some(begun) = site.state.live_child(&parent, &part.key) {
+        if let Some(begun) = site.state.live_child_by_key(&parent, &part.key) {
             return Ok(begun.record.job.to_string());
         }
-        JobError::stop_reason(&parent, site.now_us()).map_or(Ok(()), Err)?;
+        JobError::if_job_stopped(&parent, site.now_us()).map_or(Ok(()), Err)?;
         let kwargs = Kwargs {
             params: part.params,
             request_id: Some(format!("{}/{}", parent.record.job, part.key)),
@@ -175,7 +180,7 @@ impl stub::StubWorld for JobWorld {
         self.sim.site().state.jobs.get(&self.job).cloned()
     }
 
-    fn command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
+    fn run_command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
         Box::pin(self.clone().run_command(request))
     }
 
@@ -183,26 +188,30 @@ impl stub::StubWorld for JobWorld {
         Box::pin(self.clone().run_child_job(part))
     }
 
-    fn acquire(&self, lock: Lock) -> Later<Result<(), JobError>> {
+    fn try_acquire_lock(&self, lock: Lock) -> Later<Result<(), JobError>> {
         Box::pin(self.clone().propose(Body::Acquire(AcquireLock { job: self.job, lock })))
     }
 
-    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        command::unrequested_command(&World::latest_state(self), self.job, asked)
+    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+        node_command_steps::unrequested_recorded_command(
+            &World::latest_state(self),
+            self.job,
+            asked,
+        )
     }
 
-    fn recorded(&self, key: &str) -> Option<Value> {
-        command::recorded_value(&World::latest_state(self), self.job, key)
+    fn recorded_value(&self, key: &str) -> Option<Value> {
+        node_command_steps::recorded_value(&World::latest_state(self), self.job, key)
     }
 
-    fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
+    fn record_value(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
         let (world, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
-            if World::recorded(&world, &key).is_none() {
+            if World::recorded_value(&world, &key).is_none() {
                 let recorded = RecordedValue { job: world.job, key: key.clone(), value };
                 world.clone().propose(Body::Recorded(recorded)).await?;
             }
-            Ok(World::recorded(&world, &key).unwrap())
+            Ok(World::recorded_value(&world, &key).unwrap())
         })
     }
 }
@@ -212,7 +221,7 @@ impl stub::StubClock for JobWorld {
         Time(0)
     }
 
-    fn clock_us(&self) -> u64 {
+    fn cluster_time_us(&self) -> u64 {
         self.sim.clock.now_us()
     }
 
@@ -235,7 +244,7 @@ impl stub::StubSecrets for JobWorld {
 }
 
 impl stub::StubCluster for JobWorld {
-    fn master(&self) -> (u32, u64) {
+    fn master_and_term(&self) -> (u32, u64) {
         let site = self.sim.site();
         (site.master, site.state.term)
     }
@@ -248,7 +257,7 @@ impl stub::StubCluster for JobWorld {
         if self.sim.site().seems_online(node) { NodeState::Online } else { NodeState::Offline }
     }
 
-    fn caught_up(&self, _: u32) -> bool {
+    fn is_caught_up(&self, _: u32) -> bool {
         true
     }
 
@@ -260,7 +269,7 @@ impl stub::StubCluster for JobWorld {
 }
 
 impl stub::StubDevices for JobWorld {
-    fn survey(&self, node: u32, survey: DeviceSurvey) -> Later<SurveyResult> {
+    fn send_probe_request(&self, node: u32, survey: DeviceSurvey) -> Later<SurveyResult> {
         let world = self.clone();
         Box::pin(async move {
             // A poll's result is already old when the job gets it.
@@ -268,7 +277,7 @@ impl stub::StubDevices for JobWorld {
             let takes_us = world.sim.site().dice.below(2 * SECOND);
             let is_stopped = world.is_stopped_within(takes_us).await;
             if is_stopped {
-                Err(CheckFailureKind::Late.with_reason("the look was stopped"))
+                Err(CheckFailureKind::Late.into_failure("the look was stopped"))
             } else {
                 found
             }

@@ -156,7 +156,7 @@ impl CrashTestNode {
         self.crash_mark().exists()
     }
 
-    /// Starts the daemon and does not wait. `crash_at` names a crash point.
+    /// Starts the daemon and does not wait. `arm_crash_point` names a crash point.
     ///
     /// # Errors
     /// It cannot be started.

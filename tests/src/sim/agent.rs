@@ -11,11 +11,11 @@ use super::simulation::{Event, Simulation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::proposal::{Body, CommandEnded};
-pub(super) use tiebeam_executor::agent::CommandId;
-use tiebeam_executor::agent::{ActionResult, AgentAction, CommandAgent, CommandTracker};
+use tiebeam_core::raft_proposal::{Body, CommandEnded};
+pub(super) use tiebeam_executor::command_agent::CommandId;
+use tiebeam_executor::command_agent::{ActionResult, AgentAction, CommandAgent, CommandTracker};
+use tiebeam_executor::command_journal::{FailedStart, JournalLine, StartDecision};
 use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState};
-use tiebeam_executor::journal::{FailedStart, JournalLine, StartDecision};
 use tiebeam_replica::Input;
 
 /// How long a report waits for the master's answer, in microseconds.
@@ -153,7 +153,7 @@ impl Simulation {
             let trackers = &mut self.machines[at].programs.trackers;
             let Some(tracked) = trackers.tracked.get_mut(name) else { return Ok(()) };
             if tracked.tracker.should_stop(applied_state, clock_us) {
-                tracked.tracker.stop();
+                tracked.tracker.begin_stopping();
                 tracked.until_us = None;
             }
             let result = match tracked.tracker.next_action(applied_state) {
@@ -268,7 +268,7 @@ impl Simulation {
             tracked.attempt = None;
         }
         let failed = || "the shim ended without a word".to_owned();
-        let result = match shims::read(&machine.disk, name).on_failed_start(nonce) {
+        let result = match shims::read(&machine.disk, name).classify_failed_start(nonce) {
             FailedStart::Begun => ActionResult::Started,
             FailedStart::Refused(why) => ActionResult::StartFailed(why.to_owned()),
             FailedStart::AlreadyVoid => ActionResult::StartFailed(failed()),
@@ -293,10 +293,10 @@ impl Simulation {
         let end = match self.command_state(at, name)? {
             Ok(CommandState::Ended(end)) => *end,
             Ok(CommandState::Refused { why }) => {
-                CommandEnd::without_run(CommandResult::Refused, why)
+                CommandEnd::without_run_details(CommandResult::Refused, why)
             }
             Ok(CommandState::Unknown { evidence }) => {
-                CommandEnd::without_run(CommandResult::Indeterminate, evidence)
+                CommandEnd::without_run_details(CommandResult::Indeterminate, evidence)
             }
             Ok(CommandState::NotStarted) => {
                 return Ok(Some(ActionResult::Failed(
@@ -329,7 +329,7 @@ impl Simulation {
         let tracked = machine.programs.trackers.tracked.get(name);
         let epoch = tracked.map_or(0, |tracked| tracked.tracker.epoch());
         let summary = shims::read(&machine.disk, name);
-        if !summary.may_refuse() {
+        if !summary.can_fence_command() {
             return Ok(ActionResult::Fenced(summary.refused.is_some()));
         }
         self.crash_point(at, "command.fence.before")?;

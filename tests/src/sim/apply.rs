@@ -5,10 +5,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use tiebeam_core::State;
-use tiebeam_core::effect::{ApplyResult, Effect};
-use tiebeam_core::member::MemberRole;
-use tiebeam_core::proposal::Proposal;
-use tiebeam_replica::membership::{Change, decode_change};
+use tiebeam_core::apply_effects::{ApplyResult, Effect};
+use tiebeam_core::membership::MemberRole;
+use tiebeam_core::raft_proposal::Proposal;
+use tiebeam_replica::membership::{RaftMemberChange, decode_change};
 use tiebeam_replica::{Entry, EntryKind};
 
 /// The decoded content of an entry and the result of applying it.
@@ -17,7 +17,7 @@ pub(super) struct AppliedOutcome {
     pub(super) answer: ApplyResult,
     pub(super) effects: Vec<Effect>,
     /// The conf change, and whether State accepted it.
-    pub(super) change: Option<(Change, bool)>,
+    pub(super) change: Option<(RaftMemberChange, bool)>,
 }
 
 /// Capacity of the proposal cache. It exceeds the number of entries replayed after a restart.
@@ -54,9 +54,9 @@ pub(super) fn apply_entry(state: &mut State, entry: &Entry) -> Result<AppliedOut
             let (change, context) = read;
             let proposal = Proposal::decode(&context).ok().map(Rc::new);
             let role = match change {
-                Change::AddVoter(id) => (id, MemberRole::Voter),
-                Change::AddLearner(id) => (id, MemberRole::Learner),
-                Change::Remove(id) => (id, MemberRole::Removed),
+                RaftMemberChange::AddVoter(id) => (id, MemberRole::Voter),
+                RaftMemberChange::AddLearner(id) => (id, MemberRole::Learner),
+                RaftMemberChange::Remove(id) => (id, MemberRole::Removed),
             };
             let (answer, effects, accepted) =
                 state.apply_conf_change(entry.index, entry.term, role, proposal.as_deref());

@@ -1,10 +1,10 @@
 //! The first files of a simulated member, and the log settings of all of them.
 
-use tiebeam_core::{State, snapshot as state_bytes};
+use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_replica::LogPosition;
-use tiebeam_replica::env::mem::{MemDisk, SeededRng};
-use tiebeam_replica::log::LogSettings;
+use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 use tiebeam_replica::membership::Membership;
+use tiebeam_replica::raft_log::LogSettings;
 use tiebeam_replica::recovery::bootstrap;
 use tiebeam_replica::snapshot::SnapshotMeta;
 

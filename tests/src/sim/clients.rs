@@ -168,7 +168,7 @@ impl Simulation {
         self.trace(|| {
             format!("client {client} calls n{node} {} {:?}", request.job, request.params)
         });
-        let delay = 50 + self.rng.below(400);
+        let delay = 50 + self.rng.random_below(400);
         self.schedule(delay, Event::Arrive { at, client, attempt, request });
         let patience_us = self.settings.pace.patience_us;
         self.schedule(patience_us, Event::Impatient { client, attempt });
@@ -179,7 +179,7 @@ impl Simulation {
     fn pick_target(&mut self, client: usize, request: &Request) -> usize {
         let nodes = self.machines.len() as u64;
         if nodes > 1 && request.volatile && self.rng.one_in(3) {
-            return self.rng.below(nodes) as usize;
+            return self.rng.random_below(nodes) as usize;
         }
         self.clients[client].target
     }
@@ -190,7 +190,7 @@ impl Simulation {
         let nodes = self.machines.len() as u64;
         let target = match named {
             Some(at) if !self.rng.one_in(8) => at,
-            _ => self.rng.below(nodes) as usize,
+            _ => self.rng.random_below(nodes) as usize,
         };
         self.clients[client].target = target;
     }
@@ -227,14 +227,14 @@ impl Simulation {
         if again && operation.attempts < self.settings.pace.attempts_max {
             self.clients[client].operation = Some(operation);
             let pause_us = self.settings.pace.again_us;
-            let delay = pause_us / 10 + self.rng.below(pause_us);
+            let delay = pause_us / 10 + self.rng.random_below(pause_us);
             return self.schedule(delay, Event::Again { client, attempt });
         }
         self.record_outcome(client, operation, &reply);
         // Half of the time the client continues almost at once, so that calls overlap.
         let hurries = self.rng.one_in(2);
         let most_us = self.settings.pace.think_us;
-        let pause = self.rng.below(if hurries { most_us.min(2_000) } else { most_us });
+        let pause = self.rng.random_below(if hurries { most_us.min(2_000) } else { most_us });
         self.schedule(pause, Event::Client(client));
     }
 
@@ -336,9 +336,10 @@ impl Simulation {
         let registers = self.settings.registers();
         // The first register is a hot spot, to cause contention.
         let hot = self.rng.one_in(3);
-        let path = registers[if hot { 0 } else { self.rng.below(registers.len() as u64) as usize }];
+        let path =
+            registers[if hot { 0 } else { self.rng.random_below(registers.len() as u64) as usize }];
         let kinds = if self.machines.len() > 1 { 22 } else { 20 };
-        let (mut request, register) = match self.rng.below(kinds) {
+        let (mut request, register) = match self.rng.random_below(kinds) {
             0..=6 => self.draw_set(path, number),
             7 => (call("config_delete", json!({"path": path})), Some((path, RegisterOp::Delete))),
             8..=11 => read_request(path, true),
@@ -346,16 +347,17 @@ impl Simulation {
             13 => (Request { volatile: true, ..call("node_list", json!({})) }, None),
             14 | 15 => (self.draw_user(number), None),
             16 => {
-                let user = USERS[self.rng.below(4) as usize];
+                let user = USERS[self.rng.random_below(4) as usize];
                 (call("user_delete", json!({"username": user})), None)
             }
             17 => {
-                let group = format!("g{}", self.rng.below(6));
-                let id = 3_000 + self.rng.below(6);
+                let group = format!("g{}", self.rng.random_below(6));
+                let id = 3_000 + self.rng.random_below(6);
                 (call("group_create", json!({"groupname": group, "groupid": id})), None)
             }
             18 => {
-                let (wait, deadline) = (self.rng.below(2_000), 1 + self.rng.below(60));
+                let (wait, deadline) =
+                    (self.rng.random_below(2_000), 1 + self.rng.random_below(60));
                 let changes = json!({"jobs": {"commit_wait_ms": wait, "deadline_s": deadline}});
                 (call("general_settings", json!({"changes": changes})), None)
             }
@@ -364,7 +366,7 @@ impl Simulation {
         };
         request.wait = self.rng.one_in(2);
         if self.rng.one_in(8) {
-            request.user = USERS[self.rng.below(4) as usize].to_owned();
+            request.user = USERS[self.rng.random_below(4) as usize].to_owned();
         }
         if !request.volatile && !self.rng.one_in(3) {
             request.request_id = Some(self.next_request_id(&request.user));
@@ -375,7 +377,7 @@ impl Simulation {
     /// Numbers requests per user, so that different users constantly share request ids.
     fn next_request_id(&mut self, user: &str) -> String {
         if self.settings.plant == Some(InjectedBug::ReuseRequestId) {
-            return format!("request-{}", self.rng.below(30));
+            return format!("request-{}", self.rng.random_below(30));
         }
         let used = self.request_ids.entry(user.to_owned()).or_default();
         *used += 1;
@@ -387,7 +389,7 @@ impl Simulation {
         path: &'static str,
         number: u64,
     ) -> (Request, Option<(&'static str, RegisterOp)>) {
-        let pad = "x".repeat(self.rng.below(120) as usize);
+        let pad = "x".repeat(self.rng.random_below(120) as usize);
         let mut params = json!({"path": path, "value": {"n": number, "pad": pad}});
         let expect = if self.rng.one_in(2) {
             Some(self.revisions.get(path).copied().unwrap_or(0))
@@ -401,7 +403,7 @@ impl Simulation {
     }
 
     fn draw_user(&mut self, number: u64) -> Request {
-        let at = self.rng.below(4);
+        let at = self.rng.random_below(4);
         let password = format!("canary-{number}");
         self.ledger.secrets.insert(password.clone());
         let params = json!({
@@ -415,9 +417,9 @@ impl Simulation {
 
     /// A program on some nodes, with a deadline that is sometimes too short for it.
     fn draw_command(&mut self) -> Request {
-        let ms = match self.rng.below(4) {
-            0 => self.rng.below(3_000),
-            _ => self.rng.below(150),
+        let ms = match self.rng.random_below(4) {
+            0 => self.rng.random_below(3_000),
+            _ => self.rng.random_below(150),
         };
         let nodes: Vec<u32> = self
             .machines
@@ -433,13 +435,13 @@ impl Simulation {
         if self.rng.one_in(2) {
             params["batch"] = json!(1);
         }
-        let deadline_s = Some(1 + self.rng.below(8));
+        let deadline_s = Some(1 + self.rng.random_below(8));
         Request { deadline_s, ..call("command_run", params) }
     }
 
     fn draw_rollback(&mut self) -> Request {
         let newest = self.ledger.acknowledged_revision.max(1);
-        let revision = 1 + self.rng.below(newest);
+        let revision = 1 + self.rng.random_below(newest);
         call("config_rollback", json!({"revision": revision, "path": "users"}))
     }
 }

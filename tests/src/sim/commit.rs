@@ -5,7 +5,7 @@ use super::net::Report;
 use super::simulation::{FIRST_NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::commit_wait::MemberProgress;
+use tiebeam_core::change_propagation::MemberProgress;
 use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
 
 /// Entries that a member may be behind and count as caught up.
@@ -75,7 +75,7 @@ impl Simulation {
         let process = self.machines[at].process.as_ref()?;
         let (applied_state, own, heard) =
             (&process.applied_state, process.identity.node, self.member_view(at));
-        let reached = commit_wait::applied_by_all(applied_state, own, &heard);
+        let reached = commit_wait::lowest_applied_index(applied_state, own, &heard);
         let over = wait.is_over(reached, self.clock_us(at));
         over.then(|| wait.status(applied_state, own, process.leadership(), &heard).is_some())
     }

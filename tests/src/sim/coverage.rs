@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use tiebeam_replica::env::CRASH_POINTS;
+use tiebeam_replica::io_traits::CRASH_POINTS;
 
 /// How often a node comes to a crash point.
 #[derive(Clone, Copy, PartialEq, Eq)]

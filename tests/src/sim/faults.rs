@@ -7,10 +7,10 @@ use super::pipeline::TicketOwner;
 use super::process::{Halt, Process};
 use super::simulation::{Event, Simulation};
 use tiebeam_core::State;
-use tiebeam_core::proposal::{Body, Cancel};
+use tiebeam_core::raft_proposal::{Body, Cancel};
 use tiebeam_replica::Input;
-use tiebeam_replica::env::Rng;
-use tiebeam_replica::env::mem::{CrashMode, MemDisk, SeededRng};
+use tiebeam_replica::io_traits::Rng;
+use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
 
 /// Ten years in microseconds.
 const TEN_YEARS_US: i64 = 10 * 365 * 24 * 3_600_000_000;
@@ -33,11 +33,11 @@ impl Simulation {
     /// Draws a fault and lets it happen; the next one comes later.
     pub(super) fn inject_fault(&mut self) -> Result<(), Halt> {
         let (least, spread) = self.settings.pace.fault_us;
-        let next = least + self.rng.below(spread);
+        let next = least + self.rng.random_below(spread);
         self.schedule(next, Event::Fault);
-        let at = self.rng.below(self.machines.len() as u64) as usize;
+        let at = self.rng.random_below(self.machines.len() as u64) as usize;
         let kinds = if self.machines.len() > 1 { 27 } else { 15 };
-        match self.rng.below(kinds) {
+        match self.rng.random_below(kinds) {
             0 | 1 => {
                 let stop = self.draw_crash_mode();
                 self.counts.count_fault("power cut");
@@ -49,13 +49,13 @@ impl Simulation {
             }
             3..=5 => self.arm_crash_point(at),
             6 => {
-                let calls = self.rng.below(60);
+                let calls = self.rng.random_below(60);
                 self.counts.count_fault("stop at a call of the disk");
                 self.trace_node(at, || format!("will stop after {calls} calls of the disk"));
-                self.machines[at].disk.crash_after(calls);
+                self.machines[at].disk.crash_after_mutations(calls);
             }
             7 => {
-                let good = self.rng.below(6);
+                let good = self.rng.random_below(6);
                 self.counts.count_fault("failing syncs");
                 self.trace_node(at, || format!("its disk fails after {good} syncs"));
                 self.machines[at].disk.fail_sync_after(good);
@@ -72,7 +72,7 @@ impl Simulation {
             }
             9 => {
                 self.counts.count_fault("slow disk");
-                let write_us = 200 + self.rng.below(30_000);
+                let write_us = 200 + self.rng.random_below(30_000);
                 self.machines[at].write_us = write_us;
                 self.trace_node(at, || format!("a write takes {write_us} µs"));
             }
@@ -81,7 +81,7 @@ impl Simulation {
             12 if self.rng.one_in(4) => self.corrupt_disk(at),
             12 | 13 => return self.corrupt_disk_copy(at),
             14 => {
-                let stage = self.rng.below(CANCELLED_AT.len() as u64) as usize;
+                let stage = self.rng.random_below(CANCELLED_AT.len() as u64) as usize;
                 self.cancel(stage, CANCEL_POLLS);
             }
             15 | 16 if self.grow_or_shrink() => {}
@@ -97,17 +97,17 @@ impl Simulation {
             _ if self.rng.one_in(2) => coverage::rare_points().collect(),
             _ => coverage::crash_points().collect(),
         };
-        let point = points[self.rng.below(points.len() as u64) as usize];
-        let nth = self.rng.below(3);
+        let point = points[self.rng.random_below(points.len() as u64) as usize];
+        let nth = self.rng.random_below(3);
         self.counts.count_fault("stop at a crash point");
         self.trace_node(at, || format!("will stop at {point}, after {nth}"));
-        self.machines[at].disk.crash_at(point, nth);
+        self.machines[at].disk.arm_crash_point(point, nth);
     }
 
     fn pause(&mut self, at: usize) {
         let (rare, usual) = self.settings.pace.pause_us;
         let most = if self.rng.one_in(6) { rare } else { usual };
-        let until = self.now_us + self.rng.below(most);
+        let until = self.now_us + self.rng.random_below(most);
         self.counts.count_fault("pause");
         self.machines[at].paused_until_us = until;
         self.trace_node(at, || format!("is paused until {until}"));
@@ -115,8 +115,8 @@ impl Simulation {
 
     /// The wall clock jumps; the monotonic one never does, but may run fast or slow.
     fn skew_clock(&mut self, at: usize) {
-        let jump = self.rng.below(2 * TEN_YEARS_US as u64) as i64 - TEN_YEARS_US;
-        let drift_ppm = self.rng.below(20_000) as i64 - 10_000;
+        let jump = self.rng.random_below(2 * TEN_YEARS_US as u64) as i64 - TEN_YEARS_US;
+        let drift_ppm = self.rng.random_below(20_000) as i64 - 10_000;
         self.counts.count_fault("clock jump and drift");
         self.set_drift(at, drift_ppm);
         if self.settings.clock_jumps {
@@ -128,7 +128,7 @@ impl Simulation {
     fn network_fault(&mut self, at: usize) {
         let nodes = self.machines.len();
         let lasts = self.draw_outage();
-        match self.rng.below(10) {
+        match self.rng.random_below(10) {
             0 | 1 => {
                 self.counts.count_fault("node cut off");
                 let others = (0..nodes).filter(|other| *other != at);
@@ -161,9 +161,9 @@ impl Simulation {
             }
             7 | 8 => {
                 self.counts.count_fault("loss, doubling, disorder");
-                self.net.loss = self.rng.below(300);
-                self.net.doubling = self.rng.below(200);
-                self.net.spread_us = 1_000 + self.rng.below(60_000);
+                self.net.loss = self.rng.random_below(300);
+                self.net.doubling = self.rng.random_below(200);
+                self.net.spread_us = 1_000 + self.rng.random_below(60_000);
                 self.schedule(lasts, Event::Clear);
             }
             _ => {
@@ -180,7 +180,7 @@ impl Simulation {
     fn draw_outage(&mut self) -> u64 {
         let (rare, usual) = self.settings.pace.outage_us;
         let most = if self.rng.one_in(8) { rare } else { usual };
-        1_000 + self.rng.below(most)
+        1_000 + self.rng.random_below(most)
     }
 
     /// Cuts links, and restores them after `lasts` microseconds.
@@ -205,7 +205,7 @@ impl Simulation {
         let nodes = self.machines.len();
         let mut part: Vec<usize> = (0..nodes).filter(|_| self.rng.one_in(2)).collect();
         for place in (1..part.len()).rev() {
-            part.swap(place, self.rng.below(place as u64 + 1) as usize);
+            part.swap(place, self.rng.random_below(place as u64 + 1) as usize);
         }
         let mut begins = 0;
         for at in part {
@@ -213,12 +213,12 @@ impl Simulation {
             let others = (0..nodes).filter(|other| *other != at);
             let links = others.flat_map(|other| [(at, other), (other, at)]).collect();
             self.schedule(begins, Event::Cut(links, lasts));
-            begins += self.rng.below(lasts);
+            begins += self.rng.random_below(lasts);
         }
     }
 
     fn draw_crash_mode(&mut self) -> CrashMode {
-        match self.rng.below(4) {
+        match self.rng.random_below(4) {
             0 => CrashMode::LoseAll,
             1 => CrashMode::KeepAll,
             _ => CrashMode::Random(self.rng.next_u64()),
@@ -229,12 +229,12 @@ impl Simulation {
         let disk = &self.machines[at].disk;
         let files = disk.paths();
         let used: usize =
-            files.iter().filter_map(|path| disk.content(path)).map(|file| file.len()).sum();
-        let room = self.rng.below(20_000);
+            files.iter().filter_map(|path| disk.file_content(path)).map(|file| file.len()).sum();
+        let room = self.rng.random_below(20_000);
         self.counts.count_fault("full disk");
-        disk.limit_bytes(Some(used as u64 + room));
+        disk.set_capacity(Some(used as u64 + room));
         self.trace_node(at, || format!("{room} bytes of disk are left"));
-        let lasts = self.rng.below(40_000);
+        let lasts = self.rng.random_below(40_000);
         self.schedule(lasts, Event::Room(at));
     }
 
@@ -272,7 +272,7 @@ impl Simulation {
         let machine = &mut self.machines[at];
         machine.life += 1;
         machine.last_stop = stop;
-        machine.disk.restart(stop);
+        machine.disk.crash_and_restart(stop);
         machine.programs.on_daemon_exit();
         if stop != CrashMode::Kill {
             machine.programs.power_cut();
@@ -281,7 +281,7 @@ impl Simulation {
         machine.transfers = super::transfer::Transfers::default();
         let calls = std::mem::take(&mut machine.pipeline).calls;
         for (_, call) in calls {
-            let delay = self.rng.below(1_000);
+            let delay = self.rng.random_below(1_000);
             let (client, attempt) = (call.client, call.attempt);
             self.schedule(delay, Event::Lost { client, attempt });
         }
@@ -290,7 +290,7 @@ impl Simulation {
         }
         let (rare, usual) = self.settings.pace.down_us;
         let most = if self.rng.one_in(8) { rare } else { usual };
-        let down = 1_000 + self.rng.below(most);
+        let down = 1_000 + self.rng.random_below(most);
         self.schedule(down, Event::Restart(at));
     }
 
@@ -299,17 +299,17 @@ impl Simulation {
     /// write group looks like a torn tail and is truncated.
     fn corrupt_disk_copy(&mut self, at: usize) -> Result<(), Halt> {
         self.counts.count_fault("bit flip on a copy");
-        let copy = self.machines[at].disk.image();
-        copy.restart(CrashMode::Kill);
+        let copy = self.machines[at].disk.deep_copy();
+        copy.crash_and_restart(CrashMode::Kill);
         let mut paths = copy.paths();
         paths.retain(|path| path.starts_with("log/") || path.starts_with("snapshots/"));
         if paths.is_empty() {
             return Ok(());
         }
-        let path = paths[self.rng.below(paths.len() as u64) as usize].clone();
-        let used = copy.content(&path).unwrap_or_default();
+        let path = paths[self.rng.random_below(paths.len() as u64) as usize].clone();
+        let used = copy.file_content(&path).unwrap_or_default();
         let used = used.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64 + 1;
-        let (offset, bit) = (self.rng.below(used), self.rng.below(8) as u8);
+        let (offset, bit) = (self.rng.random_below(used), self.rng.random_below(8) as u8);
         if !copy.flip_bit(&path, offset, bit) {
             return Ok(());
         }
@@ -323,8 +323,8 @@ impl Simulation {
     /// log's first record, because later offsets depend on record lengths and thus on the wall
     /// clock.
     fn corrupt_disk(&mut self, at: usize) {
-        let rotten = self.machines[at].disk.image();
-        rotten.restart(CrashMode::Kill);
+        let rotten = self.machines[at].disk.deep_copy();
+        rotten.crash_and_restart(CrashMode::Kill);
         let log = rotten.paths().into_iter().find(|path| path.starts_with("log/"));
         let turned = log.is_some_and(|path| rotten.flip_bit(&path, FIRST_RECORD_AT, 0));
         if turned && self.lose_disk(at, "its disk has rotted", rotten) {

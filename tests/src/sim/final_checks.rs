@@ -6,7 +6,7 @@
 use super::invariants::{self, Violation};
 use super::pipeline::TicketOwner;
 use super::simulation::{Event, Simulation};
-use tiebeam_core::proposal::{Body, Cancel};
+use tiebeam_core::raft_proposal::{Body, Cancel};
 
 /// Number of successive entries for the commit check. With a single entry, a well-timed heartbeat
 /// could hide a bug.

@@ -11,13 +11,13 @@
 use super::manifest::{RECORDS_MAX, Range, RangeRequest};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tiebeam_core::tree::Hash;
-use tiebeam_core::{State, snapshot};
+use tiebeam_core::config_tree::Hash;
+use tiebeam_core::{State, state_snapshot};
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_replica::compaction::DurableRange;
-use tiebeam_replica::env::mem::MemDisk;
-use tiebeam_replica::env::{Disk, DiskError, FileId, OpenMode};
+use tiebeam_replica::io_traits::memory_disk::MemDisk;
+use tiebeam_replica::io_traits::{Disk, DiskError, FileId, OpenMode};
 
 /// The folder of all extents.
 pub(super) const FOLDER: &str = "history";
@@ -73,7 +73,7 @@ impl DecodeCache {
         if let Some((_, state)) = states.iter().find(|(of, _)| *of == *body) {
             return Ok(state.clone());
         }
-        let state = snapshot::decode(body).map_err(|error| format!("{error:?}"))?;
+        let state = state_snapshot::decode(body).map_err(|error| format!("{error:?}"))?;
         states.push_back((body.to_vec(), state.clone()));
         if states.len() > STATES_MAX {
             states.pop_front();
@@ -193,7 +193,7 @@ impl Archive {
         disk.sync_folder(FOLDER).map_err(OpenError::Disk)?;
         for index_before in files(&disk) {
             let path = extent_path(Head { index: index_before, ..Head::EMPTY });
-            let bytes = disk.content(&path).unwrap_or_default();
+            let bytes = disk.file_content(&path).unwrap_or_default();
             // An extent that starts after the head was left by an interrupted snapshot install.
             let extent = (index_before <= head.index)
                 .then(|| Extent::read(&bytes, index_before, head.index, &library))
@@ -443,7 +443,7 @@ pub(super) fn read_all(disk: &MemDisk) -> (Vec<HashedRecord>, Head) {
     let (mut records, mut at) = (Vec::new(), Head::EMPTY);
     for index_before in files(disk) {
         let path = extent_path(Head { index: index_before, ..Head::EMPTY });
-        let bytes = disk.content(&path).unwrap_or_default();
+        let bytes = disk.file_content(&path).unwrap_or_default();
         match Extent::read(&bytes, index_before, u64::MAX, &library) {
             Some(extent) if extent.before == at => {
                 at = extent.end;

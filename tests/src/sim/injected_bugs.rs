@@ -8,8 +8,8 @@ use super::clients::USERS;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_executor::fault_injection::{FaultInjector, SkippableStep};
-use tiebeam_executor::submit::AdmittedCall;
-use tiebeam_replica::membership::Change;
+use tiebeam_executor::job_admission::AdmittedCall;
+use tiebeam_replica::membership::RaftMemberChange;
 
 /// A deliberately injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub enum InjectedBug {
 pub struct InjectedFaults(pub Option<InjectedBug>);
 
 impl FaultInjector for InjectedFaults {
-    fn skips(&self, step: SkippableStep) -> bool {
+    fn should_skip_step(&self, step: SkippableStep) -> bool {
         self.0.and_then(InjectedBug::step) == Some(step)
     }
 }
@@ -172,8 +172,8 @@ impl InjectedBug {
 }
 
 /// Whether the injected bug makes raft keep counting the member that this change removes.
-pub(super) fn counts_removed(plant: Option<InjectedBug>, change: Change) -> bool {
-    plant == Some(InjectedBug::CountRemoved) && matches!(change, Change::Remove(_))
+pub(super) fn counts_removed(plant: Option<InjectedBug>, change: RaftMemberChange) -> bool {
+    plant == Some(InjectedBug::CountRemoved) && matches!(change, RaftMemberChange::Remove(_))
 }
 
 /// The job that another user made under the request id of this call.

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::compaction::DurableRange;
-use tiebeam_replica::env::Rng;
-use tiebeam_replica::env::mem::{CrashMode, MemDisk};
+use tiebeam_replica::io_traits::Rng;
+use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::node::Halt as Stopped;
-use tiebeam_replica::{Envelope, Input, Role, RoleReport};
+use tiebeam_replica::raft_node::HaltReason as Stopped;
+use tiebeam_replica::{Input, OutgoingRaftMessage, Role, RoleReport};
 
 /// Time between two syncs of the history, at least, in microseconds.
 const SYNC_EVERY_US: u64 = 10_000;
@@ -206,12 +206,12 @@ impl Simulation {
         let machine = &mut self.machines[at];
         if writes && !std::mem::replace(&mut machine.writing, true) {
             let write_us = machine.write_us;
-            let delay = write_us / 2 + self.rng.below(write_us);
+            let delay = write_us / 2 + self.rng.random_below(write_us);
             self.schedule_local(at, delay, Event::Write);
         }
         let machine = &mut self.machines[at];
         if entries && !std::mem::replace(&mut machine.applying, true) {
-            let delay = 20 + self.rng.below(300);
+            let delay = 20 + self.rng.random_below(300);
             self.schedule_local(at, delay, Event::Apply);
         }
     }
@@ -252,16 +252,16 @@ impl Simulation {
     }
 
     /// Sends raft's messages; one with a snapshot goes as an offer.
-    fn send_all(&mut self, at: usize, envelopes: Vec<Envelope>) {
+    fn send_all(&mut self, at: usize, envelopes: Vec<OutgoingRaftMessage>) {
         if envelopes.is_empty() || self.crash_point(at, "send.before").is_err() {
             return;
         }
         for envelope in envelopes {
             let bytes = envelope.encode();
-            let raft = envelope.to();
+            let raft = envelope.recipient_id();
             let to = self.machines.iter().position(|machine| machine.identity.raft == raft);
             let Some(to) = to else { continue };
-            if envelope.snapshot_index().is_some() {
+            if envelope.offered_snapshot_index().is_some() {
                 self.offer(at, to, bytes);
             } else {
                 self.send(at, to, Frame::Raft(bytes));
@@ -451,7 +451,7 @@ impl Simulation {
         }
         let drawn = self.phase == Phase::Load && !self.settings.scripted && self.rng.one_in(8);
         if drawn && !self.machines[at].lost {
-            self.machines[at].disk.crash_after(self.rng.below(40));
+            self.machines[at].disk.crash_after_mutations(self.rng.random_below(40));
         }
         let (nonce, clock_us) = (self.rng.next_u64(), self.clock_us(at));
         let machine = &mut self.machines[at];
@@ -471,7 +471,7 @@ impl Simulation {
                 if self.machines.len() == 1 {
                     invariants::acknowledged_entries_are_there(&self.ledger, last)?;
                 }
-                let tick = self.rng.below(self.settings.pace.tick_us);
+                let tick = self.rng.random_below(self.settings.pace.tick_us);
                 self.schedule_local(at, tick, Event::Tick);
                 self.schedule_local(at, 2 * SYNC_EVERY_US, Event::SyncHistory);
                 self.schedule_local(at, 1_000, Event::Look);
@@ -482,7 +482,7 @@ impl Simulation {
             Err(why) if machine.disk.crashed_at().is_some() || is_disk_error(&why) => {
                 self.trace_node(at, || format!("could not start: {why}"));
                 let stop = CrashMode::Random(self.rng.next_u64());
-                self.machines[at].disk.restart(stop);
+                self.machines[at].disk.crash_and_restart(stop);
                 self.machines[at].life += 1;
                 self.schedule(1_000, Event::Restart(at));
                 Ok(())
@@ -514,7 +514,7 @@ impl Simulation {
         machine.promised = process.promised;
         if let Some(group) = written? {
             self.machines[at].written = true;
-            let delay = 5 + self.rng.below(100);
+            let delay = 5 + self.rng.random_below(100);
             self.schedule_local(at, delay, Event::Persisted(group));
         }
         self.drive_replica(at);
@@ -564,7 +564,7 @@ impl Simulation {
         let Some(process) = &mut machine.process else { return };
         if !std::mem::replace(&mut machine.saving, true) {
             let (state, membership) = process.state_to_save();
-            let delay = 100 + self.rng.below(20_000);
+            let delay = 100 + self.rng.random_below(20_000);
             self.schedule_local(at, delay, Event::Snapshot(state, membership));
         }
     }
@@ -590,7 +590,7 @@ impl Simulation {
     }
 
     pub(super) fn sync_history(&mut self, at: usize) -> Result<(), Halt> {
-        let delay = SYNC_EVERY_US + self.rng.below(4 * SYNC_EVERY_US);
+        let delay = SYNC_EVERY_US + self.rng.random_below(4 * SYNC_EVERY_US);
         self.schedule_local(at, delay, Event::SyncHistory);
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         process.sync_history()?;

@@ -15,12 +15,12 @@ use super::pipeline::TicketOwner;
 use super::process::{self, Halt, Process};
 use super::simulation::{Event, Phase, Simulation};
 use tiebeam_core::State;
-use tiebeam_core::member::{MemberChange, MemberStep};
-use tiebeam_core::proposal::Body;
+use tiebeam_core::membership::{MemberChange, MemberStep};
+use tiebeam_core::raft_proposal::Body;
 use tiebeam_replica::Input;
-use tiebeam_replica::env::Rng;
-use tiebeam_replica::env::mem::{CrashMode, MemDisk};
-use tiebeam_replica::membership::Change;
+use tiebeam_replica::io_traits::Rng;
+use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
+use tiebeam_replica::membership::RaftMemberChange;
 
 /// Polling interval of a membership change, in microseconds.
 const POLL_INTERVAL_US: u64 = 150_000;
@@ -52,7 +52,7 @@ impl MembershipOp {
 enum Step {
     Nothing,
     HandOver,
-    Propose(Change, MemberChange),
+    Propose(RaftMemberChange, MemberChange),
     Boot,
     Joined(u64),
     Done,
@@ -142,7 +142,7 @@ impl Simulation {
         if fitting.is_empty() {
             return false;
         }
-        let at = fitting[self.rng.below(fitting.len() as u64) as usize];
+        let at = fitting[self.rng.random_below(fitting.len() as u64) as usize];
         if grows {
             self.counts.count_fault("member joins");
             self.wipe(at, "it is made new");
@@ -247,17 +247,20 @@ impl Simulation {
             self.machines[at].identity.raft = raft_id;
             let key_hash = "0".repeat(64);
             let wanted = MemberChange::Add { node, raft_id, key_hash };
-            return Step::Propose(Change::AddLearner(raft_id), wanted);
+            return Step::Propose(RaftMemberChange::AddLearner(raft_id), wanted);
         };
         if member.raft_id != raft_id {
             return Step::Nothing;
         }
         if machine.lost && !member.joining {
-            return Step::Propose(Change::Remove(raft_id), MemberChange::Remove { node, raft_id });
+            return Step::Propose(
+                RaftMemberChange::Remove(raft_id),
+                MemberChange::Remove { node, raft_id },
+            );
         }
         let promote = MemberChange::Promote { node, raft_id };
         if self.settings.plant == Some(InjectedBug::SeatUnready) && !member.voter {
-            return Step::Propose(Change::AddVoter(raft_id), promote);
+            return Step::Propose(RaftMemberChange::AddVoter(raft_id), promote);
         }
         if machine.lost {
             return if knows(raft_id) { Step::Boot } else { Step::Nothing };
@@ -271,7 +274,7 @@ impl Simulation {
         let near = applied_state.applied.saturating_sub(MAX_LAG);
         let caught_up = |one: &Process| !one.archive.has_gap() && one.applied_state.applied >= near;
         match machine.process.as_ref().is_some_and(caught_up) {
-            true => Step::Propose(Change::AddVoter(raft_id), promote),
+            true => Step::Propose(RaftMemberChange::AddVoter(raft_id), promote),
             false => Step::Nothing,
         }
     }
@@ -290,9 +293,9 @@ impl Simulation {
         }
         if member.voter && steps_down {
             let wanted = MemberChange::Demote { node, raft_id };
-            return Step::Propose(Change::AddLearner(raft_id), wanted);
+            return Step::Propose(RaftMemberChange::AddLearner(raft_id), wanted);
         }
-        Step::Propose(Change::Remove(raft_id), MemberChange::Remove { node, raft_id })
+        Step::Propose(RaftMemberChange::Remove(raft_id), MemberChange::Remove { node, raft_id })
     }
 
     /// Whether a majority of the voters that stay without this one answers the master.
@@ -313,7 +316,7 @@ impl Simulation {
         let machine: &mut Machine = &mut self.machines[at];
         machine.disk = MemDisk::new();
         if self.phase == Phase::Load && !self.settings.scripted && self.rng.one_in(8) {
-            machine.disk.crash_after(self.rng.below(40));
+            machine.disk.crash_after_mutations(self.rng.random_below(40));
         }
         let made = history::begin_at(&machine.disk, process::chain_head(&state))
             .map_err(|error| error.to_string())

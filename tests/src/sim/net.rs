@@ -5,9 +5,9 @@
 
 use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
 use std::collections::BTreeMap;
-use tiebeam_core::proposal::CommandEnded;
+use tiebeam_core::raft_proposal::CommandEnded;
 use tiebeam_replica::compaction::DurableRange;
-use tiebeam_replica::env::mem::SeededRng;
+use tiebeam_replica::io_traits::memory_disk::SeededRng;
 
 /// Something that one node sends another.
 #[derive(Clone, Debug)]
@@ -140,9 +140,11 @@ impl Net {
         rng: &mut SeededRng,
     ) -> Vec<u64> {
         let link = self.links.get(&(from, to)).copied().unwrap_or_default();
-        let (lost, doubled) = (rng.below(1_000) < self.loss, rng.below(1_000) < self.doubling);
-        let mut moment =
-            || now_us.max(link.clogged_until_us) + MIN_LATENCY_US + rng.below(self.spread_us);
+        let (lost, doubled) =
+            (rng.random_below(1_000) < self.loss, rng.random_below(1_000) < self.doubling);
+        let mut moment = || {
+            now_us.max(link.clogged_until_us) + MIN_LATENCY_US + rng.random_below(self.spread_us)
+        };
         let moments = [moment(), moment()];
         if link.cut || lost {
             self.traffic.lost += 1;

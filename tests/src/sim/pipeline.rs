@@ -19,11 +19,11 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::declaration::Params;
-use tiebeam_core::proposal::{Body, Plan, Submission, Write};
-use tiebeam_core::validate_call::Kwargs;
-use tiebeam_executor::commit_wait::{CommitWait, change_index};
-use tiebeam_executor::submit::{
+use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::raft_proposal::{Body, Plan, Submission, Write};
+use tiebeam_executor::commit_wait::{CommitWait, uncommitted_change_index};
+use tiebeam_executor::job_admission::{
     self, AdmissionError, AdmittedCall, CallContext, PlanAttempts, RetryDecision, StartedJob,
     SubmitOutcome,
 };
@@ -187,7 +187,8 @@ impl Simulation {
         };
         let digest = |call: &Value| canonical::hex(&canonical::digest(call)[..16]);
         let others = (tiebeam_jobs::declared_rights, digest, self.injected_faults());
-        let admitted = submit::admit(&view, &job.declaration, caller, kwargs, others);
+        let admitted =
+            job_admission::admit_job_call(&view, &job.declaration, caller, kwargs, others);
         let admitted = admitted.map_err(|declined| match declined {
             AdmissionError::Malformed(error) => error,
             AdmissionError::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
@@ -209,7 +210,7 @@ impl Simulation {
     fn step_soon(&mut self, at: usize, call: u64) {
         // Now and then a step waits long: its worker is busy.
         let most_us = if self.rng.one_in(8) { 30_000 } else { 200 };
-        let delay = 20 + self.rng.below(most_us);
+        let delay = 20 + self.rng.random_below(most_us);
         self.schedule_local(at, delay, Event::Call(call));
     }
 
@@ -280,7 +281,7 @@ impl Simulation {
     /// The one-entry path if it can be taken; else the long one.
     fn reserve(&mut self, at: usize, number: u64, call: &mut Call) {
         let Some(process) = &mut self.machines[at].process else { return };
-        if !call.admitted.try_reserve_once(&call.view, &mut process.inflight_locks) {
+        if !call.admitted.try_reserve_single_entry(&call.view, &mut process.inflight_locks) {
             return self.queue(at, number, call);
         }
         call.reserved = true;
@@ -303,12 +304,15 @@ impl Simulation {
 
     fn plan_once(&mut self, at: usize, number: u64, call: &mut Call) {
         let scheduled = self.wall_clock(at);
-        let conflict = call.attempts.conflict_plan(call.view.revision);
+        let conflict = call.attempts.replans_exhausted_result(call.view.revision);
         let plan = conflict.unwrap_or_else(|| self.plan_single_entry(at, call, call.view.clone()));
         let submission = self.submission(at, call, None);
         call.step = Step::Asked;
-        let entry =
-            call.admitted.run_once_entry(submission, plan, (scheduled, self.wall_clock(at)));
+        let entry = call.admitted.build_single_entry_job(
+            submission,
+            plan,
+            (scheduled, self.wall_clock(at)),
+        );
         self.propose(at, TicketOwner::Call(number), Body::RunOnce(Box::new(entry)));
     }
 
@@ -320,7 +324,7 @@ impl Simulation {
         let Ok(shown) = call.admitted.redacted_params(&call.view, commit);
         let term = machine.process.as_ref().map_or(0, |process| process.role.term);
         let master = (machine.identity.node, term);
-        call.admitted.submission(&call.view, master, shown, inputs)
+        call.admitted.build_submission(&call.view, master, shown, inputs)
     }
 
     /// Plans a job that is done in one entry.
@@ -427,11 +431,11 @@ impl Simulation {
             }
             TicketResult::Applied(index, answer) => (index, answer),
         };
-        match submit::submit_outcome(answer) {
+        match job_admission::to_submit_outcome(answer) {
             SubmitOutcome::Stale => {
                 let Some(process) = &self.machines[at].process else { return Ok(()) };
                 call.view = process.applied_state.clone();
-                match call.attempts.on_stale(&call.view, &call.admitted.locks) {
+                match call.attempts.decide_retry_after_conflict(&call.view, &call.admitted.locks) {
                     RetryDecision::Queue => self.queue(at, number, &mut call),
                     RetryDecision::Replan => {
                         call.step = Step::Plan;
@@ -515,7 +519,7 @@ impl Simulation {
             Some(job) => job.record.clone(),
             None => process.archive.jobs.get(id)?.clone(),
         };
-        let Some(index) = change_index(&process.applied_state, id) else {
+        let Some(index) = uncommitted_change_index(&process.applied_state, id) else {
             return Some(Reply::Done(record));
         };
         let wait = CommitWait::begin(&process.applied_state, process.leadership(), index, now_us);

@@ -17,19 +17,19 @@ use super::manifest::Manifest;
 pub(super) use super::queues::{BatchOutput, Halt, Identity, RoundOutput, TicketResult};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use tiebeam_core::effect::{ApplyResult, Effect};
-use tiebeam_core::member::RaftId;
-use tiebeam_core::proposal::{Body, Header, Proposal};
-use tiebeam_core::{State, snapshot as state_bytes};
+use tiebeam_core::apply_effects::{ApplyResult, Effect};
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::raft_proposal::{Body, Header, Proposal};
+use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_executor::Leadership;
-use tiebeam_executor::submit::InflightLocks;
+use tiebeam_executor::job_admission::InflightLocks;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::time::Time;
-use tiebeam_replica::compaction::{Compaction, DurableRange, SnapshotPosition};
-use tiebeam_replica::env::mem::{MemDisk, SeededRng};
-use tiebeam_replica::env::{Disk, DiskError};
-use tiebeam_replica::log::{Log, LogError};
-use tiebeam_replica::membership::{Change, Membership};
+use tiebeam_replica::compaction::{CompactionPlanner, DurableRange, SnapshotPosition};
+use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
+use tiebeam_replica::io_traits::{Disk, DiskError};
+use tiebeam_replica::membership::{Membership, RaftMemberChange};
+use tiebeam_replica::raft_log::{Log, LogError};
 use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
@@ -87,7 +87,7 @@ pub(super) struct Process {
     /// The log index that would survive a crash at this moment.
     pub(super) promised: u64,
     /// Decides which log prefix may be dropped.
-    pub(super) prefix: Compaction,
+    pub(super) prefix: CompactionPlanner,
     /// The newest record of the last dropped prefix, pending an invariant check.
     pub(super) dropped: Option<u64>,
     replay_to: u64,
@@ -117,11 +117,11 @@ impl Process {
                 format!("the history has {whole} whole records of {needed}")
             }
         })?;
-        let last = found.log.last().index;
+        let last = found.log.last_position().index;
         let membership = found.start.snapshot.membership.clone();
         let mark = found.start.snapshot.position;
         let place = SnapshotPosition { index: mark.index, record: state.chain.index };
-        let prefix = Compaction::new(identity.raft, found.start.floor.index, place);
+        let prefix = CompactionPlanner::new(identity.raft, found.start.floor.index, place);
         let mut settings = NodeSettings::new(identity.raft, nonce);
         if identity.plant == Some(InjectedBug::KeepHangingMaster) {
             settings.stall_ticks = u64::MAX;
@@ -166,7 +166,7 @@ impl Process {
 
     /// Last index in the log.
     pub(super) fn last_index(&self) -> u64 {
-        self.log.last().index
+        self.log.last_position().index
     }
 
     /// The members as far as entries are applied.
@@ -191,7 +191,7 @@ impl Process {
 
     /// Hands an input to the node; what follows comes with the next [`Process::drain_outputs`].
     pub(super) fn receive(&mut self, input: Input) {
-        self.node.receive(input);
+        self.node.receive_input(input);
     }
 
     /// Makes the node unelectable while its history has a gap, and transfers leadership if it
@@ -239,7 +239,7 @@ impl Process {
     pub(super) fn propose_member(
         &mut self,
         ticket: u64,
-        (change, body): (Change, Body),
+        (change, body): (RaftMemberChange, Body),
         clock: (u64, Time),
     ) {
         let context = self.encode_proposal(body, clock).into();
@@ -257,7 +257,7 @@ impl Process {
         loop {
             if self.node.accepts_proposals() {
                 for proposal in std::mem::take(&mut self.gathered) {
-                    self.node.receive(proposal);
+                    self.node.receive_input(proposal);
                 }
             }
             let outputs = self.node.ready();

@@ -3,9 +3,9 @@
 use super::history::DecodeCache;
 use super::injected_bugs::InjectedBug;
 use super::invariants::Violation;
-use tiebeam_core::effect::ApplyResult;
-use tiebeam_replica::node::Halt as Stopped;
-use tiebeam_replica::{Envelope, RoleReport};
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_replica::raft_node::HaltReason as Stopped;
+use tiebeam_replica::{OutgoingRaftMessage, RoleReport};
 
 /// The reason why a process stops.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(super) enum TicketResult {
 #[derive(Default)]
 pub(super) struct RoundOutput {
     pub(super) told: Vec<(u64, TicketResult)>,
-    pub(super) sent: Vec<Envelope>,
+    pub(super) sent: Vec<OutgoingRaftMessage>,
     /// Groups that an injected bug reports as durable before they are written.
     pub(super) believed: Vec<u64>,
     pub(super) halted: Option<Stopped>,

@@ -13,11 +13,11 @@ use super::world::{self, LiveJobContext, PlanOutcome, RequestTimes, RequiredEntr
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use tiebeam_core::declaration::Params;
-use tiebeam_core::proposal::{Body, Intent, Plan, RecordedValue};
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::raft_proposal::{Body, Intent, Plan, RecordedValue};
 use tiebeam_core::{Job, State};
-use tiebeam_executor::command::{self, CommandRefusal, IntentOutcome};
-use tiebeam_executor::job_runner::{self, ClockReading, JobDriver, RunAction};
+use tiebeam_executor::job_function_driver::{self, ClockReading, JobDriver, RunAction};
+use tiebeam_executor::node_command_steps::{self, CommandRefusal, IntentOutcome};
 use tiebeam_executor::scheduler::{
     NextWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerInput,
 };
@@ -80,7 +80,7 @@ impl Simulation {
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.due = false;
         let scheduler = conducting.scheduler.get_or_insert_with(|| Scheduler::new(planted));
-        let round = scheduler.step(input, &heard);
+        let round = scheduler.next_actions(input, &heard);
         conducting.acts = round.actions.into();
         if let NextWakeup::After(us) = round.wakeup {
             conducting.rests_until_us = self.now_us + us;
@@ -153,7 +153,7 @@ impl Simulation {
             asked: RequestTimes::default(),
         };
         self.machines[at].pipeline.running.insert(sequence, running);
-        let delay = 50 + self.rng.below(1_000);
+        let delay = 50 + self.rng.random_below(1_000);
         self.schedule_local(at, delay, Event::Run(sequence));
     }
 
@@ -192,9 +192,9 @@ impl Simulation {
             return Ok(());
         }
         let end = running.end.clone();
-        let stopping = running.run.is_stopping(&applied_state, now_us);
+        let stopping = running.run.check_stop_requested(&applied_state, now_us);
         let given_up = stopping && now_us >= running.run.next_deadline_us();
-        let conflict = running.run.conflict_plan();
+        let conflict = running.run.replans_exhausted_result();
         self.crash_point(at, "run.before")?;
         let (plan, finished) = match (end, conflict) {
             (Some(end), _) => end,
@@ -204,13 +204,16 @@ impl Simulation {
                     let Some(running) = self.machines[at].pipeline.running.get(&sequence) else {
                         return Ok(());
                     };
-                    (running.run.final_plan(&applied_state, now_us, *plan), self.wall_clock(at))
+                    (
+                        running.run.final_job_result(&applied_state, now_us, *plan),
+                        self.wall_clock(at),
+                    )
                 }
                 PlanOutcome::Waits(_) if given_up => {
                     let Some(running) = self.machines[at].pipeline.running.get(&sequence) else {
                         return Ok(());
                     };
-                    (running.run.abandoned_plan(&applied_state), self.wall_clock(at))
+                    (running.run.abandoned_job_result(&applied_state), self.wall_clock(at))
                 }
                 PlanOutcome::Waits(wanted) => {
                     self.suspend_job(at, sequence, wanted);
@@ -228,7 +231,7 @@ impl Simulation {
         let leadership = machine.process.as_ref().map(Process::leadership).unwrap_or_default();
         let Some(running) = machine.pipeline.running.get_mut(&sequence) else { return };
         running.end = Some((plan.clone(), finished));
-        match running.run.finish(leadership, plan, finished) {
+        match running.run.build_finish_proposal(leadership, plan, finished) {
             Some(finish) => {
                 running.proposes = true;
                 self.propose(at, TicketOwner::Runner(sequence), Body::Finish(Box::new(finish)));
@@ -244,7 +247,7 @@ impl Simulation {
         let Some(running) = self.machines[at].pipeline.running.get(&sequence) else {
             return ended(0, "it does not run");
         };
-        let (job, view): (&Arc<Job>, _) = (running.run.job(), running.run.view().clone());
+        let (job, view): (&Arc<Job>, _) = (running.run.job(), running.run.visible_state().clone());
         let inputs = job.inputs.as_deref().unwrap_or_default();
         let opened = world::open(inputs).unwrap_or_else(|| inputs.as_bytes().to_vec());
         let params = serde_json::from_slice::<Params>(&opened);
@@ -269,8 +272,11 @@ impl Simulation {
     /// Members that do not answer this master. A job that is to stop waits for nobody.
     fn offline(&self, at: usize, job: u64) -> BTreeSet<u32> {
         let Some(applied_state) = self.machines[at].applied_state() else { return BTreeSet::new() };
-        if job_runner::should_stop(applied_state, job, self.read_clocks(at, applied_state).clock_us)
-        {
+        if job_function_driver::should_stop_commands(
+            applied_state,
+            job,
+            self.read_clocks(at, applied_state).clock_us,
+        ) {
             return BTreeSet::new();
         }
         let away = |node: &&u32| {
@@ -333,7 +339,7 @@ impl Simulation {
     ) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
-        let next = command::after_intent(
+        let next = node_command_steps::handle_intent_outcome(
             &process.applied_state,
             sequence,
             proposal_outcome(response),
@@ -375,7 +381,7 @@ impl Simulation {
     pub(super) fn command_reported(
         &mut self,
         at: usize,
-        ended: tiebeam_core::proposal::CommandEnded,
+        ended: tiebeam_core::raft_proposal::CommandEnded,
     ) {
         if self.machines[at].process.as_ref().is_some_and(Process::is_master) {
             self.propose(at, TicketOwner::Agent, Body::CommandEnded(Box::new(ended)));
@@ -385,10 +391,12 @@ impl Simulation {
 }
 
 /// Converts a ticket result to the executor's type.
-fn proposal_outcome(response: &TicketResult) -> job_runner::ProposalOutcome<'_> {
+fn proposal_outcome(response: &TicketResult) -> job_function_driver::ProposalOutcome<'_> {
     match response {
-        TicketResult::Applied(_, answer) => job_runner::ProposalOutcome::Applied(answer),
-        TicketResult::Refused => job_runner::ProposalOutcome::NotMaster,
-        TicketResult::Unknown | TicketResult::Readable(_) => job_runner::ProposalOutcome::Unknown,
+        TicketResult::Applied(_, answer) => job_function_driver::ProposalOutcome::Applied(answer),
+        TicketResult::Refused => job_function_driver::ProposalOutcome::NotMaster,
+        TicketResult::Unknown | TicketResult::Readable(_) => {
+            job_function_driver::ProposalOutcome::Unknown
+        }
     }
 }

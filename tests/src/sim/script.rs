@@ -35,12 +35,12 @@ use super::{Pace, Settings};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::Path;
-use tiebeam_core::job::parse_job_id;
-use tiebeam_core::proposal::{Body, Cancel};
+use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::raft_proposal::{Body, Cancel};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::Input;
-use tiebeam_replica::env::mem::{CrashMode, MemDisk};
+use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
 
 /// Timeout of a script's waits, in microseconds.
 const PATIENCE_US: u64 = 120_000_000;
@@ -209,12 +209,12 @@ impl ScriptRunner {
             }
             ("stop", ["at", point, nth @ ..]) => {
                 let nth = nth.first().map_or(Ok(0), |nth| number(nth))?;
-                simulation.machines[at].disk.crash_at(point, nth);
+                simulation.machines[at].disk.arm_crash_point(point, nth);
             }
             ("slow", [ms]) => simulation.machines[at].write_us = 1_000 * number(ms)?,
             ("failing", []) => simulation.machines[at].disk.fail_sync_after(0),
-            ("full", []) => simulation.machines[at].disk.limit_bytes(Some(0)),
-            ("roomy", []) => simulation.machines[at].disk.limit_bytes(None),
+            ("full", []) => simulation.machines[at].disk.set_capacity(Some(0)),
+            ("roomy", []) => simulation.machines[at].disk.set_capacity(None),
             ("rot", [folder]) => self.flip_bit(at, folder)?,
             ("clock", [years]) => {
                 let year_us = 365 * 24 * 3_600_000_000;
@@ -230,7 +230,7 @@ impl ScriptRunner {
     fn flip_bit(&mut self, at: usize, folder: &str) -> Result<(), String> {
         let machine = &mut self.simulation.machines[at];
         let used = |path: &String| {
-            let bytes = machine.disk.content(path).unwrap_or_default();
+            let bytes = machine.disk.file_content(path).unwrap_or_default();
             bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64
         };
         let inside = |path: &String| path.starts_with(folder);
@@ -367,8 +367,9 @@ impl ScriptRunner {
     fn show(&self, path: &str) -> Result<Vec<String>, String> {
         let path = Path::parse(path).map_err(|error| error.to_string())?;
         let of = |machine: &super::machine::Machine| {
-            let value =
-                machine.applied_state().map(|applied_state| applied_state.config.value(&path));
+            let value = machine
+                .applied_state()
+                .map(|applied_state| applied_state.config.redacted_value(&path));
             let text = match value {
                 None => "down".to_owned(),
                 Some(None) => "nothing".to_owned(),

@@ -9,19 +9,19 @@ use super::process::Halt;
 use super::simulation::{Event, Simulation};
 use super::world;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::job::Command;
+use tiebeam_core::live_job::Command;
+use tiebeam_executor::command_journal::{self, JournalStatus};
 use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState, JournalEndLine};
-use tiebeam_executor::journal::{self, JournalStatus};
 use tiebeam_jobs::CommandRequest;
-use tiebeam_replica::env::mem::MemDisk;
-use tiebeam_replica::env::{Disk, DiskError, OpenMode};
+use tiebeam_replica::io_traits::memory_disk::MemDisk;
+use tiebeam_replica::io_traits::{Disk, DiskError, OpenMode};
 
 /// The folder of the journals.
 const FOLDER: &str = "journal";
 
 /// A line of a journal; a shim is named by the boot that it lives in.
-pub(super) type Line = journal::JournalLine<u64>;
-type ParsedJournal = journal::JournalSummary<u64>;
+pub(super) type Line = command_journal::JournalLine<u64>;
+type ParsedJournal = command_journal::JournalSummary<u64>;
 
 /// The shims of a machine.
 #[derive(Default)]
@@ -66,19 +66,19 @@ fn journal_path((job, key): &CommandId) -> String {
 
 /// Reads a command's journal.
 pub(super) fn read(disk: &MemDisk, name: &CommandId) -> ParsedJournal {
-    ParsedJournal::parse(&disk.content(&journal_path(name)).unwrap_or_default()).0
+    ParsedJournal::parse(&disk.file_content(&journal_path(name)).unwrap_or_default()).0
 }
 
 /// Adds a line to a journal, durably; a torn tail is cut first.
 fn append(disk: &mut MemDisk, path: &str, line: &Line) -> Result<(), DiskError> {
     disk.create_folder(FOLDER)?;
-    let (_, intact) = ParsedJournal::parse(&disk.content(path).unwrap_or_default());
+    let (_, intact) = ParsedJournal::parse(&disk.file_content(path).unwrap_or_default());
     let file = match disk.open(path, OpenMode::Write) {
         Err(DiskError::NotFound { .. }) => disk.open(path, OpenMode::Create)?,
         opened => opened?,
     };
     disk.set_len(file, intact)?;
-    disk.write_at(file, intact, &journal::encode(line).unwrap_or_default())?;
+    disk.write_at(file, intact, &command_journal::encode_journal_line(line).unwrap_or_default())?;
     disk.sync(file)?;
     disk.close(file);
     disk.sync_folder(FOLDER)
@@ -87,8 +87,8 @@ fn append(disk: &mut MemDisk, path: &str, line: &Line) -> Result<(), DiskError> 
 /// Voids the attempts that no shim has taken over.
 pub(super) fn void_orphans(disk: &mut MemDisk) -> Result<(), DiskError> {
     for path in disk.paths().into_iter().filter(|path| path.starts_with(FOLDER)) {
-        let summary = ParsedJournal::parse(&disk.content(&path).unwrap_or_default()).0;
-        if let Some(nonce) = summary.orphaned_attempt() {
+        let summary = ParsedJournal::parse(&disk.file_content(&path).unwrap_or_default()).0;
+        if let Some(nonce) = summary.orphaned_attempt_nonce() {
             let why = "the daemon ended before the shim began".to_owned();
             append(disk, &path, &Line::Void { nonce: nonce.to_owned(), why })?;
         }
@@ -149,7 +149,7 @@ impl Simulation {
             self.machines[at].applied_state().map_or(0, |applied_state| applied_state.applied);
         let shim = Shim { nonce, command, ordered_at, ends_us: None, end: None };
         self.machines[at].programs.shims.shims.insert(name.clone(), shim);
-        let delay = 50 + self.rng.below(500);
+        let delay = 50 + self.rng.random_below(500);
         self.schedule_on(at, delay, Event::ShimBegins(name.clone()));
     }
 
@@ -165,7 +165,7 @@ impl Simulation {
         self.schedule_local(at, 1, Event::PollCommands);
         let machine = &mut self.machines[at];
         let line = Line::Running { nonce: nonce.clone(), shim: boot, cgroup: None, at_us: 0 };
-        let begins = read(&machine.disk, name).may_begin(&nonce, &planted)
+        let begins = read(&machine.disk, name).can_start_program(&nonce, &planted)
             && append(&mut machine.disk, &journal_path(name), &line).is_ok();
         let shims = &mut machine.programs.shims;
         if !begins {
@@ -192,7 +192,7 @@ impl Simulation {
     /// Asks a program to end.
     pub(super) fn stop_program(&mut self, at: usize, name: &CommandId) {
         let machine = &mut self.machines[at];
-        if !read(&machine.disk, name).may_stop() {
+        if !read(&machine.disk, name).has_active_attempt() {
             return;
         }
         let shims = &mut machine.programs.shims;
@@ -254,7 +254,7 @@ fn command_end(end: &JournalEndLine) -> CommandEnd {
     CommandEnd {
         status: end.status,
         evidence: end.evidence.clone(),
-        ..CommandEnd::without_run(end.result, String::new())
+        ..CommandEnd::without_run_details(end.result, String::new())
     }
 }
 

@@ -18,14 +18,14 @@ use super::{Settings, Summary};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::genesis::Genesis;
-use tiebeam_core::member::RaftId;
-use tiebeam_core::state::Member;
+use tiebeam_core::initial_state::Genesis;
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::replicated_state::Member;
 use tiebeam_executor::command_result::CommandResult;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::Input;
-use tiebeam_replica::env::Rng;
-use tiebeam_replica::env::mem::{CrashMode, MemDisk, SeededRng};
+use tiebeam_replica::io_traits::Rng;
+use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
 use tiebeam_replica::membership::Membership;
 
 /// 2026-11-20, the wall clock at the beginning.
@@ -173,13 +173,13 @@ fn genesis(nodes: u32, most: u32) -> Result<State, String> {
         admin_hash: "$argon2id$v=19$m=8,t=1,p=1$c2ltdWxhdGlvbg$YWRtaW4".to_owned(),
         wall: Time(WALL_BEGIN_US),
     };
-    let mut state = State::genesis(&genesis).map_err(|error| error.to_string())?;
+    let mut state = State::from_genesis(&genesis).map_err(|error| error.to_string())?;
     for node in FIRST_NODE + 1..FIRST_NODE + most {
         let mut other = Genesis { node: of(node), ..genesis.clone() };
         other.raft_id = RaftId::new(node, 1).0;
-        let other = State::genesis(&other).map_err(|error| error.to_string())?;
+        let other = State::from_genesis(&other).map_err(|error| error.to_string())?;
         let at = State::node_path(node);
-        let entry = other.config.value(&at).unwrap_or_default();
+        let entry = other.config.redacted_value(&at).unwrap_or_default();
         state.config = state.config.set(&at, &entry, 1).map_err(|error| error.to_string())?;
         if node < FIRST_NODE + nodes {
             state.members.insert(node, member(node));
@@ -287,7 +287,7 @@ impl Simulation {
             self.schedule(0, Event::Restart(at));
         }
         for client in 0..self.clients.len() {
-            let delay = 5_000 + self.rng.below(5_000);
+            let delay = 5_000 + self.rng.random_below(5_000);
             self.schedule(delay, Event::Client(client));
         }
     }
@@ -365,7 +365,7 @@ impl Simulation {
             // The process stays reachable for a moment, and must not acknowledge anything in that
             // time.
             self.drive_replica(at);
-            let delay = 500 + self.rng.below(5_000);
+            let delay = 500 + self.rng.random_below(5_000);
             self.schedule_local(at, delay, Event::Exit(why));
         }
         Ok(())
@@ -393,7 +393,7 @@ impl Simulation {
             Event::Cut(links, lasts) if self.phase == Phase::Load => self.cut(links, lasts),
             Event::Mend(links) => self.restore_links(links),
             Event::Clear => self.net.heal(),
-            Event::Room(at) => self.machines[at].disk.limit_bytes(None),
+            Event::Room(at) => self.machines[at].disk.set_capacity(None),
             Event::Restart(at) => return self.restart(at),
             _ => {}
         }
@@ -520,9 +520,9 @@ impl Simulation {
             machine.write_us = 200;
             machine.paused_until_us = 0;
             machine.hangs_until_us = 0;
-            machine.disk.limit_bytes(None);
+            machine.disk.set_capacity(None);
             self.crash_process(at, "the power is cut for the last time", Some(CrashMode::LoseAll));
-            self.machines[at].disk.restart(CrashMode::Kill);
+            self.machines[at].disk.crash_and_restart(CrashMode::Kill);
             self.schedule(20_000, Event::Restart(at));
         }
     }
@@ -539,7 +539,7 @@ impl Simulation {
             let Some(process) = &mut machine.process else { continue };
             process.sync_history().map_err(broken)?;
             let identity = machine.identity.clone();
-            let started = Process::start(&machine.disk.image(), identity, 1, self.now_us);
+            let started = Process::start(&machine.disk.deep_copy(), identity, 1, self.now_us);
             let again = invariants::a_stopped_node_starts(started)?;
             if alone {
                 invariants::acknowledged_entries_are_there(&self.ledger, again.last_index())?;

@@ -2,8 +2,8 @@
 
 use super::process::TicketResult;
 use std::sync::Arc;
-use tiebeam_core::effect::ApplyResult;
-use tiebeam_core::proposal::Body;
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::raft_proposal::Body;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 

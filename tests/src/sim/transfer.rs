@@ -11,7 +11,7 @@ use super::process::Halt;
 use super::simulation::Simulation;
 use std::collections::BTreeSet;
 use tiebeam_replica::Input;
-use tiebeam_replica::env::mem::SeededRng;
+use tiebeam_replica::io_traits::memory_disk::SeededRng;
 
 /// Ticks after which a request is repeated.
 const REQUEST_TICKS: u64 = 3;
@@ -245,6 +245,6 @@ impl Simulation {
 }
 
 fn pick_other(rng: &mut SeededRng, at: usize, others: u64) -> usize {
-    let drawn = rng.below(others) as usize;
+    let drawn = rng.random_below(others) as usize;
     if drawn >= at { drawn + 1 } else { drawn }
 }

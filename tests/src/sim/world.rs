@@ -9,14 +9,14 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
-use tiebeam_core::declaration::Params;
-use tiebeam_core::member::NodeState;
-use tiebeam_core::proposal::Plan;
-use tiebeam_core::{Path, State, Tree, diff, job};
-use tiebeam_executor::command::{self, CommandAction, CommandRefusal, NodePresence};
-use tiebeam_jobs::world::stub;
-use tiebeam_jobs::world::{Clock, Cluster, History, Secrets};
-use tiebeam_jobs::world::{CommandRequest, DerivedSecret, SealedSecret};
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::raft_proposal::Plan;
+use tiebeam_core::{Path, State, Tree, live_job, tree_diff};
+use tiebeam_executor::node_command_steps::{self, CommandAction, CommandRefusal, NodePresence};
+use tiebeam_jobs::world_traits::stub;
+use tiebeam_jobs::world_traits::{Clock, Cluster, History, Secrets};
+use tiebeam_jobs::world_traits::{CommandRequest, DerivedSecret, SealedSecret};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -47,7 +47,7 @@ pub(super) type RequestTimes = Arc<Mutex<BTreeMap<String, u64>>>;
 
 /// A job on the long path.
 pub(super) struct LiveJobContext {
-    pub(super) job: Arc<job::Job>,
+    pub(super) job: Arc<live_job::Job>,
     /// Refused commands, by key.
     pub(super) refused: BTreeMap<String, CommandRefusal>,
     /// The master has stopped waiting for the job function.
@@ -143,7 +143,7 @@ impl SimWorld {
             return Some(record.clone());
         }
         let live = self.state.uncommitted.iter().filter_map(|job| self.state.jobs.get(job));
-        let made = |job: &&Arc<job::Job>| job.record.result.result_revision == Some(revision);
+        let made = |job: &&Arc<live_job::Job>| job.record.result.result_revision == Some(revision);
         live.into_iter().find(made).map(|job| job.record.clone())
     }
 }
@@ -165,7 +165,10 @@ impl stub::StubWorld for SimWorld {
         self
     }
 
-    fn command(&self, mut request: CommandRequest) -> BoxFuture<Result<CommandRecord, JobError>> {
+    fn run_command(
+        &self,
+        mut request: CommandRequest,
+    ) -> BoxFuture<Result<CommandRecord, JobError>> {
         request.timeout_s += u64::from(self.upgraded);
         let Some(live) = &self.live else {
             let error = JobError::failed("a job that is done in one entry cannot run commands");
@@ -180,7 +183,13 @@ impl stub::StubWorld for SimWorld {
         let wants = |wanted| {
             self.wanted.lock().unwrap_or_else(PoisonError::into_inner).push(wanted);
         };
-        match command::next_action(&self.newest, command, &digest, live.given_up, node) {
+        match node_command_steps::next_command_action(
+            &self.newest,
+            command,
+            &digest,
+            live.given_up,
+            node,
+        ) {
             CommandAction::Ended(record) => Box::pin(async { Ok(*record) }),
             CommandAction::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
             CommandAction::Await | CommandAction::AwaitNode => Box::pin(std::future::pending()),
@@ -199,16 +208,20 @@ impl stub::StubWorld for SimWorld {
         self.newest.clone()
     }
 
-    fn submitted_to(&self) -> u32 {
+    fn master_at_submission(&self) -> u32 {
         self.live.as_ref().map_or(self.master.0, |live| live.job.record.scheduling.master)
     }
 
-    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        command::unrequested_command(&self.newest, self.live.as_ref()?.job.sequence, asked)
+    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+        node_command_steps::unrequested_recorded_command(
+            &self.newest,
+            self.live.as_ref()?.job.sequence,
+            asked,
+        )
     }
 
-    fn recorded(&self, key: &str) -> Option<Value> {
-        command::recorded_value(&self.newest, self.live.as_ref()?.job.sequence, key)
+    fn recorded_value(&self, key: &str) -> Option<Value> {
+        node_command_steps::recorded_value(&self.newest, self.live.as_ref()?.job.sequence, key)
     }
 }
 
@@ -222,7 +235,7 @@ impl stub::StubClock for SimWorld {
         Box::pin(std::future::pending())
     }
 
-    fn clock_us(&self) -> u64 {
+    fn cluster_time_us(&self) -> u64 {
         self.newest.clock_us
     }
 }
@@ -233,7 +246,7 @@ impl stub::StubSecrets for SimWorld {
         Box::pin(async move { Ok(hash) })
     }
 
-    fn check_ready_hash(&self, _hash: &str) -> Result<(), JobError> {
+    fn check_precomputed_hash(&self, _hash: &str) -> Result<(), JobError> {
         Ok(())
     }
 
@@ -258,21 +271,21 @@ impl stub::StubSecrets for SimWorld {
 }
 
 impl stub::StubHistory for SimWorld {
-    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+    fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         Ok(self.record_of(revision))
     }
 
-    fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
         let mut tree = self.state.config.clone();
         for at in (revision + 1..=self.state.revision).rev() {
             let missing = || JobError::Failed(format!("revision {at} is not kept"));
             let record = self.record_of(at).ok_or_else(missing)?;
-            tree = diff::undo(&tree, &record.change, at)?;
+            tree = tree_diff::revert_changes(&tree, &record.change, at)?;
         }
         Ok(tree)
     }
 
-    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
+    fn find_job_by_id(&self, _: &str) -> Result<Option<Seen>, JobError> {
         Ok(None)
     }
 
@@ -282,7 +295,7 @@ impl stub::StubHistory for SimWorld {
 }
 
 impl stub::StubCluster for SimWorld {
-    fn master(&self) -> (u32, u64) {
+    fn master_and_term(&self) -> (u32, u64) {
         self.master
     }
 
@@ -302,7 +315,7 @@ impl stub::StubCluster for SimWorld {
         Box::pin(async { true })
     }
 
-    fn caught_up(&self, node: u32) -> bool {
+    fn is_caught_up(&self, node: u32) -> bool {
         self.caught_up.contains(&node)
     }
 }

@@ -1,9 +1,9 @@
 //! Parsing of the command line: global options, `name: value` parameters, files and times.
 
-pub mod argv;
-pub mod coerce;
-pub mod example;
-pub mod file_values;
-pub mod options;
-pub mod params;
-pub mod time;
+pub mod example_command_line;
+pub mod file_placeholders;
+pub mod global_options;
+pub mod job_params;
+pub mod normalise_argv;
+pub mod param_coercion;
+pub mod time_parsing;

@@ -1,9 +1,9 @@
 //! `tiebeam cancel`: cancels a job, and reports whether it had an effect.
 
-use super::execute::Execute;
+use super::subcommand_trait::Execute;
 use crate::Cancelled;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use serde_json::json;
@@ -23,10 +23,10 @@ pub struct Cancel {
 impl Execute for Cancel {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let answer = session.client()?.cancel(&self.job)?;
-        session.print(&render(answer, &session.screen))?;
+        session.print(&render_cancel_result(answer, &session.screen))?;
         if answer == Cancelled::TooLate {
             let job = &self.job;
-            session.note(&format!(
+            session.print_note(&format!(
                 "job {job} had ended already; `tiebeam show {job}` reports its outcome"
             ));
             return Ok(Exit::JobFailed);
@@ -36,7 +36,7 @@ impl Execute for Cancel {
 }
 
 /// Renders the result with the same string that the API uses.
-pub fn render(answer: Cancelled, screen: &Screen) -> String {
+pub fn render_cancel_result(answer: Cancelled, screen: &Screen) -> String {
     screen.render_value(&json!(match answer {
         Cancelled::Cancelled => "cancelled",
         Cancelled::Stopping => "stopping",

@@ -3,13 +3,13 @@
 //! `__complete`.
 
 use super::exec;
-use super::execute::Execute;
+use super::subcommand_trait::Execute;
 use crate::JobDescription;
-use crate::cli::args::options;
-use crate::cli::args::params::is_key_word;
+use crate::cli::args::global_options;
+use crate::cli::args::job_params::is_param_key;
 use crate::cli::commands;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use clap::{ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
@@ -64,12 +64,12 @@ pub fn completion_script(shell: Shell) -> String {
             script.truncate(functions.len());
         }
     }
-    script.push_str(job_script(shell));
+    script.push_str(job_completion_script(shell));
     script
 }
 
 /// The part of a shell's script that completes job and parameter names.
-pub fn job_script(shell: Shell) -> &'static str {
+pub fn job_completion_script(shell: Shell) -> &'static str {
     match shell {
         Shell::Bash => BASH,
         Shell::Zsh => ZSH,
@@ -161,8 +161,8 @@ impl Execute for Complete {
         let Some(words) = without_options(rejoin_colons(&self.words)) else { return Ok(Exit::Ok) };
         let client = session.client()?;
         let found = match words.as_slice() {
-            [] => complete_jobs(&client.job_list()?, ""),
-            [typed] => complete_jobs(&client.job_list()?, typed),
+            [] => complete_job_names(&client.job_list()?, ""),
+            [typed] => complete_job_names(&client.job_list()?, typed),
             [job, between @ .., typed] => {
                 complete_parameters(&client.job_desc(job)?, between, typed)
             }
@@ -187,7 +187,7 @@ fn rejoin_colons(words: &[String]) -> Vec<String> {
 /// Removes options, and returns the job, its parameters and the word being typed. Returns `None` if
 /// that word is an option's value.
 fn without_options(words: Vec<String>) -> Option<Vec<String>> {
-    let known = options::Options::augment_args(exec::Exec::command());
+    let known = global_options::Options::augment_args(exec::Exec::command());
     let takes_value = |flag: &str| {
         known.get_arguments().any(|argument| {
             let long =
@@ -212,10 +212,10 @@ fn without_options(words: Vec<String>) -> Option<Vec<String>> {
 
 /// Whether the last word is `name:`. The next word is then a value, even if it starts with a minus.
 fn ends_with_key(words: &[String]) -> bool {
-    words.last().is_some_and(|word| is_key_word(word))
+    words.last().is_some_and(|word| is_param_key(word))
 }
 
-fn complete_jobs(jobs: &[String], typed: &str) -> Vec<String> {
+fn complete_job_names(jobs: &[String], typed: &str) -> Vec<String> {
     jobs.iter().filter(|job| job.starts_with(typed)).cloned().collect()
 }
 

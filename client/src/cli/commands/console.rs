@@ -1,8 +1,8 @@
 //! `tiebeam console`: opens the browser, logged in.
 
-use super::execute::Execute;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::json;
 use std::process::{Command, Stdio};
@@ -25,7 +25,9 @@ impl Execute for Console {
         let [url, fingerprint] =
             ["url", "fingerprint"].map(|key| answer[key].as_str().unwrap_or_default());
         session.print_value(if session.screen.json { &answer } else { &answer["url"] })?;
-        session.note(&format!("If the browser warns, compare the certificate with {fingerprint}"));
+        session.print_note(&format!(
+            "If the browser warns, compare the certificate with {fingerprint}"
+        ));
         if self.print || !url.starts_with("https://") {
             return Ok(Exit::Ok);
         }
@@ -39,7 +41,7 @@ impl Execute for Console {
             .spawn()
             .is_err()
         {
-            session.note("No browser starts here. Open the address within two minutes.");
+            session.print_note("No browser starts here. Open the address within two minutes.");
         }
         Ok(Exit::Ok)
     }

@@ -1,10 +1,10 @@
 //! `tiebeam devices`: prints the status table of devices, the worst first.
 
 use super::devices_import::Import;
-use super::execute::Execute;
+use super::subcommand_trait::Execute;
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub struct Devices {
     #[arg(long, value_name = "CHECKS")]
     checks: Vec<String>,
     /// Only rows whose cell is one of these values, or '<1', '>8', '~text'
-    #[arg(long = "where", value_name = "CHECK=CONDITION", value_parser = parse_condition)]
+    #[arg(long = "where", value_name = "CHECK=CONDITION", value_parser = parse_where_condition)]
     conditions: Vec<(String, Value)>,
     /// Also show devices that have no problems
     #[arg(long)]
@@ -49,7 +49,7 @@ pub struct Devices {
     import: Import,
 }
 
-fn parse_condition(text: &str) -> Result<(String, Value), &'static str> {
+fn parse_where_condition(text: &str) -> Result<(String, Value), &'static str> {
     let at = text.find(['=', '<', '>', '~']).ok_or("write CHECK=CONDITION, such as state=hung")?;
     let (check, wanted) = text.split_at(at);
     Ok((check.to_owned(), wanted.strip_prefix('=').unwrap_or(wanted).split(',').collect()))
@@ -71,13 +71,13 @@ impl Execute for Devices {
             json!({"devices": devices, "checks": checks, "where": filter, "max_age_s": max_age});
         let result = session.client()?.run("device_status", params, &StartOptions::volatile())?;
         let table = result.result_output.unwrap_or_default();
-        session.print(&render(&table, is_overview, &session.screen))?;
+        session.print(&render_device_table(&table, is_overview, &session.screen))?;
         Ok(Exit::Ok)
     }
 }
 
 /// Renders the device table. On a terminal, the explanations follow below it.
-pub fn render(table: &Value, is_overview: bool, screen: &Screen) -> String {
+pub fn render_device_table(table: &Value, is_overview: bool, screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(&table["rows"]);
     }
@@ -94,8 +94,8 @@ pub fn render(table: &Value, is_overview: bool, screen: &Screen) -> String {
         (0, 0) if is_overview => "no devices yet: see `tiebeam help device_set`\n".to_owned(),
         (0, 0) => "no device fits\n".to_owned(),
         (0, _) => format!("nothing is wrong: {fine} {are_up}\n"),
-        (_, 0) => text + &explanations(shown, screen),
-        _ => format!("{text}{fine} more {are_up}\n{}", explanations(shown, screen)),
+        (_, 0) => text + &render_status_reasons(shown, screen),
+        _ => format!("{text}{fine} more {are_up}\n{}", render_status_reasons(shown, screen)),
     }
 }
 
@@ -110,7 +110,7 @@ fn styled_cell(value: &Value) -> (String, Tone) {
 }
 
 /// Renders one line per distinct explanation, with the devices that it applies to.
-fn explanations(rows: &[Value], screen: &Screen) -> String {
+fn render_status_reasons(rows: &[Value], screen: &Screen) -> String {
     let mut lines: Vec<(&str, Vec<&str>)> = Vec::new();
     for (why, name) in rows.iter().filter_map(|r| r["why"].as_str().zip(r["device"].as_str())) {
         match lines.iter_mut().find(|(known, _)| *known == why) {
@@ -122,7 +122,7 @@ fn explanations(rows: &[Value], screen: &Screen) -> String {
         let (named, others) = names.split_at(names.len().min(NAMED_MAX));
         let more =
             if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        screen.dim(&screen.safe_line(&format!("{}{more}: {why}", named.join(", ")))) + "\n"
+        screen.dim(&screen.escape_line(&format!("{}{more}: {why}", named.join(", ")))) + "\n"
     };
     lines.into_iter().map(line).collect()
 }

@@ -4,10 +4,10 @@
 //! in chunks. Every chunk has a dry run before the first is imported, so that bad input registers
 //! nothing.
 
-use super::job_result;
-use crate::cli::args::file_values;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::result_printer;
+use crate::cli::args::file_placeholders;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use crate::{Error, StartOptions};
 use serde_json::{Map, Value, json};
@@ -61,9 +61,9 @@ impl Import {
             && import == "import"
         {
             let is_file = has_options || file == "-" || std::path::Path::new(file).exists();
-            return Ok((is_file || !is_device("import", session)).then_some(file));
+            return Ok((is_file || !is_registered_device("import", session)).then_some(file));
         }
-        if has_options || words == ["import"] && !is_device("import", session) {
+        if has_options || words == ["import"] && !is_registered_device("import", session) {
             return Err(Failure::usage("write `tiebeam devices import FILE`, with one file"));
         }
         Ok(None)
@@ -74,45 +74,48 @@ impl Import {
     /// # Errors
     /// The file cannot be read, or the cluster refuses it.
     pub fn run(&self, file: &str, session: &mut Session) -> Result<Exit, Failure> {
-        let bytes = file_values::read_limited(file, FILE_BYTES_MAX, "an inventory")?;
-        let text = tiebeam_inventory::decode(&bytes);
+        let bytes = file_placeholders::read_file_limited(file, FILE_BYTES_MAX, "an inventory")?;
+        let text = tiebeam_inventory::decode_inventory_text(&bytes);
         let text = text.map_err(|why| Failure::usage(format!("{file}: {why}")))?;
         if json!(text).to_string().len() <= CHUNK_BYTES_MAX {
-            let params = self.params(&text, self.format.as_deref());
-            let result = session.client()?.exec("device_import", params, &self.options(false))?;
-            return job_result::print(&result, session);
+            let params = self.job_params(&text, self.format.as_deref());
+            let result =
+                session.client()?.exec("device_import", params, &self.start_options(false))?;
+            return result_printer::print_job_result(&result, session);
         }
         let inventory =
-            tiebeam_inventory::read(self.format.as_deref(), &text).map_err(|error| {
+            tiebeam_inventory::parse_inventory(self.format.as_deref(), &text).map_err(|error| {
                 Failure::Usage { message: format!("{file}: {}", error.message), hint: error.hint }
             })?;
         self.import_chunks(inventory, session)
     }
 
-    fn params(&self, text: &str, format: Option<&str>) -> Value {
+    fn job_params(&self, text: &str, format: Option<&str>) -> Value {
         let groups = (!self.groups.is_empty()).then_some(&self.groups);
         json!({"text": text, "format": format, "profile": self.profile, "groups": groups})
     }
 
-    fn options(&self, is_check: bool) -> StartOptions {
+    fn start_options(&self, is_check: bool) -> StartOptions {
         let dry_run = self.dry_run || is_check;
         StartOptions { reason: self.reason.clone(), dry_run, ..StartOptions::default() }
     }
 
     fn import_chunks(&self, inventory: Inventory, session: &mut Session) -> Result<Exit, Failure> {
         let Inventory { devices, lines, warnings, .. } = inventory;
-        session.warn(warnings);
+        session.print_warnings(warnings);
         let count = devices.len();
         let pieces = split_into_chunks(devices);
         let client = session.client()?;
         let send = |piece: &str, is_check| {
-            let params = self.params(piece, Some("yaml"));
-            client.run("device_import", params, &self.options(is_check)).map_err(|mut error| {
-                if let Error::Rpc(refusal) = &mut error {
-                    refusal.message = lines.add_line_number(&refusal.message);
-                }
-                Failure::from(error)
-            })
+            let params = self.job_params(piece, Some("yaml"));
+            client.run("device_import", params, &self.start_options(is_check)).map_err(
+                |mut error| {
+                    if let Error::Rpc(refusal) = &mut error {
+                        refusal.message = lines.add_line_number(&refusal.message);
+                    }
+                    Failure::from(error)
+                },
+            )
         };
         for piece in &pieces {
             send(piece, true)?;
@@ -125,8 +128,8 @@ impl Import {
         let mut results = ImportResults::new();
         for piece in &pieces {
             let result = send(piece, false).inspect_err(|_| self.roll_back(&results, session))?;
-            session.warn(result.result_warnings);
-            add_result(&mut results, &result.result_output.unwrap_or_default());
+            session.print_warnings(result.result_warnings);
+            add_chunk_result(&mut results, &result.result_output.unwrap_or_default());
         }
         session.print_result(&session.screen.render_value(&merged_output(&results)))?;
         Ok(Exit::Ok)
@@ -135,24 +138,26 @@ impl Import {
     /// Removes the devices that earlier chunks added. A chunk can fail despite its dry run, because
     /// chunks may collide or be too large in total.
     fn roll_back(&self, results: &ImportResults, session: &mut Session) {
-        let folded =
-            |key| results.get(key).map(|all| hostlist::fold(all.iter().map(String::as_str)));
+        let folded = |key| {
+            results.get(key).map(|all| hostlist::compress_names(all.iter().map(String::as_str)))
+        };
         if let Some(added) = folded("added") {
             let params = json!({"devices": added});
             let remove = |client: crate::blocking::Client| {
-                client.run("device_remove", params, &self.options(false)).is_ok()
+                client.run("device_remove", params, &self.start_options(false)).is_ok()
             };
             if !session.client().is_ok_and(remove) {
-                session.note(&format!("these devices were added before the error: {added}"));
+                session.print_note(&format!("these devices were added before the error: {added}"));
             }
         }
         if let Some(changed) = folded("changed") {
-            session.note(&format!("these devices got new fields before the error: {changed}"));
+            session
+                .print_note(&format!("these devices got new fields before the error: {changed}"));
         }
     }
 }
 
-fn is_device(name: &str, session: &mut Session) -> bool {
+fn is_registered_device(name: &str, session: &mut Session) -> bool {
     let params = json!({"devices": name});
     let list = |client: crate::blocking::Client| {
         client.run("device_list", params, &StartOptions::volatile()).is_ok()
@@ -188,7 +193,7 @@ fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
 }
 
 /// Adds a chunk's result to `results`. A repeated PDU keeps its first result.
-fn add_result(results: &mut ImportResults, output: &Value) {
+fn add_chunk_result(results: &mut ImportResults, output: &Value) {
     for key in ["added", "changed", "kept"] {
         let names = hostlist::expand(output[key].as_str().unwrap_or_default()).unwrap_or_default();
         for name in names {
@@ -204,7 +209,7 @@ fn merged_output(results: &ImportResults) -> Value {
     let counts = results.iter().map(|(key, names)| format!("{key} {}", names.len()));
     let mut output = json!({"summary": Vec::from_iter(counts).join(", ")});
     for (key, names) in results {
-        output[*key] = json!(hostlist::fold(names.iter().map(String::as_str)));
+        output[*key] = json!(hostlist::compress_names(names.iter().map(String::as_str)));
     }
     output
 }

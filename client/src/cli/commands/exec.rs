@@ -1,12 +1,12 @@
 //! `tiebeam exec`: runs a job, waits for it and prints its output. `confd_client` does the same.
 
-use super::execute::Execute;
-use super::invocation::JobInvocation;
-use super::{help, job_result};
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
-use crate::cli::output::interrupt::CtrlCHandler;
-use crate::cli::output::progress;
+use super::job_invocation::JobInvocation;
+use super::subcommand_trait::Execute;
+use super::{help, result_printer};
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::ctrl_c_handler::CtrlCHandler;
+use crate::cli::output::exit_status::Exit;
+use crate::cli::output::progress_bar;
 use crate::cli::session::Session;
 use crate::{Error, blocking};
 use std::time::Duration;
@@ -48,23 +48,23 @@ impl Execute for Exec {
         let (name, words) = self.invocation.split_job_name()?;
         // `confd_client` accepts `list` and `help` in place of a job name.
         match name {
-            "list" => return help::print_list(session),
+            "list" => return help::print_job_names(session),
             "help" => {
                 let about = self.invocation.yaml.as_deref().or(words.first().map(String::as_str));
                 return match about.map(str::trim).filter(|job| !job.is_empty()) {
-                    Some(job) => help::print_help(job, session),
-                    None => help::print_list(session),
+                    Some(job) => help::print_job_help(job, session),
+                    None => help::print_job_names(session),
                 };
             }
             _ => {}
         }
-        let (name, params) = self.invocation.resolve(session)?;
-        let options = self.invocation.options();
+        let (name, params) = self.invocation.resolve_name_and_params(session)?;
+        let options = self.invocation.start_options();
         let client = session.client()?;
         let interrupt = CtrlCHandler::install();
         let mut result = client.exec_within(&name, params, &options, INITIAL_WAIT)?;
         if result.result_code == UNFINISHED {
-            interrupt.set_job(&result.result_jobid);
+            interrupt.set_job_id(&result.result_jobid);
             match wait_for_result(&client, &result.result_jobid, &interrupt) {
                 Ok(ended) => result = ended,
                 // Report a warning, because an error would suggest that no job was started.
@@ -72,7 +72,7 @@ impl Execute for Exec {
             }
         }
         interrupt.mark_finished();
-        job_result::print(&result, session)
+        result_printer::print_job_result(&result, session)
     }
 }
 
@@ -82,8 +82,8 @@ fn wait_for_result(
     job: &str,
     interrupt: &CtrlCHandler,
 ) -> Result<ResultObject, Error> {
-    if progress::is_interactive() {
-        return progress::wait_with_progress(client, job, interrupt);
+    if progress_bar::is_stderr_interactive() {
+        return progress_bar::wait_with_progress(client, job, interrupt);
     }
     client.wait(job, None)?;
     client.result(job)

@@ -1,8 +1,8 @@
 //! `tiebeam file`: prints a job's file, or the full output of one of its commands.
 
-use super::execute::Execute;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use serde_json::json;
@@ -26,20 +26,20 @@ pub struct File {
 
 impl Execute for File {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let job = session.job_or_newest(self.job)?;
+        let job = session.job_id_or_newest(self.job)?;
         match &self.command {
             None => {
                 let file = session.client()?.file(&job)?;
-                session.print(&render(&file, &session.screen))?;
+                session.print(&render_job_file(&file, &session.screen))?;
                 Ok(Exit::Ok)
             }
-            Some(name) => print_output(&job, name, session),
+            Some(name) => print_command_output(&job, name, session),
         }
     }
 }
 
 /// Prints a command's output. A pipe receives it in chunks, because it may not fit into memory.
-fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit, Failure> {
+fn print_command_output(job: &str, command: &str, session: &mut Session) -> Result<Exit, Failure> {
     let client = session.client()?;
     let is_raw = !session.screen.json && !session.screen.terminal;
     let (mut from, mut bytes, mut buffered) = (Some(0), 0, Vec::new());
@@ -50,7 +50,7 @@ fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit,
             // An older master can only return the output as one string.
             Err(error) if at == 0 && error.code() == Some(ErrorCode::UnknownMethod) => {
                 let text = client.command_output(job, command)?;
-                session.print(&render_output(&text, &session.screen))?;
+                session.print(&render_command_output(&text, &session.screen))?;
                 return Ok(Exit::Ok);
             }
             Err(error) => return Err(error.into()),
@@ -64,24 +64,25 @@ fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit,
         (from, printed) = (piece.next, piece.printed);
     }
     if !is_raw {
-        session.print(&render_output(&String::from_utf8_lossy(&buffered), &session.screen))?;
+        session
+            .print(&render_command_output(&String::from_utf8_lossy(&buffered), &session.screen))?;
     }
     if bytes == printed {
         return Ok(Exit::Ok);
     }
-    session.note(&format!(
+    session.print_note(&format!(
         "the first {bytes} of {printed} bytes were kept (output_bytes_max, exec.output_bytes_max)"
     ));
     Ok(Exit::JobFailed)
 }
 
 /// Renders a job file, with control characters escaped on a terminal.
-pub fn render(text: &str, screen: &Screen) -> String {
+pub fn render_job_file(text: &str, screen: &Screen) -> String {
     screen.render_value(&json!(text))
 }
 
 /// Renders a command's output. A pipe gets exactly its bytes, with no newline added.
-pub fn render_output(printed: &str, screen: &Screen) -> String {
+pub fn render_command_output(printed: &str, screen: &Screen) -> String {
     match screen.json || screen.terminal {
         true => screen.render_value(&json!(printed)),
         false => printed.to_owned(),

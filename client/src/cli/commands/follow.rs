@@ -1,13 +1,13 @@
 //! `tiebeam follow`: streams the progress of one job, or the events of the cluster.
 
-use super::execute::Execute;
-use super::job_result;
+use super::result_printer;
+use super::subcommand_trait::Execute;
 use crate::cli::output::child_jobs::ChildJobLines;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::job_status;
-use crate::cli::output::progress::{self, JobProgressBar, POLL_INTERVAL};
-use crate::cli::output::screen::{Screen, Tone, tone_of};
+use crate::cli::output::progress_bar::{self, JobProgressBar, POLL_INTERVAL};
+use crate::cli::output::screen::{Screen, Tone, status_tone};
 use crate::cli::session::Session;
 use crate::error::Error;
 use crate::{EventFilter, JobsFilter};
@@ -51,7 +51,7 @@ impl Execute for Follow {
         }
         let parts = (self.parts || session.screen.terminal && !session.screen.json)
             .then(ChildJobLines::default);
-        follow_job(&session.job_or_newest(self.job)?, parts, session)
+        follow_job(&session.job_id_or_newest(self.job)?, parts, session)
     }
 }
 
@@ -61,15 +61,15 @@ fn follow_job(
     session: &mut Session,
 ) -> Result<Exit, Failure> {
     let client = session.client()?;
-    let bar = progress::is_interactive().then(JobProgressBar::new);
+    let bar = progress_bar::is_stderr_interactive().then(JobProgressBar::new);
     let mut previous = Value::Null;
     // The first poll does not wait, so that the user sees the job's state immediately.
     let mut poll_wait = Duration::ZERO;
     loop {
         let done = client.wait(job, Some(poll_wait))?;
         let info = client.info(job)?;
-        let mut new = job_status::new_updates(&previous, &info);
-        new.extend(job_status::new_output(&previous, &info));
+        let mut new = job_status::updates_since_poll(&previous, &info);
+        new.extend(job_status::output_since_poll(&previous, &info));
         let mut lines: String = new.iter().map(|fact| fact.render(job, &session.screen)).collect();
         if let Some(parts) = &mut parts {
             let updates = parts.render_updates(&info, &client, &session.screen)?;
@@ -93,10 +93,10 @@ fn follow_job(
     let result = client.result(job)?;
     if session.screen.json {
         let line = format!("{}\n", serde_json::json!(result));
-        session.print_result(&session.screen.safe_text(&line))?;
+        session.print_result(&session.screen.escape_text(&line))?;
         return Ok(Exit::from_result_code(result.result_code));
     }
-    job_result::print(&result, session)
+    result_printer::print_job_result(&result, session)
 }
 
 impl Follow {
@@ -107,7 +107,7 @@ impl Follow {
             match event {
                 Ok(event) => session.print(&render_event(&event.value, &session.screen))?,
                 Err(Error::EventGap { from }) => {
-                    session.note(&format!("warning: events before {from} may be missing"));
+                    session.print_note(&format!("warning: events before {from} may be missing"));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -119,7 +119,7 @@ impl Follow {
 /// Renders one event as a line.
 pub fn render_event(event: &Value, screen: &Screen) -> String {
     if screen.json {
-        return screen.safe_text(&format!("{event}\n")).into_owned();
+        return screen.escape_text(&format!("{event}\n")).into_owned();
     }
     let text = |key: &str| event[key].as_str().unwrap_or_default();
     let (what, tone) = match text("kind") {
@@ -128,21 +128,22 @@ pub fn render_event(event: &Value, screen: &Screen) -> String {
             let colon = if outcome.is_empty() { "" } else { ": " };
             let line =
                 format!("{} {} {}{colon}{outcome}", text("job"), text("name"), text("stage"));
-            (line, tone_of(outcome))
+            (line, status_tone(outcome))
         }
         "command" => {
             let (job, command, result) = (text("job"), text("command"), text("result"));
-            (format!("{job} {command} on node {}: {result}", event["node"]), tone_of(result))
+            (format!("{job} {command} on node {}: {result}", event["node"]), status_tone(result))
         }
         "config" => (format!("revision {} by {}", event["revision"], text("job")), Tone::Plain),
         _ => (format_other_event(event), Tone::Plain),
     };
-    let what = screen.safe_line(&what);
+    let what = screen.escape_line(&what);
     if screen.terminal {
         let time = format!("{:<19}", screen.format_time(text("time")));
         format!("{} {}\n", screen.dim(&time), screen.colourize(&what, tone))
     } else {
-        let line = [text("cursor"), text("time"), text("kind")].map(|cell| screen.safe_line(cell));
+        let line =
+            [text("cursor"), text("time"), text("kind")].map(|cell| screen.escape_line(cell));
         format!("{}\t{what}\n", line.join("\t"))
     }
 }

@@ -1,10 +1,10 @@
 //! `tiebeam help JOB`: prints a job's help from its declaration.
 
-use super::execute::Execute;
-use crate::cli::args::example;
+use super::subcommand_trait::Execute;
+use crate::cli::args::example_command_line;
 use crate::cli::commands;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
@@ -47,8 +47,8 @@ impl Execute for Help {
                         };
                         session.print(&command.render_long_help().to_string())?;
                     }
-                    None if session.screen.json => return print_help(name, session),
-                    None => return print_manual(name, session),
+                    None if session.screen.json => return print_job_help(name, session),
+                    None => return print_extended_job_help(name, session),
                 }
             }
         }
@@ -57,7 +57,7 @@ impl Execute for Help {
 }
 
 /// Prints a job's help in ConfD's form, and then its description and its examples as command lines.
-fn print_manual(job: &str, session: &mut Session) -> Result<Exit, Failure> {
+fn print_extended_job_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
     let client = session.client()?;
     let details = Value::from(client.job_desc(job)?.details);
     let screen = session.screen;
@@ -74,9 +74,9 @@ fn print_manual(job: &str, session: &mut Session) -> Result<Exit, Failure> {
     }
     text.push_str("Command line:\n");
     for params in details[EXAMPLES_INDEX].as_array().into_iter().flatten() {
-        text.push_str(&format!("  {}\n", example::command_line(job, params)));
+        text.push_str(&format!("  {}\n", example_command_line::format_exec_command(job, params)));
     }
-    session.print(&render(&text, &screen))?;
+    session.print(&render_job_help(&text, &screen))?;
     Ok(Exit::Ok)
 }
 
@@ -97,7 +97,7 @@ fn wrap_indented(text: &str, width: usize) -> String {
 ///
 /// # Errors
 /// There is no such job, or the call failed.
-pub fn print_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
+pub fn print_job_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
     let client = session.client()?;
     if session.screen.json {
         session.print_value(&json!(client.job_desc(job)?.details))?;
@@ -105,7 +105,7 @@ pub fn print_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
         // Call `job_desc` first, because it returns a typed error for an unknown job. `job_help`
         // may return an ordinary string.
         client.job_desc(job)?;
-        session.print(&render(&client.job_help(job)?, &session.screen))?;
+        session.print(&render_job_help(&client.job_help(job)?, &session.screen))?;
     }
     Ok(Exit::Ok)
 }
@@ -114,19 +114,19 @@ pub fn print_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
 ///
 /// # Errors
 /// The call failed.
-pub fn print_list(session: &mut Session) -> Result<Exit, Failure> {
+pub fn print_job_names(session: &mut Session) -> Result<Exit, Failure> {
     let names = session.client()?.job_list()?;
     session.print_value(&Value::from(names))?;
     Ok(Exit::Ok)
 }
 
 /// Renders the help text, with bold headings on a terminal.
-pub fn render(text: &str, screen: &Screen) -> String {
+pub fn render_job_help(text: &str, screen: &Screen) -> String {
     if screen.json || !screen.colour {
         return screen.render_value(&json!(text));
     }
     let mut rendered = String::new();
-    for line in screen.safe_text(text).lines() {
+    for line in screen.escape_text(text).lines() {
         match line.split_once(':') {
             Some((heading, rest))
                 if line.starts_with(|c: char| c.is_ascii_uppercase()) && heading.len() < 30 =>

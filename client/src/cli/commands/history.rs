@@ -1,12 +1,12 @@
 //! `tiebeam history`: lists past jobs. `tiebeam history verify DIR` checks job files offline.
 
-use super::execute::Execute;
+use super::subcommand_trait::Execute;
 use super::verify::Verify;
 use crate::Error;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::job_status;
-use crate::cli::output::screen::{Screen, Tone, tone_of};
+use crate::cli::output::screen::{Screen, Tone, status_tone};
 use crate::cli::session::Session;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
@@ -89,7 +89,7 @@ impl Execute for History {
         let hides_reads = session.screen.terminal && !session.screen.json;
         let hides_reads = hides_reads && !self.filter.reads && self.filter.name.is_none();
         let mut records = Vec::new();
-        for page in session.client()?.history_pages(self.filter.to_wire()?) {
+        for page in session.client()?.history_pages(self.filter.to_rpc_params()?) {
             let mut page =
                 page.map_err(|error| self.filter.add_login_hint(error, session))?.records;
             page.retain(|record| !hides_reads || record["kind"] != "read");
@@ -99,7 +99,7 @@ impl Execute for History {
             }
         }
         records.truncate(wanted);
-        session.print(&render(&records, &session.screen))?;
+        session.print(&render_history_table(&records, &session.screen))?;
         Ok(Exit::Ok)
     }
 }
@@ -120,9 +120,9 @@ impl Filter {
         }
     }
 
-    fn to_wire(&self) -> Result<Map<String, Value>, Failure> {
+    fn to_rpc_params(&self) -> Result<Map<String, Value>, Failure> {
         let time = |text: &Option<String>| {
-            text.as_deref().map(crate::cli::args::time::parse_time).transpose()
+            text.as_deref().map(crate::cli::args::time_parsing::parse_time).transpose()
         };
         let limit = if self.all { PAGE_SIZE } else { self.limit.clamp(1, PAGE_SIZE) };
         let members = [
@@ -144,18 +144,18 @@ impl Filter {
 }
 
 /// Renders the records as a table, or as JSON.
-pub fn render(records: &[Value], screen: &Screen) -> String {
+pub fn render_history_table(records: &[Value], screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(&json!(records));
     }
-    let rows: Vec<Vec<_>> = records.iter().map(|record| row(record, screen)).collect();
-    let submitted = format!("submitted ({})", screen.time_zone());
+    let rows: Vec<Vec<_>> = records.iter().map(|record| history_row(record, screen)).collect();
+    let submitted = format!("submitted ({})", screen.time_zone_name());
     screen.render_table(&["job", &submitted, "name", "user", "outcome", "rev", "reason"], &rows)
 }
 
 /// Builds the table row for a summary or a full record. Audit records and addenda have no outcome,
 /// so the name column shows their type.
-fn row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn history_row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let first = |keys: &[&str]| {
         let found = keys.iter().find_map(|key| record[*key].as_str());
         found.unwrap_or_default().to_owned()
@@ -169,7 +169,7 @@ fn row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
         true => "previewed".to_owned(),
         false => record["outcome"].as_str().map_or_else(stage, str::to_owned),
     };
-    let tone = tone_of(&outcome);
+    let tone = status_tone(&outcome);
     let time = match record["stages"]["submitted"].as_str() {
         Some(time) => time.to_owned(),
         None => first(&["submitted", "time"]),

@@ -1,9 +1,9 @@
 //! `tiebeam jobs`: lists the jobs that the cluster offers.
 
-use super::execute::Execute;
+use super::subcommand_trait::Execute;
 use crate::JobDescription;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ impl Execute for Jobs {
         let client = session.client()?;
         let mut jobs = client.job_descs(&client.job_list()?)?;
         jobs.retain(|job| self.matches_filter(job));
-        session.print(&render(&jobs, &session.screen))?;
+        session.print(&render_job_table(&jobs, &session.screen))?;
         Ok(Exit::Ok)
     }
 }
@@ -44,7 +44,7 @@ impl Jobs {
 }
 
 /// Renders the jobs, sorted by group and name.
-pub fn render(jobs: &[JobDescription], screen: &Screen) -> String {
+pub fn render_job_table(jobs: &[JobDescription], screen: &Screen) -> String {
     let mut jobs: Vec<_> = jobs.iter().collect();
     jobs.sort_by_key(|job| (job.group.as_str(), job.name.as_str()));
     if screen.json {

@@ -1,14 +1,14 @@
 //! `tiebeam login` and `logout`: store and revoke a token, so that calls need no password.
 
-use super::execute::Execute;
-use crate::cli::args::options::Options;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::subcommand_trait::Execute;
+use crate::cli::args::global_options::Options;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::prompt;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use crate::cli::session::connection_target::{self, ClientFile, Environment, Target};
-use crate::cli::session::member_cache;
+use crate::cli::session::node_address_cache;
 use crate::{Error, Secret, StartOptions, blocking};
 use serde_json::{Value, json};
 use std::io::Write;
@@ -51,9 +51,9 @@ impl Execute for Login {
         let user = target
             .user
             .take()
-            .ok_or_else(|| Failure::usage_hint("no user is named", "`tiebeam login NAME`"))?;
+            .ok_or_else(|| Failure::usage_with_hint("no user is named", "`tiebeam login NAME`"))?;
         if target.urls.is_empty() {
-            return Err(Failure::usage_hint(
+            return Err(Failure::usage_with_hint(
                 "a login needs an address; the local socket needs no login",
                 "--url https://HOST:20003 --ca FILE",
             ));
@@ -70,12 +70,12 @@ impl Execute for Login {
         target.token_file = None;
         // The password identifies the user, regardless of the connection's client certificate.
         target.foreign_cert = false;
-        let client = target.clone().client(&options)?;
+        let client = target.clone().into_client(&options)?;
         let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
         let file =
             save_login(&options, &target, fetch_node_addresses(&client), &user, &login.token)?;
         let reply = json!({"user": user, "expires": login.expires, "file": file});
-        session.print(&render(&reply, &session.screen))?;
+        session.print(&render_login_message(&reply, &session.screen))?;
         Ok(Exit::Ok)
     }
 }
@@ -91,7 +91,7 @@ impl Execute for Logout {
         target.certificate = certificate.or(target.certificate);
         let Some(path) = target.token_file.clone() else {
             return Err(match target.login_cluster {
-                Some(login_cluster) => Failure::usage_hint(
+                Some(login_cluster) => Failure::usage_with_hint(
                     format!("the kept login is for {login_cluster}"),
                     "name that cluster by --url and --ca",
                 ),
@@ -103,7 +103,7 @@ impl Execute for Logout {
             path: path.clone(),
             source,
         })?;
-        match target.client(&options)?.logout(&token) {
+        match target.into_client(&options)?.logout(&token) {
             // A rejected token is already invalid, so the logout has succeeded.
             Ok(()) | Err(Error::Login { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -121,7 +121,7 @@ impl Execute for Logout {
 /// Fetches the addresses of all nodes, because the token is valid on each of them.
 fn fetch_node_addresses(client: &blocking::Client) -> Vec<String> {
     let listed = client.run("node_list", json!({}), &StartOptions::volatile());
-    member_cache::node_addresses(
+    node_address_cache::node_addresses(
         &listed.ok().and_then(|result| result.result_output).unwrap_or_default(),
     )
 }
@@ -134,8 +134,8 @@ fn save_login(
     user: &str,
     token: &Secret,
 ) -> Result<PathBuf, Failure> {
-    let file = connection_target::login_file(options)?.ok_or_else(|| {
-        Failure::usage_hint(
+    let file = connection_target::client_file_path(options)?.ok_or_else(|| {
+        Failure::usage_with_hint(
             "there is no home directory to keep the login in",
             "set HOME, or XDG_CONFIG_HOME to a full path",
         )
@@ -175,14 +175,14 @@ fn save_login(
             }
             _ => {}
         }
-        write_private(&file, &text).map_err(failed(&file))?;
+        write_private_file(&file, &text).map_err(failed(&file))?;
     }
-    write_private(&token_file, token.expose()).map_err(failed(&token_file))?;
+    write_private_file(&token_file, token.expose()).map_err(failed(&token_file))?;
     Ok(file)
 }
 
 /// Atomically replaces a file with one that only its owner can read.
-fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+fn write_private_file(path: &Path, text: &str) -> std::io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}", std::process::id()));
     let temp_path = PathBuf::from(name);
@@ -194,14 +194,14 @@ fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 /// Renders `{user, expires, file}` as a sentence.
-pub fn render(reply: &Value, screen: &Screen) -> String {
+pub fn render_login_message(reply: &Value, screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(reply);
     }
-    let text = |key: &str| screen.safe_line(reply[key].as_str().unwrap_or_default()).into_owned();
+    let text = |key: &str| screen.escape_line(reply[key].as_str().unwrap_or_default()).into_owned();
     let mut until = screen.format_time(&text("expires"));
     if screen.terminal {
-        until.push_str(&format!(" {}", screen.time_zone()));
+        until.push_str(&format!(" {}", screen.time_zone_name()));
     }
     format!("logged in as {} until {until}, kept in {}\n", text("user"), text("file"))
 }
@@ -214,8 +214,8 @@ mod tests {
     #[test]
     fn saved_token_is_readable_by_owner_only() {
         let path = std::env::temp_dir().join(format!("tiebeam-token-{}", std::process::id()));
-        write_private(&path, "one").unwrap();
-        write_private(&path, "two").unwrap();
+        write_private_file(&path, "one").unwrap();
+        write_private_file(&path, "two").unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "two");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         std::fs::remove_file(&path).unwrap();

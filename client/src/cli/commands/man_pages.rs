@@ -1,9 +1,9 @@
 //! `tiebeam man-pages`: the help texts as manual pages, for packages.
 
-use super::execute::Execute;
+use super::subcommand_trait::Execute;
 use crate::cli::commands;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use std::path::PathBuf;
 

@@ -7,31 +7,31 @@ pub mod console;
 pub mod devices;
 pub mod devices_import;
 pub mod exec;
-pub mod execute;
 pub mod file;
 pub mod follow;
 pub mod help;
 pub mod history;
-pub mod invocation;
-pub mod job_result;
+pub mod job_invocation;
 pub mod jobs;
 pub mod login;
 pub mod man_pages;
 pub mod result;
+pub mod result_printer;
 pub mod show;
 pub mod start;
 pub mod status;
+pub mod subcommand_trait;
 pub mod verify;
 pub mod wait;
 pub mod what_happened;
 pub mod whoami;
 
-use super::args::options::Options;
-use super::output::exit::Exit;
-use super::output::failure::Failure;
+use super::args::global_options::Options;
+use super::output::cli_error::Failure;
+use super::output::exit_status::Exit;
 use super::session::Session;
 use clap::{ArgMatches, Args};
-use execute::Execute;
+use subcommand_trait::Execute;
 
 /// An entry of [`COMMANDS`]: a subcommand's clap definition and its handler.
 pub struct SubcommandEntry {
@@ -39,40 +39,40 @@ pub struct SubcommandEntry {
     run: fn(&ArgMatches, &mut Session) -> Result<Exit, Failure>,
 }
 
-const fn entry<C: Execute>() -> SubcommandEntry {
-    SubcommandEntry { clap: C::command, run: run_matched::<C> }
+const fn subcommand_entry<C: Execute>() -> SubcommandEntry {
+    SubcommandEntry { clap: C::command, run: parse_and_run::<C> }
 }
 
-fn run_matched<C: Execute>(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
+fn parse_and_run<C: Execute>(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
     let command = C::from_arg_matches(matches).map_err(|e| Failure::usage(e.to_string()))?;
     command.run(session)
 }
 
 /// Every command, in the order of the help text.
 pub static COMMANDS: [SubcommandEntry; 23] = [
-    entry::<exec::Exec>(),
-    entry::<start::Start>(),
-    entry::<wait::Wait>(),
-    entry::<result::ResultCommand>(),
-    entry::<follow::Follow>(),
-    entry::<cancel::Cancel>(),
-    entry::<history::History>(),
-    entry::<what_happened::WhatHappened>(),
-    entry::<show::Show>(),
-    entry::<file::File>(),
-    entry::<jobs::Jobs>(),
-    entry::<help::Help>(),
-    entry::<config::Config>(),
-    entry::<status::Status>(),
-    entry::<devices::Devices>(),
-    entry::<console::Console>(),
-    entry::<login::Login>(),
-    entry::<login::Logout>(),
-    entry::<whoami::Whoami>(),
-    entry::<verify::Verify>(),
-    entry::<completion::Completion>(),
-    entry::<completion::Complete>(),
-    entry::<man_pages::ManPages>(),
+    subcommand_entry::<exec::Exec>(),
+    subcommand_entry::<start::Start>(),
+    subcommand_entry::<wait::Wait>(),
+    subcommand_entry::<result::ResultCommand>(),
+    subcommand_entry::<follow::Follow>(),
+    subcommand_entry::<cancel::Cancel>(),
+    subcommand_entry::<history::History>(),
+    subcommand_entry::<what_happened::WhatHappened>(),
+    subcommand_entry::<show::Show>(),
+    subcommand_entry::<file::File>(),
+    subcommand_entry::<jobs::Jobs>(),
+    subcommand_entry::<help::Help>(),
+    subcommand_entry::<config::Config>(),
+    subcommand_entry::<status::Status>(),
+    subcommand_entry::<devices::Devices>(),
+    subcommand_entry::<console::Console>(),
+    subcommand_entry::<login::Login>(),
+    subcommand_entry::<login::Logout>(),
+    subcommand_entry::<whoami::Whoami>(),
+    subcommand_entry::<verify::Verify>(),
+    subcommand_entry::<completion::Completion>(),
+    subcommand_entry::<completion::Complete>(),
+    subcommand_entry::<man_pages::ManPages>(),
 ];
 
 const ABOUT: &str = "Runs jobs on a Tiebeam cluster and shows what happened";
@@ -85,16 +85,16 @@ Exit status: 0 ok, 1 job failed, 2 usage or invalid parameter, 3 forbidden or no
 
 /// The clap definition of the program, with all subcommands.
 pub fn root_command() -> clap::Command {
-    build_root(COMMANDS.iter().map(|command| (command.clap)()))
+    build_root_command(COMMANDS.iter().map(|command| (command.clap)()))
 }
 
 /// The clap definition of the program, without hidden subcommands.
 pub fn visible_root_command() -> clap::Command {
     let commands = COMMANDS.iter().map(|command| (command.clap)());
-    build_root(commands.filter(|command| !command.is_hide_set()))
+    build_root_command(commands.filter(|command| !command.is_hide_set()))
 }
 
-fn build_root(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
+fn build_root_command(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
     let root = Options::augment_args(clap::Command::new("tiebeam"))
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
@@ -110,7 +110,7 @@ fn build_root(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
 ///
 /// # Errors
 /// Returns the subcommand's error.
-pub fn run(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
+pub fn dispatch_subcommand(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
     let (name, sub_matches) =
         matches.subcommand().ok_or_else(|| Failure::usage("no command is named"))?;
     let command = COMMANDS

@@ -1,9 +1,9 @@
 //! `tiebeam result`: prints a job's result.
 
-use super::execute::Execute;
-use super::job_result;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::result_printer;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 
 /// Print a job's output, as `exec` would have
@@ -24,7 +24,7 @@ impl Execute for ResultCommand {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let result = session.client()?.result(&self.job)?;
         if !self.whole {
-            return job_result::print(&result, session);
+            return result_printer::print_job_result(&result, session);
         }
         let exit = Exit::from_result_code(result.result_code);
         session.print_value(&serde_json::json!(result))?;

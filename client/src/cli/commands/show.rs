@@ -1,11 +1,11 @@
 //! `tiebeam show`: prints a job's record in readable form.
 
-use super::execute::Execute;
-use crate::cli::output::diff;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::config_diff;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::job_status;
-use crate::cli::output::screen::{Screen, tone_of};
+use crate::cli::output::screen::{Screen, status_tone};
 use crate::cli::session::Session;
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -31,9 +31,9 @@ pub struct Show {
 
 impl Execute for Show {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let job = session.job_or_newest(self.job)?;
+        let job = session.job_id_or_newest(self.job)?;
         let info = session.client()?.info(&job)?;
-        session.print(&render(&info, &session.screen))?;
+        session.print(&render_job_record(&info, &session.screen))?;
         if !session.screen.json && (self.parts || session.screen.terminal) {
             let parts = crate::cli::output::child_jobs::render_child_jobs(
                 &info,
@@ -56,7 +56,7 @@ impl Execute for Show {
 }
 
 /// Renders a job's record: formatted on a terminal, and otherwise as YAML or JSON.
-pub fn render(info: &Value, screen: &Screen) -> String {
+pub fn render_job_record(info: &Value, screen: &Screen) -> String {
     if screen.json || !screen.terminal {
         return screen.render_value(info);
     }
@@ -64,11 +64,11 @@ pub fn render(info: &Value, screen: &Screen) -> String {
     write_section(&mut text, "parameters", &info["parameters"], screen);
     write_stages(&mut text, info, screen);
     for command in info["commands"].as_array().into_iter().flatten() {
-        write_command(&mut text, command, screen);
+        write_command_section(&mut text, command, screen);
     }
     if info["change"].as_array().is_some_and(|list| !list.is_empty()) {
         let _ = writeln!(text, "{}", screen.bold("change"));
-        indent(&mut text, &diff::render(&info["change"], screen));
+        append_indented(&mut text, &config_diff::render_config_diff(&info["change"], screen));
     }
     let result = &info["result"];
     for (label, key) in [
@@ -85,9 +85,9 @@ pub fn render(info: &Value, screen: &Screen) -> String {
 }
 
 fn render_header(info: &Value, screen: &Screen) -> String {
-    let text = |key: &str| screen.safe_line(info[key].as_str().unwrap_or_default()).into_owned();
+    let text = |key: &str| screen.escape_line(info[key].as_str().unwrap_or_default()).into_owned();
     let word = match info["outcome"].as_str() {
-        Some(outcome) => screen.colourize(&screen.safe_line(outcome), tone_of(outcome)),
+        Some(outcome) => screen.colourize(&screen.escape_line(outcome), status_tone(outcome)),
         None => job_status::latest_stage(info).map_or("unknown", Stage::name).to_owned(),
     };
     let mut head =
@@ -104,10 +104,13 @@ fn render_header(info: &Value, screen: &Screen) -> String {
     line("not_before", not_before.map(|time| screen.format_time(time)).unwrap_or_default());
     let request = &info["request"];
     let field =
-        |key: &str| screen.safe_line(request[key].as_str().unwrap_or_default()).into_owned();
+        |key: &str| screen.escape_line(request[key].as_str().unwrap_or_default()).into_owned();
     line("from", [field("peer"), field("protocol")].join(" ").trim().to_owned());
     let revision = &info["result"]["result_revision"];
-    line("revision", if revision.is_null() { String::new() } else { screen.inline(revision) });
+    line(
+        "revision",
+        if revision.is_null() { String::new() } else { screen.render_inline(revision) },
+    );
     line(
         "progress",
         match job_status::current_status(info).fraction {
@@ -119,7 +122,7 @@ fn render_header(info: &Value, screen: &Screen) -> String {
 }
 
 fn write_stages(text: &mut String, info: &Value, screen: &Screen) {
-    let _ = writeln!(text, "{}", screen.bold(&format!("stages ({})", screen.time_zone())));
+    let _ = writeln!(text, "{}", screen.bold(&format!("stages ({})", screen.time_zone_name())));
     let mut before: Option<Time> = None;
     for stage in Stage::ALL {
         let Some(at) = info["stages"][stage.name()].as_str() else { continue };
@@ -151,17 +154,17 @@ fn format_micros(micros: i64) -> String {
     }
 }
 
-fn write_command(text: &mut String, command: &Value, screen: &Screen) {
+fn write_command_section(text: &mut String, command: &Value, screen: &Screen) {
     let field =
-        |key: &str| screen.safe_line(command[key].as_str().unwrap_or_default()).into_owned();
+        |key: &str| screen.escape_line(command[key].as_str().unwrap_or_default()).into_owned();
     let result = field("result");
     let _ = writeln!(
         text,
         "{} {} on node {}  {}",
         screen.bold("command"),
         field("name"),
-        screen.inline(&command["node"]),
-        screen.colourize(&result, tone_of(&result)),
+        screen.render_inline(&command["node"]),
+        screen.colourize(&result, status_tone(&result)),
     );
     for (label, key) in [("started", "started"), ("ended", "ended")] {
         if let Some(at) = command[key].as_str() {
@@ -170,10 +173,10 @@ fn write_command(text: &mut String, command: &Value, screen: &Screen) {
     }
     for key in ["status", "evidence"] {
         if !command[key].is_null() {
-            let _ = writeln!(text, "  {key:<10} {}", screen.inline(&command[key]));
+            let _ = writeln!(text, "  {key:<10} {}", screen.render_inline(&command[key]));
         }
     }
-    let output = screen.safe_text(command["output"].as_str().unwrap_or_default());
+    let output = screen.escape_text(command["output"].as_str().unwrap_or_default());
     for line in output.lines().take(OUTPUT_LINES) {
         let _ = writeln!(text, "  {} {line}", screen.dim("│"));
     }
@@ -193,11 +196,11 @@ fn write_section(text: &mut String, title: &str, value: &Value, screen: &Screen)
     };
     if !empty {
         let _ = writeln!(text, "{}", screen.bold(title));
-        indent(text, &screen.render_value(value));
+        append_indented(text, &screen.render_value(value));
     }
 }
 
-fn indent(text: &mut String, lines: &str) {
+fn append_indented(text: &mut String, lines: &str) {
     for line in lines.lines() {
         let _ = writeln!(text, "  {line}");
     }

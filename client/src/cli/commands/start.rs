@@ -1,9 +1,9 @@
 //! `tiebeam start`: start a job and print its id.
 
-use super::execute::Execute;
-use super::invocation::JobInvocation;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::job_invocation::JobInvocation;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use serde_json::json;
@@ -23,14 +23,14 @@ pub struct Start {
 
 impl Execute for Start {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let (name, params) = self.invocation.resolve(session)?;
-        let job = session.client()?.start(&name, params, &self.invocation.options())?;
-        session.print(&render(&job, &session.screen))?;
+        let (name, params) = self.invocation.resolve_name_and_params(session)?;
+        let job = session.client()?.start(&name, params, &self.invocation.start_options())?;
+        session.print(&render_job_id(&job, &session.screen))?;
         Ok(Exit::Ok)
     }
 }
 
 /// Renders the job id, bare or as a JSON string.
-pub fn render(job: &str, screen: &Screen) -> String {
+pub fn render_job_id(job: &str, screen: &Screen) -> String {
     screen.render_value(&json!(job))
 }

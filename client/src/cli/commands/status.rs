@@ -1,11 +1,11 @@
 //! `tiebeam status`: prints the cluster's nodes and problems.
 
-use super::execute::Execute;
+use super::subcommand_trait::Execute;
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
-use crate::cli::output::listing::ListingFormat;
-use crate::cli::output::screen::{Screen, Tone, tone_of};
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
+use crate::cli::output::list_formats::ListingFormat;
+use crate::cli::output::screen::{Screen, Tone, status_tone};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -23,7 +23,7 @@ const COLUMNS: [&str; 6] = ["id", "name", "address", "role", "state", "version"]
 #[command(name = "status", verbatim_doc_comment)]
 pub struct Status {}
 
-fn lists_only_nodes(screen: &Screen) -> bool {
+fn is_node_list_format(screen: &Screen) -> bool {
     matches!(screen.format, Some(ListingFormat::Csv | ListingFormat::Name))
 }
 
@@ -45,13 +45,13 @@ impl Execute for Status {
         };
         let mut members = Vec::new();
         let shows_nodes =
-            lists_only_nodes(&session.screen) || session.screen.terminal && !session.screen.json;
+            is_node_list_format(&session.screen) || session.screen.terminal && !session.screen.json;
         if shows_nodes && cluster.is_object() {
             let read = |job| client.run(job, json!({}), &StartOptions::volatile()).ok();
             let output = |job| read(job).and_then(|one| one.result_output).unwrap_or_default();
             members = node_rows(&cluster, &output("node_list"), &output("node_state"));
         }
-        session.print(&render(&cluster, &members, &health, &session.screen))?;
+        session.print(&render_cluster_status(&cluster, &members, &health, &session.screen))?;
         match failed {
             Some(error) => Err(error.into()),
             None => Ok(Exit::Ok),
@@ -85,8 +85,13 @@ pub fn node_rows(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
 
 /// Renders the output of `cluster_info` (null if that call failed), the node table and the health
 /// checks.
-pub fn render(cluster: &Value, members: &[Value], health: &[Value], screen: &Screen) -> String {
-    if lists_only_nodes(screen) {
+pub fn render_cluster_status(
+    cluster: &Value,
+    members: &[Value],
+    health: &[Value],
+    screen: &Screen,
+) -> String {
+    if is_node_list_format(screen) {
         return screen.render_value(&json!(members));
     }
     if screen.json || !screen.terminal {
@@ -94,14 +99,14 @@ pub fn render(cluster: &Value, members: &[Value], health: &[Value], screen: &Scr
     }
     let mut text = String::new();
     if cluster.is_object() {
-        let _ = write!(text, "{}", render_cluster(cluster, members, screen));
+        let _ = write!(text, "{}", render_cluster_section(cluster, members, screen));
     }
     let _ = writeln!(text, "{}", screen.bold("reached from here"));
     for member in health {
-        let address = screen.safe_line(member["address"].as_str().unwrap_or_default());
+        let address = screen.escape_line(member["address"].as_str().unwrap_or_default());
         let word = match (member["ready"].as_bool(), member["error"].as_str()) {
             (Some(true), _) => screen.colourize("ready", Tone::Good),
-            (_, Some(error)) => screen.colourize(&screen.safe_line(error), Tone::Bad),
+            (_, Some(error)) => screen.colourize(&screen.escape_line(error), Tone::Bad),
             _ => screen.colourize("not ready", Tone::Warning),
         };
         let _ = writeln!(text, "  {address}  {word}");
@@ -109,13 +114,13 @@ pub fn render(cluster: &Value, members: &[Value], health: &[Value], screen: &Scr
     text
 }
 
-fn render_cluster(cluster: &Value, members: &[Value], screen: &Screen) -> String {
+fn render_cluster_section(cluster: &Value, members: &[Value], screen: &Screen) -> String {
     let mut text = String::new();
-    let name = screen.safe_line(cluster["name"].as_str().unwrap_or_default());
+    let name = screen.escape_line(cluster["name"].as_str().unwrap_or_default());
     let _ = writeln!(text, "{} {name}", screen.bold("cluster"));
     for key in ["master", "term", "revision"] {
         if !cluster[key].is_null() {
-            let _ = writeln!(text, "  {key:<9} {}", screen.inline(&cluster[key]));
+            let _ = writeln!(text, "  {key:<9} {}", screen.render_inline(&cluster[key]));
         }
     }
     let is_healthy = cluster["health"]["ok"] == true;
@@ -123,17 +128,18 @@ fn render_cluster(cluster: &Value, members: &[Value], screen: &Screen) -> String
     let word = screen.colourize(if is_healthy { "ok" } else { "not ok" }, tone);
     let _ = writeln!(text, "  {:<9} {word}", "health");
     for problem in cluster["health"]["problems"].as_array().into_iter().flatten() {
-        let _ = writeln!(text, "    {}", screen.inline(problem));
+        let _ = writeln!(text, "    {}", screen.render_inline(problem));
     }
     if !members.is_empty() {
-        let (word, tone) = match spare_voters(members) {
+        let (word, tone) = match tolerable_voter_failures(members) {
             0 => ("no other failure".to_owned(), Tone::Warning),
             1 => ("the loss of 1 voter".to_owned(), Tone::Good),
             spare => (format!("the loss of {spare} voters"), Tone::Good),
         };
         let _ = writeln!(text, "  {:<9} {}", "survives", screen.colourize(&word, tone));
     }
-    let cells = |member: &Value| COLUMNS.map(|column| cell(&member[column], screen)).into();
+    let cells =
+        |member: &Value| COLUMNS.map(|column| node_table_cell(&member[column], screen)).into();
     let rows: Vec<Vec<_>> = members.iter().map(cells).collect();
     if !rows.is_empty() {
         text.push_str(&screen.render_table(&COLUMNS, &rows));
@@ -142,16 +148,16 @@ fn render_cluster(cluster: &Value, members: &[Value], screen: &Screen) -> String
 }
 
 /// The number of online voters that may fail before the cluster loses its quorum.
-fn spare_voters(members: &[Value]) -> usize {
+fn tolerable_voter_failures(members: &[Value]) -> usize {
     let voters = || members.iter().filter(|member| member["role"] == "voter");
     // A suspended node runs no commands, but it still votes.
     let votes = |member: &&Value| member["state"] == "online" || member["state"] == "suspended";
     voters().filter(votes).count().saturating_sub(voters().count() / 2 + 1)
 }
 
-fn cell(value: &Value, screen: &Screen) -> (String, Tone) {
-    let text = if value.is_null() { String::new() } else { screen.inline(value) };
-    let tone = tone_of(&text);
+fn node_table_cell(value: &Value, screen: &Screen) -> (String, Tone) {
+    let text = if value.is_null() { String::new() } else { screen.render_inline(value) };
+    let tone = status_tone(&text);
     (text, tone)
 }
 
@@ -165,7 +171,7 @@ mod tests {
             let voter = |state| json!({"role": "voter", "state": state});
             let mut members: Vec<Value> = states.iter().map(voter).collect();
             members.push(json!({"role": "learner", "state": "online"}));
-            spare_voters(&members)
+            tolerable_voter_failures(&members)
         };
         let (on, off) = ("online", "offline");
         assert_eq!(spare(&[on]), 0);

@@ -1,8 +1,8 @@
 //! `tiebeam verify`: checks the history against its hash chains.
 
-use super::execute::Execute;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
 use crate::verify::{FolderReport, verify_folder};
@@ -32,33 +32,35 @@ impl Execute for Verify {
             path: self.folder.clone(),
             source,
         })?;
-        session.print(&render(&report, &session.screen))?;
+        session.print(&render_verification_report(&report, &session.screen))?;
         match report.computed_from {
             0 if report.pruned == 0 => {}
-            0 => {
-                session.note("there is no second chain: where a file is gone its hash is believed")
-            }
+            0 => session
+                .print_note("there is no second chain: where a file is gone its hash is believed"),
             from => {
                 let head = &report.computed_head;
-                session.note(&format!("every link is computed from record {from} on; head {head}"));
+                session.print_note(&format!(
+                    "every link is computed from record {from} on; head {head}"
+                ));
                 if let older @ 1.. = from.saturating_sub(report.from) {
-                    session.note(&format!("of {older} older records only files can be checked"));
+                    session
+                        .print_note(&format!("of {older} older records only files can be checked"));
                 }
             }
         }
         if report.erased > 0 {
-            session.note(&format!("something was erased in {} job files", report.erased));
+            session.print_note(&format!("something was erased in {} job files", report.erased));
         }
         if !report.missing.is_empty() {
             let more = if report.pruned > report.missing.len() as u64 { ", …" } else { "" };
-            session.note(&format!("pruned or deleted: {}{more}", report.missing.join(", ")));
+            session.print_note(&format!("pruned or deleted: {}{more}", report.missing.join(", ")));
         }
         Ok(if report.problem_count == 0 { Exit::Ok } else { Exit::JobFailed })
     }
 }
 
 /// Renders the problems, then the totals.
-pub fn render(report: &FolderReport, screen: &Screen) -> String {
+pub fn render_verification_report(report: &FolderReport, screen: &Screen) -> String {
     if screen.json {
         let problems = report.problems.iter().map(|problem| {
             json!({"record": problem.index, "file": problem.path, "line": problem.line,
@@ -76,7 +78,7 @@ pub fn render(report: &FolderReport, screen: &Screen) -> String {
     let mut text = String::new();
     for problem in &report.problems {
         let line = problem.to_string();
-        let _ = writeln!(text, "{}", screen.colourize(&screen.safe_line(&line), Tone::Bad));
+        let _ = writeln!(text, "{}", screen.colourize(&screen.escape_line(&line), Tone::Bad));
     }
     let left = report.problem_count.saturating_sub(report.problems.len() as u64);
     if left > 0 {
@@ -87,7 +89,7 @@ pub fn render(report: &FolderReport, screen: &Screen) -> String {
         "records {} to {}: {} in the chain, {} job files hold, {} pruned",
         report.from, report.to, report.lines, report.files, report.pruned
     );
-    let _ = writeln!(text, "head {}", screen.safe_line(&report.head));
+    let _ = writeln!(text, "head {}", screen.escape_line(&report.head));
     let verdict = match report.problem_count {
         0 => screen.colourize("verified", Tone::Good),
         1 => screen.colourize("1 problem", Tone::Bad),

@@ -1,8 +1,8 @@
 //! `tiebeam wait`: wait for a job's last stage.
 
-use super::execute::Execute;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use serde_json::json;
@@ -26,12 +26,12 @@ pub struct Wait {
 impl Execute for Wait {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let done = session.client()?.wait(&self.job, self.timeout.map(Duration::from_secs))?;
-        session.print(&render(done, &session.screen))?;
+        session.print(&render_finished_flag(done, &session.screen))?;
         Ok(if done { Exit::Ok } else { Exit::Unfinished })
     }
 }
 
 /// Renders whether the job has finished, as `true` or `false`.
-pub fn render(done: bool, screen: &Screen) -> String {
+pub fn render_finished_flag(done: bool, screen: &Screen) -> String {
     screen.render_value(&json!(done))
 }

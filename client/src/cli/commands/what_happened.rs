@@ -1,10 +1,10 @@
 //! `tiebeam what-happened`: prints a summary of a period, and then its timeline.
 
-use super::execute::Execute;
-use super::job_result;
+use super::result_printer;
+use super::subcommand_trait::Execute;
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::print_stderr;
 use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
@@ -40,7 +40,7 @@ pub struct WhatHappened {
 impl Execute for WhatHappened {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let time = |text: &Option<String>| {
-            text.as_deref().map(crate::cli::args::time::parse_time).transpose()
+            text.as_deref().map(crate::cli::args::time_parsing::parse_time).transpose()
         };
         let given = [
             ("about", json!(self.about)),
@@ -52,14 +52,20 @@ impl Execute for WhatHappened {
         let params = given.map(|(name, value)| (name.to_owned(), value)).collect();
         let options = StartOptions::default();
         let result = session.client()?.run("what_happened", Value::Object(params), &options)?;
-        print_stderr(&job_result::render_notes(&result, &Screen::for_stderr(false)));
-        session.print(&render(&result.result_output.unwrap_or_default(), &session.screen))?;
+        print_stderr(&result_printer::render_warnings_and_error(
+            &result,
+            &Screen::for_stderr(false),
+        ));
+        session.print(&render_timeline_report(
+            &result.result_output.unwrap_or_default(),
+            &session.screen,
+        ))?;
         Ok(Exit::Ok)
     }
 }
 
 /// Renders the summary lines, then the timeline.
-pub fn render(report: &Value, screen: &Screen) -> String {
+pub fn render_timeline_report(report: &Value, screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(report);
     }
@@ -67,13 +73,13 @@ pub fn render(report: &Value, screen: &Screen) -> String {
     let mut text = String::new();
     for answer in list("answers") {
         text.push_str(
-            &screen.safe_line(&localize_times(answer.as_str().unwrap_or_default(), screen)),
+            &screen.escape_line(&localize_times(answer.as_str().unwrap_or_default(), screen)),
         );
         text.push('\n');
     }
-    let rows: Vec<Vec<_>> = list("rows").iter().map(|one| row(one, screen)).collect();
+    let rows: Vec<Vec<_>> = list("rows").iter().map(|one| timeline_row(one, screen)).collect();
     if !rows.is_empty() {
-        let time = format!("time ({})", screen.time_zone());
+        let time = format!("time ({})", screen.time_zone_name());
         text.push_str(&screen.render_table(&[&time, "who", "what", ""], &rows));
     }
     if let Some(left @ 1..) = report["left_out"].as_u64() {
@@ -82,7 +88,7 @@ pub fn render(report: &Value, screen: &Screen) -> String {
     text
 }
 
-fn row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn timeline_row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let cell = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
     let mark = if row["off_s"].is_null() { "" } else { "~" };
     let count = row["count"].as_u64().map(|count| format!(" ({count} times)")).unwrap_or_default();

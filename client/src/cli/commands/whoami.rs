@@ -1,8 +1,8 @@
 //! `tiebeam whoami`: prints the user as whom the cluster authenticates the caller.
 
-use super::execute::Execute;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 
 /// Show who you are logged in as, by which method, and until when

@@ -1,6 +1,6 @@
 //! Prints child jobs as a tree below their parent job.
 
-use super::screen::{Screen, tone_of};
+use super::screen::{Screen, status_tone};
 use crate::blocking::Client;
 use crate::error::Error;
 use serde_json::{Map, Value, json};
@@ -17,13 +17,13 @@ fn render_child(child: &Value, depth: usize, screen: &Screen) -> String {
     if screen.json {
         let keys = ["job", "name", "whole", "key", "outcome", "percent", "text"];
         return screen
-            .safe_text(&format!(
+            .escape_text(&format!(
                 "{}\n",
                 Value::from_iter(keys.map(|key| (key, child[key].clone())))
             ))
             .into_owned();
     }
-    let text = |value: &Value| screen.safe_line(value.as_str().unwrap_or_default()).into_owned();
+    let text = |value: &Value| screen.escape_line(value.as_str().unwrap_or_default()).into_owned();
     let state = match (text(&child["outcome"]), child["percent"].as_u64()) {
         (outcome, Some(percent)) if outcome.is_empty() => {
             format!("{percent} %: {}", text(&child["text"]))
@@ -31,7 +31,7 @@ fn render_child(child: &Value, depth: usize, screen: &Screen) -> String {
         (outcome, None) if outcome.is_empty() => text(&child["key"]),
         (outcome, _) => {
             let (word, why) = (
-                screen.colourize(&outcome, tone_of(&outcome)),
+                screen.colourize(&outcome, status_tone(&outcome)),
                 text(&child["result"]["result_desc"]),
             );
             format!("{}: {word} {why}", text(&child["key"]))
@@ -46,10 +46,12 @@ fn render_child(child: &Value, depth: usize, screen: &Screen) -> String {
     )
 }
 
-fn live_descendants(parent: &Value, depth: usize) -> Vec<(usize, &Value)> {
+fn running_descendant_jobs(parent: &Value, depth: usize) -> Vec<(usize, &Value)> {
     let children = parent["parts"].as_array().into_iter().flatten();
     children
-        .flat_map(|part| [(depth, part)].into_iter().chain(live_descendants(part, depth + 1)))
+        .flat_map(|part| {
+            [(depth, part)].into_iter().chain(running_descendant_jobs(part, depth + 1))
+        })
         .collect()
 }
 
@@ -64,7 +66,7 @@ impl ChildJobLines {
     ) -> Result<String, Error> {
         let (mut before, mut moved, mut ended) =
             (std::mem::take(&mut self.0), String::new(), String::new());
-        for (depth, child) in live_descendants(info, 1) {
+        for (depth, child) in running_descendant_jobs(info, 1) {
             let (id, now) =
                 (child["job"].as_str().unwrap_or_default(), render_child(child, depth, screen));
             if before.remove(id).is_none_or(|(_, printed)| printed != now) {
@@ -95,6 +97,6 @@ pub fn render_child_jobs(info: &Value, client: &Client, screen: &Screen) -> Stri
         Vec::from_iter(records.filter(|part| part["outcome"].is_string()).take(LISTED_MAX + 1));
     let more = if ended.len() > LISTED_MAX { "  …\n" } else { "" };
     ended.truncate(LISTED_MAX);
-    let all = ended.iter().rev().map(|part| (1, part)).chain(live_descendants(info, 1));
+    let all = ended.iter().rev().map(|part| (1, part)).chain(running_descendant_jobs(info, 1));
     more.to_owned() + &String::from_iter(all.map(|(depth, part)| render_child(part, depth, screen)))
 }

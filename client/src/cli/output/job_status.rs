@@ -1,10 +1,10 @@
 //! Reduces the response of `job_info` to the status that a person needs.
 //!
-//! All functions are pure. [`current_status`] summarises the job. [`new_updates`] lists the stages
-//! reached and the commands started or ended since the last poll. [`new_output`] returns the new
+//! All functions are pure. [`current_status`] summarises the job. [`updates_since_poll`] lists the stages
+//! reached and the commands started or ended since the last poll. [`output_since_poll`] returns the new
 //! output of running commands.
 
-use super::screen::{Screen, Tone, tone_of};
+use super::screen::{Screen, Tone, status_tone};
 use serde_json::{Value, json};
 use tiebeam_proto::Stage;
 
@@ -35,9 +35,9 @@ impl JobUpdate {
     pub fn render(&self, job: &str, screen: &Screen) -> String {
         if screen.json {
             let fact = json!({"job": job, "time": self.time, "kind": self.kind, "text": self.text});
-            return screen.safe_text(&format!("{fact}\n")).into_owned();
+            return screen.escape_text(&format!("{fact}\n")).into_owned();
         }
-        let (time, text) = (screen.format_time(&self.time), screen.safe_line(&self.text));
+        let (time, text) = (screen.format_time(&self.time), screen.escape_line(&self.text));
         if screen.terminal {
             format!("{} {}\n", screen.dim(&time), screen.colourize(&text, self.tone))
         } else {
@@ -83,7 +83,7 @@ fn progress_fraction(progress: &Value) -> Option<f64> {
 }
 
 /// The updates in `now` that `before` lacks, oldest first.
-pub fn new_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
+pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
     let mut updates = Vec::new();
     for stage in Stage::ALL {
         let name = stage.name();
@@ -91,7 +91,7 @@ pub fn new_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
         if let (Some(time), true) = (time.as_str(), before["stages"][name].is_null()) {
             let outcome = now["outcome"].as_str().filter(|_| stage == Stage::Finished);
             let text = outcome.map_or(name.to_owned(), |outcome| format!("{name}: {outcome}"));
-            let tone = outcome.map_or(Tone::Plain, tone_of);
+            let tone = outcome.map_or(Tone::Plain, status_tone);
             updates.push(JobUpdate { time: time.to_owned(), kind: "stage", text, tone });
         }
     }
@@ -110,7 +110,7 @@ pub fn new_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
 
 /// The new output of each running command since the last poll. The daemon sends a bounded tail, so
 /// output can be missing between two polls.
-pub fn new_output(before: &Value, now: &Value) -> Vec<JobUpdate> {
+pub fn output_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
     let mut updates = Vec::new();
     for (key, live) in now["live"].as_object().into_iter().flatten() {
         let output = live["output"].as_str().unwrap_or_default();
@@ -143,7 +143,7 @@ fn command_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
     };
     put("started", format!("{at} started"), Tone::Plain);
     let result = now["result"].as_str().unwrap_or_default();
-    put("ended", format!("{at} ended: {result}"), tone_of(result));
+    put("ended", format!("{at} ended: {result}"), status_tone(result));
     updates
 }
 
@@ -185,7 +185,7 @@ mod tests {
             json!({"live": {"run-n12": live}})
         };
         let texts = |before: &Value, now: &Value| -> Vec<String> {
-            new_output(before, now).into_iter().map(|fact| fact.text).collect()
+            output_since_poll(before, now).into_iter().map(|fact| fact.text).collect()
         };
         let first = live(4, "one\n");
         assert_eq!(texts(&Value::Null, &first), ["node 12: one"]);
@@ -199,7 +199,7 @@ mod tests {
     fn json_update_escapes_control_characters() {
         let text = "\u{9b}31m".to_owned();
         let fact = JobUpdate { time: String::new(), kind: "output", text, tone: Tone::Plain };
-        let screen = Screen { json: true, ..Screen::colourful() };
+        let screen = Screen { json: true, ..Screen::for_colour_terminal() };
         assert!(!fact.render("11.2", &screen).contains('\u{9b}'));
     }
 
@@ -211,15 +211,16 @@ mod tests {
             "stages": {"submitted": "01", "finished": "09"}, "commands": [
             {"name": "a", "node": 11, "started": "02", "ended": "05", "result": "ok"},
             {"name": "a", "node": 12, "started": "03", "result": "open"}]});
-        assert_eq!(new_updates(&Value::Null, &first).len(), 2);
-        let texts: Vec<_> = new_updates(&first, &second).into_iter().map(|f| f.text).collect();
+        assert_eq!(updates_since_poll(&Value::Null, &first).len(), 2);
+        let texts: Vec<_> =
+            updates_since_poll(&first, &second).into_iter().map(|f| f.text).collect();
         assert_eq!(texts, ["a on node 12 started", "a on node 11 ended: ok", "finished: ok"]);
-        assert!(new_updates(&second, &second).is_empty());
+        assert!(updates_since_poll(&second, &second).is_empty());
         let at_once = json!({"outcome": "ok",
             "stages": {"submitted": "1", "scheduled": "1", "executed": "1", "finished": "1"},
             "commands": [{"name": "a", "node": 1, "started": "1", "ended": "1", "result": "ok"}]});
         let texts: Vec<_> =
-            new_updates(&Value::Null, &at_once).into_iter().map(|f| f.text).collect();
+            updates_since_poll(&Value::Null, &at_once).into_iter().map(|f| f.text).collect();
         assert_eq!(texts[..3], ["submitted", "scheduled", "executed"]);
         assert_eq!(texts[4..], ["a on node 1 ended: ok", "finished: ok"]);
     }

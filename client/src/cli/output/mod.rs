@@ -3,13 +3,13 @@
 //! This is the lowest folder of the command line. It imports none of the others.
 
 pub mod child_jobs;
-pub mod diff;
-pub mod exit;
-pub mod failure;
-pub mod interrupt;
+pub mod cli_error;
+pub mod config_diff;
+pub mod ctrl_c_handler;
+pub mod exit_status;
 pub mod job_status;
-pub mod listing;
-pub mod progress;
+pub mod list_formats;
+pub mod local_time;
+pub mod progress_bar;
 pub mod prompt;
 pub mod screen;
-pub mod times;

@@ -1,6 +1,6 @@
 //! Interactive prompts at the terminal.
 
-use super::failure::Failure;
+use super::cli_error::Failure;
 use crate::Secret;
 use crate::cli::output::screen::print_stderr;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -33,9 +33,9 @@ pub fn read_password(question: &str) -> Result<Secret, Failure> {
 ///
 /// # Errors
 /// Standard input is not a terminal, or cannot be read.
-pub fn confirm(question: &str) -> Result<bool, Failure> {
+pub fn ask_confirmation(question: &str) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage_hint(
+        return Err(Failure::usage_with_hint(
             "this needs to be confirmed, and nobody is at the terminal",
             "--yes says yes",
         ));

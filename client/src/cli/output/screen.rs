@@ -4,8 +4,8 @@
 //! the terminal. Colours appear only on a terminal, and not with `NO_COLOR`. Tables are aligned on
 //! a terminal and tab-separated in a pipe. Only `for_stdout` and `for_stderr` read the environment.
 
-use super::listing::{self, ListingFormat};
-use super::times;
+use super::list_formats::{self, ListingFormat};
+use super::local_time;
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Table, presets};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -86,7 +86,7 @@ impl Screen {
     }
 
     /// The settings for a pipe.
-    pub fn plain() -> Screen {
+    pub fn for_plain_pipe() -> Screen {
         Screen {
             json: false,
             format: None,
@@ -98,7 +98,7 @@ impl Screen {
     }
 
     /// A terminal with colours, 80 columns.
-    pub fn colourful() -> Screen {
+    pub fn for_colour_terminal() -> Screen {
         Screen {
             json: false,
             format: None,
@@ -110,19 +110,19 @@ impl Screen {
     }
 
     /// The settings for a pipe with `-j`.
-    pub fn json_pipe() -> Screen {
-        Screen { json: true, ..Screen::plain() }
+    pub fn for_json_pipe() -> Screen {
+        Screen { json: true, ..Screen::for_plain_pipe() }
     }
 
     /// Escapes control characters in untrusted text on a terminal, except newlines and tabs. A pipe
     /// gets the text unchanged.
-    pub fn safe_text<'a>(&self, text: &'a str) -> Cow<'a, str> {
+    pub fn escape_text<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if self.terminal { escape_controls(text, true) } else { Cow::Borrowed(text) }
     }
 
     /// Escapes untrusted text to a single line. Newlines, tabs and control characters are escaped
     /// in a pipe too.
-    pub fn safe_line<'a>(&self, text: &'a str) -> Cow<'a, str> {
+    pub fn escape_line<'a>(&self, text: &'a str) -> Cow<'a, str> {
         escape_controls(text, false)
     }
 
@@ -130,7 +130,7 @@ impl Screen {
     pub fn render_value(&self, value: &Value) -> String {
         if let Some(format) = self.format {
             let screen = Screen { json: false, format: None, ..*self };
-            let listing = listing::render_records(value, format, &screen);
+            let listing = list_formats::render_records(value, format, &screen);
             return listing.unwrap_or_else(|| screen.render_value(value));
         }
         let mut text = if self.json {
@@ -140,8 +140,8 @@ impl Screen {
             if self.terminal { escape_controls(&text, true).into_owned() } else { text }
         } else {
             match value {
-                Value::String(text) => self.safe_text(text).into_owned(),
-                other => self.safe_text(&jobfile::yaml(other)).into_owned(),
+                Value::String(text) => self.escape_text(text).into_owned(),
+                other => self.escape_text(&jobfile::yaml(other)).into_owned(),
             }
         };
         if !text.is_empty() && !text.ends_with('\n') {
@@ -151,10 +151,10 @@ impl Screen {
     }
 
     /// Renders a value on one line: a string bare, and anything else as compact JSON.
-    pub fn inline(&self, value: &Value) -> String {
+    pub fn render_inline(&self, value: &Value) -> String {
         match value {
-            Value::String(text) => self.safe_line(text).into_owned(),
-            other => self.safe_line(&other.to_string()).into_owned(),
+            Value::String(text) => self.escape_line(text).into_owned(),
+            other => self.escape_line(&other.to_string()).into_owned(),
         }
     }
 
@@ -164,7 +164,7 @@ impl Screen {
         if !self.terminal {
             let mut text = String::new();
             for row in rows {
-                let cells: Vec<_> = row.iter().map(|(cell, _)| self.safe_line(cell)).collect();
+                let cells: Vec<_> = row.iter().map(|(cell, _)| self.escape_line(cell)).collect();
                 let _ = writeln!(text, "{}", cells.join("\t"));
             }
             return text;
@@ -178,7 +178,7 @@ impl Screen {
         table.set_header(header.iter().map(|name| Cell::new(name.to_uppercase())));
         for row in rows {
             table.add_row(row.iter().map(|(cell, tone)| {
-                let cell = Cell::new(self.safe_line(cell));
+                let cell = Cell::new(self.escape_line(cell));
                 match tone {
                     Tone::Plain => cell,
                     Tone::Good => cell.fg(Color::Green),
@@ -231,17 +231,19 @@ impl Screen {
     }
 
     /// The name of the time zone in which times are shown, for column headings.
-    pub fn time_zone(&self) -> String {
-        if self.local { times::zone_name() } else { "UTC".to_owned() }
+    pub fn time_zone_name(&self) -> String {
+        if self.local { local_time::zone_name() } else { "UTC".to_owned() }
     }
 
     /// Formats an RFC 3339 time. A terminal gets local time to the second, and a pipe gets the
     /// value unchanged.
     pub fn format_time(&self, text: &str) -> String {
-        if let Some(local) = Some(text).filter(|_| self.local).and_then(times::format_local) {
+        if let Some(local) =
+            Some(text).filter(|_| self.local).and_then(local_time::format_local_time)
+        {
             return local;
         }
-        let text = self.safe_line(text);
+        let text = self.escape_line(text);
         match (self.terminal, text.get(..19), text.ends_with('Z')) {
             (true, Some(start), true) => start.replace('T', " "),
             _ => text.into_owned(),
@@ -250,7 +252,7 @@ impl Screen {
 }
 
 /// The colour class for an outcome or a node state.
-pub fn tone_of(word: &str) -> Tone {
+pub fn status_tone(word: &str) -> Tone {
     match word.to_ascii_lowercase().as_str() {
         "ok" | "success" | "online" | "ready" => Tone::Good,
         "failed" | "declined" | "timeout" | "conflict" | "offline" => Tone::Bad,
@@ -302,7 +304,7 @@ pub fn print_stderr(text: &str) {
 
 /// Renders a warning as one line, including the newline.
 pub fn warning_line(warning: &str, screen: &Screen) -> String {
-    format!("{} {}\n", screen.colourize("warning:", Tone::Warning), screen.safe_text(warning))
+    format!("{} {}\n", screen.colourize("warning:", Tone::Warning), screen.escape_text(warning))
 }
 
 #[cfg(test)]
@@ -313,13 +315,13 @@ mod tests {
     #[test]
     fn nothing_from_the_network_controls_a_terminal() {
         let hostile = "a\u{1b}]0;title\u{7}\u{9b}31m\u{202e}b\nc\td";
-        let shown = Screen::colourful().safe_text(hostile);
+        let shown = Screen::for_colour_terminal().escape_text(hostile);
         assert!(!shown.chars().any(|c| is_unsafe_char(c) && !matches!(c, '\n' | '\t')), "{shown}");
         assert!(shown.contains("\\u{1b}]0;title"));
-        assert_eq!(Screen::plain().safe_text(hostile), hostile);
-        assert!(!Screen::plain().safe_line(hostile).contains(['\n', '\t', '\u{1b}']));
-        let json =
-            Screen { json: true, ..Screen::colourful() }.render_value(&json!({"a": hostile}));
+        assert_eq!(Screen::for_plain_pipe().escape_text(hostile), hostile);
+        assert!(!Screen::for_plain_pipe().escape_line(hostile).contains(['\n', '\t', '\u{1b}']));
+        let json = Screen { json: true, ..Screen::for_colour_terminal() }
+            .render_value(&json!({"a": hostile}));
         assert!(!json.contains(['\u{9b}', '\u{202e}', '\u{1b}']));
     }
 
@@ -327,17 +329,18 @@ mod tests {
     fn a_long_column_leaves_room_for_the_last_one() {
         let cell = |text: &str| (text.to_owned(), Tone::Plain);
         let row = vec![cell("4"), cell(&"a reason ".repeat(9)), cell("what was changed in it")];
-        let shown = Screen::colourful().render_table(&["revision", "reason", "summary"], &[row]);
+        let shown =
+            Screen::for_colour_terminal().render_table(&["revision", "reason", "summary"], &[row]);
         assert!(shown.lines().all(|line| line.chars().count() <= usize::from(WIDTH)), "{shown}");
         assert!(shown.contains("changed"), "{shown}");
     }
 
     #[test]
     fn a_string_is_bare_and_everything_else_is_yaml() {
-        let plain = Screen::plain();
+        let plain = Screen::for_plain_pipe();
         assert_eq!(plain.render_value(&json!("running")), "running\n");
         assert_eq!(plain.render_value(&json!(["a", "b"])), "- a\n- b\n");
         assert_eq!(plain.render_value(&json!(18)), "18\n");
-        assert_eq!(Screen::json_pipe().render_value(&json!("running")), "\"running\"\n");
+        assert_eq!(Screen::for_json_pipe().render_value(&json!("running")), "\"running\"\n");
     }
 }

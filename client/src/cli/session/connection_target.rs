@@ -5,11 +5,11 @@
 //! from [`Environment`]. The login in the file is bound to the file's addresses and CA, and is
 //! never sent to another cluster.
 
-use crate::address::Address;
-use crate::cli::args::options::Options;
-use crate::cli::output::failure::Failure;
-use crate::cli::output::progress;
+use crate::cli::args::global_options::Options;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::progress_bar;
 use crate::error::Error;
+use crate::node_address::Address;
 use crate::{ClientBuilder, blocking};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -105,16 +105,16 @@ impl Environment {
         let named = variables.get("SOCKET").map(PathBuf::from);
         let socket =
             named.or_else(|| Some(PathBuf::from(DEFAULT_SOCKET)).filter(|path| path.exists()));
-        let mut file =
-            login_file(options)?.map_or(Ok(ClientFile::default()), |path| read_file(&path))?;
+        let mut file = client_file_path(options)?
+            .map_or(Ok(ClientFile::default()), |path| read_client_file(&path))?;
         // A mistyped name must not fall back to the cluster of the variables or the local socket.
-        if let Some(name) = cluster_name(options)
+        if let Some(name) = selected_cluster_name(options)
             && file.url.is_empty()
             && options.url.is_empty()
-            && (options.cluster.is_some() || named_urls(options, &variables).is_empty())
+            && (options.cluster.is_some() || explicit_urls(options, &variables).is_empty())
         {
             let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
-            return Err(Failure::usage_hint(
+            return Err(Failure::usage_with_hint(
                 format!("no login is kept for the cluster {name}"),
                 hint,
             ));
@@ -130,7 +130,7 @@ impl Environment {
         let both = named.as_ref().zip(file.ca.as_ref());
         let other_ca = both.is_some_and(|(named, stored)| !is_same_file(named, stored));
         if options.socket.is_none() && !other_ca {
-            file.add_host_aliases(&named_urls(options, &variables));
+            file.add_host_aliases(&explicit_urls(options, &variables));
         }
         Ok(Environment { variables, file, other_ca, socket })
     }
@@ -152,7 +152,7 @@ fn tiebeam_variables() -> Result<BTreeMap<String, String>, Failure> {
 }
 
 /// The addresses from `--url`, or else from `TIEBEAM_URL`.
-fn named_urls(options: &Options, variables: &BTreeMap<String, String>) -> Vec<String> {
+fn explicit_urls(options: &Options, variables: &BTreeMap<String, String>) -> Vec<String> {
     if !options.url.is_empty() {
         return options.url.clone();
     }
@@ -182,7 +182,7 @@ impl ClientFile {
     }
 
     /// The cluster's addresses: that of the login first, then the others as fallbacks.
-    fn urls(&self) -> Vec<String> {
+    fn urls_with_fallbacks(&self) -> Vec<String> {
         let mut urls = self.url.clone();
         for member in self.members.iter().filter(|_| !self.url.is_empty()) {
             let address = Address::parse(member).ok();
@@ -196,11 +196,13 @@ impl ClientFile {
     /// Adds each of `urls` to `members` if it resolves to a known node. This is needed because the
     /// cluster usually reports IP addresses, while users type host names.
     fn add_host_aliases(&mut self, urls: &[String]) {
-        if self.login_cluster().is_none() || self.matches_cluster(urls) {
+        if self.describe_login_cluster().is_none() || self.matches_cluster(urls) {
             return;
         }
         for url in urls {
-            let resolved = Address::parse(url).map(|address| address.resolve()).unwrap_or_default();
+            let resolved = Address::parse(url)
+                .map(|address| address.resolve_ip_addresses())
+                .unwrap_or_default();
             if self.matches_cluster(&resolved) {
                 self.members.push(url.clone());
             }
@@ -209,7 +211,7 @@ impl ClientFile {
 
     /// Describes the cluster that the file's login belongs to. Returns `None` if the file has no
     /// login.
-    fn login_cluster(&self) -> Option<String> {
+    fn describe_login_cluster(&self) -> Option<String> {
         let mut parts = self.url.clone();
         parts.extend(self.ca.iter().map(|ca| format!("CA {}", ca.display())));
         let names = [&self.token_file, &self.password_file, &self.cert];
@@ -229,15 +231,15 @@ pub fn wrong_cluster_error(address: &str, login_cluster: &str) -> Failure {
 pub fn default_client_file() -> Option<PathBuf> {
     let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let folder = folder.filter(|path| path.is_absolute());
-    Some(folder.or_else(|| Some(home()?.join(".config")))?.join("tiebeam/client.yaml"))
+    Some(folder.or_else(|| Some(home_directory()?.join(".config")))?.join("tiebeam/client.yaml"))
 }
 
 /// The user's home directory, from `$HOME` or the user database.
-pub fn home() -> Option<PathBuf> {
+pub fn home_directory() -> Option<PathBuf> {
     std::env::home_dir().filter(|path| path.is_absolute())
 }
 
-fn read_file(path: &Path) -> Result<ClientFile, Failure> {
+fn read_client_file(path: &Path) -> Result<ClientFile, Failure> {
     match std::fs::read_to_string(path) {
         Ok(text) if text.trim().is_empty() => Ok(ClientFile::default()),
         Ok(text) => tiebeam_proto::yaml::from_str(&text).map_err(|error| {
@@ -263,10 +265,12 @@ pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Fa
         user: options.user.clone().or(variable("USER")).or(file.user.clone()),
         ..Target::default()
     };
-    let named = named_urls(options, &env.variables);
+    let named = explicit_urls(options, &env.variables);
     if let Some(socket) = &options.socket {
         target.socket = Some(socket.clone());
-    } else if let Some(urls) = [named, file.urls()].into_iter().find(|urls| !urls.is_empty()) {
+    } else if let Some(urls) =
+        [named, file.urls_with_fallbacks()].into_iter().find(|urls| !urls.is_empty())
+    {
         target.urls = urls;
         // The environment that gives the address may also list the other nodes.
         if options.url.is_empty() {
@@ -293,7 +297,7 @@ pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Fa
     let login = logins.into_iter().find(|(token, password)| token.is_some() || password.is_some());
     target.foreign_cert = other && given.is_none() && login.is_none();
     if !known && given.is_none() && login.is_none() {
-        target.login_cluster = file.login_cluster();
+        target.login_cluster = file.describe_login_cluster();
     }
     target.certificate = given.or(stored);
     (target.token_file, target.password_file) = login.unwrap_or_default();
@@ -302,9 +306,9 @@ pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Fa
 
 impl Target {
     /// A builder for this target.
-    pub fn builder(self, options: &Options) -> ClientBuilder {
+    pub fn into_client_builder(self, options: &Options) -> ClientBuilder {
         let mut builder = ClientBuilder::default().retry_for(options.retry_timeout());
-        if progress::is_interactive() {
+        if progress_bar::is_stderr_interactive() {
             builder = builder.when_waiting(WAIT_NOTICE_DELAY, |error| {
                 crate::cli::output::screen::print_stderr(&format!(
                     "{error}; waiting for a member that answers …\n"
@@ -341,13 +345,13 @@ impl Target {
     ///
     /// # Errors
     /// The target cannot be used.
-    pub fn client(self, options: &Options) -> Result<blocking::Client, Failure> {
-        blocking::Client::new(self.builder(options).build()?)
+    pub fn into_client(self, options: &Options) -> Result<blocking::Client, Failure> {
+        blocking::Client::new(self.into_client_builder(options).build()?)
             .map_err(|source| Failure::Terminal { what: "start a runtime", source })
     }
 }
 
-fn cluster_name(options: &Options) -> Option<String> {
+fn selected_cluster_name(options: &Options) -> Option<String> {
     options
         .cluster
         .clone()
@@ -355,8 +359,8 @@ fn cluster_name(options: &Options) -> Option<String> {
 }
 
 /// The path of the named cluster's client file, or else of the default one.
-pub fn login_file(options: &Options) -> Result<Option<PathBuf>, Failure> {
-    let Some(name) = cluster_name(options) else { return Ok(default_client_file()) };
+pub fn client_file_path(options: &Options) -> Result<Option<PathBuf>, Failure> {
+    let Some(name) = selected_cluster_name(options) else { return Ok(default_client_file()) };
     if !name.starts_with(char::is_alphanumeric) || name.contains('/') {
         return Err(Failure::usage("the name of a cluster begins with a letter, and has no `/`"));
     }

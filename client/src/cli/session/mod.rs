@@ -1,13 +1,13 @@
 //! The context of a running command: options, screen, and a client that connects on first use.
 
 pub mod connection_target;
-pub mod member_cache;
+pub mod node_address_cache;
 
-use super::args::options::Options;
-use super::output::failure::Failure;
+use super::args::global_options::Options;
+use super::output::cli_error::Failure;
 use super::output::screen::Screen;
 use super::output::screen::print_stderr;
-use super::session::member_cache::MemberCache;
+use super::session::node_address_cache::MemberCache;
 use crate::blocking;
 use crate::error::Error;
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ impl Session {
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
             self.members = MemberCache::for_target(&target);
             target.urls.extend(self.members.iter().flat_map(MemberCache::addresses));
-            self.client = Some(target.client(&self.options)?);
+            self.client = Some(target.into_client(&self.options)?);
         }
         self.client.clone().ok_or(Failure::Call(Error::NoAddress))
     }
@@ -107,13 +107,13 @@ impl Session {
     }
 
     /// Prints a line on standard error.
-    pub fn note(&self, text: &str) {
+    pub fn print_note(&self, text: &str) {
         let screen = Screen::for_stderr(false);
-        print_stderr(&format!("{}\n", screen.safe_text(text)));
+        print_stderr(&format!("{}\n", screen.escape_text(text)));
     }
 
     /// Prints warnings on standard error.
-    pub fn warn(&self, warnings: Vec<String>) {
+    pub fn print_warnings(&self, warnings: Vec<String>) {
         let screen = Screen::for_stderr(false);
         for warning in warnings {
             print_stderr(&crate::cli::output::screen::warning_line(&warning, &screen));
@@ -124,7 +124,7 @@ impl Session {
 impl Session {
     /// The job that is named, or else the caller's newest one that is neither a read nor a child
     /// job.
-    pub fn job_or_newest(&mut self, named: Option<String>) -> Result<String, Failure> {
+    pub fn job_id_or_newest(&mut self, named: Option<String>) -> Result<String, Failure> {
         if let Some(job) = named {
             return Ok(job);
         }
@@ -146,6 +146,6 @@ impl Session {
                 return Ok(id);
             }
         }
-        Err(Failure::usage_hint("you have no job yet", "name one by its id"))
+        Err(Failure::usage_with_hint("you have no job yet", "name one by its id"))
     }
 }

@@ -1,17 +1,17 @@
 //! Applies a job's plan. Its reads are checked for staleness, and its writes become the next
 //! revision.
 
-use crate::account::AccountChanges;
-use crate::diff;
-use crate::level;
-use crate::member::JoinToken;
+use crate::account_identity::AccountChanges;
+use crate::config_path::Path;
+use crate::config_tree::Tree;
+use crate::config_validation::{self, ConfigViolation};
+use crate::device_permit::Permits;
+use crate::feature_level;
+use crate::membership::JoinToken;
 use crate::node_notice::ClockOffsets;
-use crate::path::Path;
-use crate::permit::Permits;
-use crate::proposal::{PlanRead, Write};
-use crate::schema::{self, ConfigViolation};
-use crate::state::{Credential, State};
-use crate::tree::Tree;
+use crate::raft_proposal::{PlanRead, Write};
+use crate::replicated_state::{Credential, State};
+use crate::tree_diff;
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl PendingWrites {
 
 impl State {
     /// Whether every path that the plan read is unchanged since.
-    pub fn reads_are_current(&self, reads: &[PlanRead]) -> bool {
+    pub fn are_config_reads_current(&self, reads: &[PlanRead]) -> bool {
         reads.iter().all(|read| {
             // An invalid path cannot have been read, so treat the plan as stale.
             Path::parse(&read.path).is_ok_and(|path| self.config.revision_at(&path) == read.seen)
@@ -47,27 +47,30 @@ impl State {
 
     /// Evaluates a plan's writes against the newest configuration, as the next revision. State is
     /// not changed.
-    pub(crate) fn try_writes(&self, writes: &[Write]) -> Result<PendingWrites, ConfigViolation> {
-        let mut pending = self.empty_pending(self.config.clone());
+    pub(crate) fn evaluate_writes(
+        &self,
+        writes: &[Write],
+    ) -> Result<PendingWrites, ConfigViolation> {
+        let mut pending = self.new_pending_writes(self.config.clone());
         let mut touched = BTreeSet::new();
         for write in writes {
-            self.try_write(write, self.revision + 1, &mut pending, &mut touched)?;
+            self.evaluate_write(write, self.revision + 1, &mut pending, &mut touched)?;
         }
         self.diff_and_validate(&mut pending, touched)?;
         Ok(pending)
     }
 
     /// Checks a configuration that differs from the newest one at these paths only.
-    pub(crate) fn check_changed(
+    pub(crate) fn validate_changed_paths(
         &self,
         config: &Tree,
         paths: &[Path],
     ) -> Result<(), ConfigViolation> {
-        let touched = paths.iter().map(|path| topmost_change(&self.config, path)).collect();
-        self.diff_and_validate(&mut self.empty_pending(config.clone()), touched)
+        let touched = paths.iter().map(|path| topmost_changed_path(&self.config, path)).collect();
+        self.diff_and_validate(&mut self.new_pending_writes(config.clone()), touched)
     }
 
-    fn empty_pending(&self, config: Tree) -> PendingWrites {
+    fn new_pending_writes(&self, config: Tree) -> PendingWrites {
         PendingWrites {
             config,
             credentials: self.credentials.clone(),
@@ -92,17 +95,22 @@ impl State {
             if covered.as_ref().is_some_and(|above| above.covers(&path)) {
                 continue;
             }
-            pending.changes.extend(diff::between(&self.config, &pending.config, &path));
+            pending.changes.extend(tree_diff::diff_trees(&self.config, &pending.config, &path));
             covered = Some(path);
         }
         drop_orphan_credentials(pending);
-        if self.feature_level >= level::ACCOUNTS {
-            purge_ended_accounts(&self.config, pending);
+        if self.feature_level >= feature_level::ACCOUNTS {
+            purge_deleted_accounts(&self.config, pending);
         }
-        schema::check(&pending.config, &pending.changes, &pending.credentials, self.feature_level)
+        config_validation::validate_config(
+            &pending.config,
+            &pending.changes,
+            &pending.credentials,
+            self.feature_level,
+        )
     }
 
-    fn try_write(
+    fn evaluate_write(
         &self,
         write: &Write,
         revision: u64,
@@ -115,9 +123,9 @@ impl State {
             Write::Set { path, value } => {
                 let at = parsed(path)?;
                 pending.config = self
-                    .set_within_limit(&pending.config, &at, value)
+                    .set_config_within_limit(&pending.config, &at, value)
                     .map_err(|error| refused(path, error.to_string()))?;
-                touched.insert(topmost_change(&self.config, &at));
+                touched.insert(topmost_changed_path(&self.config, &at));
             }
             Write::Remove { path } => {
                 let at = parsed(path)?;
@@ -129,7 +137,7 @@ impl State {
             }
             Write::Credential { user, hash, one_time } => {
                 let one_time_until =
-                    one_time.as_ref().and_then(|(_, lasts)| self.wall_expiry(*lasts));
+                    one_time.as_ref().and_then(|(_, lasts)| self.wall_clock_expiry(*lasts));
                 let one_time = one_time
                     .as_ref()
                     .map(|(hash, lasts)| (hash.clone(), self.clock_us.saturating_add(*lasts)));
@@ -143,7 +151,7 @@ impl State {
                 let expires_us = self.clock_us.saturating_add(token.expires_us);
                 let token = JoinToken {
                     expires_us,
-                    until: self.wall_expiry(token.expires_us),
+                    until: self.wall_clock_expiry(token.expires_us),
                     ..token.clone()
                 };
                 pending.join_tokens.insert(Arc::from(id.as_str()), token);
@@ -182,7 +190,8 @@ impl State {
         key_hash: &str,
     ) -> Result<(), String> {
         let fits = |token: &&mut JoinToken| {
-            token.used_by.as_ref().is_none_or(|user| user == key_hash) && token.is_valid(self.now())
+            token.used_by.as_ref().is_none_or(|user| user == key_hash)
+                && token.is_valid(self.last_entry_time())
         };
         let token = pending.join_tokens.get_mut(id).filter(fits);
         token.ok_or("the join token was used or has expired")?.used_by = Some(key_hash.to_owned());
@@ -212,7 +221,7 @@ impl State {
             self.prune_permits();
         }
         if touches("devices") {
-            self.prune_past_acts();
+            self.prune_past_device_actions();
         }
         Some(self.revision)
     }
@@ -220,9 +229,9 @@ impl State {
 
 /// The topmost path that changes when `at` is set. Parent maps that the write creates belong to the
 /// change, because an undo would otherwise leave them behind.
-fn topmost_change(config: &Tree, at: &Path) -> Path {
+fn topmost_changed_path(config: &Tree, at: &Path) -> Path {
     let (mut top, mut node) = (Path::root(), Some(config.root()));
-    for name in at.names() {
+    for name in at.segments() {
         let Some(map) = node.and_then(|node| node.as_map()) else { break };
         (top, node) = (top.child(&name), map.get(&name));
     }
@@ -231,13 +240,13 @@ fn topmost_change(config: &Tree, at: &Path) -> Path {
 
 /// Drops the credentials, join tokens and permits of deleted accounts. This includes an account
 /// whose name a rollback gives to another.
-fn purge_ended_accounts(before: &Tree, pending: &mut PendingWrites) {
+fn purge_deleted_accounts(before: &Tree, pending: &mut PendingWrites) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");
     if !pending.changes.iter().any(touches_users) {
         return;
     }
-    pending.accounts = AccountChanges::between(before, &pending.config);
+    pending.accounts = AccountChanges::from_config_diff(before, &pending.config);
     for user in &pending.accounts.ended {
         pending.credentials.remove(user);
         let tokens = pending.join_tokens.clone().into_iter();
@@ -274,12 +283,12 @@ mod tests {
 
     #[test]
     fn undoing_a_change_restores_the_tree() {
-        let state = fixture::state();
+        let state = fixture::single_node_state();
         let set = |path: &str| Write::Set { path: path.to_owned(), value: json!(1) };
         for paths in [&["app/a"][..], &["app/a/b/c"], &["app/a/b", "app/a/c/d"]] {
             let writes: Vec<Write> = paths.iter().map(|path| set(path)).collect();
-            let tried = state.try_writes(&writes).unwrap();
-            let back = diff::undo(&tried.config, &tried.changes, 3).unwrap();
+            let tried = state.evaluate_writes(&writes).unwrap();
+            let back = tree_diff::revert_changes(&tried.config, &tried.changes, 3).unwrap();
             assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
             assert_eq!(tried.changes[0].path, "app/a");
         }
@@ -287,7 +296,7 @@ mod tests {
 
     #[test]
     fn a_join_token_is_for_one_node() {
-        let mut state = fixture::state();
+        let mut state = fixture::single_node_state();
         let token = JoinToken {
             hash: "aa".into(),
             issuer: "admin".into(),
@@ -296,17 +305,17 @@ mod tests {
         };
         state.clock_us = 7;
         let write = Write::JoinToken { id: "t".into(), token };
-        let tried = state.try_writes(&[write]).unwrap();
+        let tried = state.evaluate_writes(&[write]).unwrap();
         assert!(state.commit_writes(&tried).is_none(), "a token makes no revision");
         assert_eq!(state.join_tokens["t"].expires_us, 107);
         let used = |key: &str| Write::JoinTokenUsed { id: "t".into(), key_hash: key.into() };
-        let tried = state.try_writes(&[used("n12")]).unwrap();
+        let tried = state.evaluate_writes(&[used("n12")]).unwrap();
         state.commit_writes(&tried);
-        assert!(state.try_writes(&[used("n12")]).is_ok(), "its answer may have been lost");
-        assert!(state.try_writes(&[used("n13")]).is_err());
+        assert!(state.evaluate_writes(&[used("n12")]).is_ok(), "its answer may have been lost");
+        assert!(state.evaluate_writes(&[used("n13")]).is_err());
         let after_a_shutdown = State { wall: Time(state.wall.0 + 100), ..state.clone() };
-        assert!(after_a_shutdown.try_writes(&[used("n12")]).is_err());
+        assert!(after_a_shutdown.evaluate_writes(&[used("n12")]).is_err());
         state.clock_us = 107;
-        assert!(state.try_writes(&[used("n12")]).is_err());
+        assert!(state.evaluate_writes(&[used("n12")]).is_err());
     }
 }

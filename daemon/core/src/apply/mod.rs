@@ -4,26 +4,26 @@
 //! panics on an impossible state, because that means a bug or corruption, and a node that continued
 //! would diverge. There is one file per kind of entry.
 
-mod act;
-mod audit;
-mod command;
+mod audit_and_logins;
+pub mod cluster_recovery;
 mod config_change;
-mod feature_level;
-mod finish;
-pub mod incarnation;
-mod member;
-mod node_notice;
-mod observation;
-mod queue;
-pub mod read_retention;
-mod record_evidence;
-pub mod retention;
-mod run_once;
+mod device_action;
+pub mod history_truncation;
+mod job_completion;
+mod job_queue;
+mod level_and_key_rotation;
+mod membership_change;
+mod node_command;
+mod node_status_notice;
+mod observed_events;
+pub mod read_job_retention;
+mod record_audit_trail;
+mod single_entry_job;
 
-use crate::effect::{ApplyResult, Effect, Event, EventBody};
-use crate::job::Job;
-use crate::proposal::{Body, Header, Proposal};
-use crate::state::State;
+use crate::apply_effects::{ApplyResult, Effect, Event, EventBody};
+use crate::live_job::Job;
+use crate::raft_proposal::{Body, Header, Proposal};
+use crate::replicated_state::State;
 use serde::Serialize;
 use std::sync::Arc;
 use tiebeam_proto::chain;
@@ -48,7 +48,7 @@ impl ApplyContext {
     }
 
     /// Emits the event that a job reached `stage` at `time`.
-    pub(crate) fn emit_stage(&mut self, record: &JobRecord, stage: Stage, time: Time) {
+    pub(crate) fn emit_stage_event(&mut self, record: &JobRecord, stage: Stage, time: Time) {
         self.emit_event(EventBody::Stage {
             job: record.job.clone(),
             name: record.name.clone(),
@@ -60,7 +60,7 @@ impl ApplyContext {
     }
 
     /// Emits the event that a command began or ended.
-    pub(crate) fn emit_command(&mut self, job: &Job, key: &str, node: u32, result: &str) {
+    pub(crate) fn emit_command_event(&mut self, job: &Job, key: &str, node: u32, result: &str) {
         self.emit_event(EventBody::Command {
             job: job.record.job.clone(),
             user: job.record.user.clone(),
@@ -71,7 +71,7 @@ impl ApplyContext {
     }
 
     /// Emits the event of a new revision.
-    pub(crate) fn emit_revision(&mut self, revision: u64, record: &JobRecord) {
+    pub(crate) fn emit_revision_event(&mut self, revision: u64, record: &JobRecord) {
         self.effects.push(Effect::Revision(revision));
         self.emit_event(EventBody::Config {
             revision,
@@ -81,7 +81,7 @@ impl ApplyContext {
     }
 
     /// Wakes the scheduler and the agent.
-    pub(crate) fn wake_loops(&mut self) {
+    pub(crate) fn wake_scheduler_and_agent(&mut self) {
         self.effects.push(Effect::Due);
     }
 }
@@ -96,29 +96,29 @@ impl State {
         proposal: Option<&Proposal>,
     ) -> (ApplyResult, Vec<Effect>) {
         let Some(proposal) = proposal else {
-            self.advance_applied(index, term);
+            self.advance_applied_index(index, term);
             return (ApplyResult::Done, vec![Effect::Due]);
         };
-        let mut entry = self.begin_entry(index, term, proposal.header);
-        let result = self.apply_body(&mut entry, &proposal.body);
+        let mut entry = self.begin_applying_entry(index, term, proposal.header);
+        let result = self.apply_proposal_body(&mut entry, &proposal.body);
         self.archive_events(&mut entry);
-        self.prune_expired();
-        self.add_read_mark();
+        self.prune_expired_secrets();
+        self.add_read_retention_checkpoint();
         (result, entry.effects)
     }
 
-    fn advance_applied(&mut self, index: u64, term: u64) {
+    fn advance_applied_index(&mut self, index: u64, term: u64) {
         assert_eq!(index, self.applied + 1, "entries are applied in order");
         assert!(term >= self.term, "terms never go down");
         self.applied = index;
         self.term = term;
     }
 
-    fn begin_entry(&mut self, index: u64, term: u64, header: Header) -> ApplyContext {
-        self.advance_applied(index, term);
+    fn begin_applying_entry(&mut self, index: u64, term: u64, header: Header) -> ApplyContext {
+        self.advance_applied_index(index, term);
         self.clock_us = self.clock_us.saturating_add(header.elapsed_us);
         self.wall = header.wall;
-        let is_noted = self.records_evidence();
+        let is_noted = self.is_audit_trail_enabled();
         ApplyContext {
             index,
             term,
@@ -129,36 +129,36 @@ impl State {
         }
     }
 
-    fn apply_body(&mut self, entry: &mut ApplyContext, body: &Body) -> ApplyResult {
+    fn apply_proposal_body(&mut self, entry: &mut ApplyContext, body: &Body) -> ApplyResult {
         match body {
             Body::Submit(submission) => self.apply_submit(entry, submission),
-            Body::RunOnce(run) => self.apply_run_once(entry, run),
-            Body::Schedule(schedule) => self.apply_schedule(entry, schedule),
-            Body::Intent(intent) => self.apply_intent(entry, intent),
+            Body::RunOnce(run) => self.apply_single_entry_job(entry, run),
+            Body::Schedule(schedule) => self.apply_job_schedule(entry, schedule),
+            Body::Intent(intent) => self.apply_command_intent(entry, intent),
             Body::CommandEnded(ended) => self.apply_command_ended(entry, ended),
-            Body::Finish(finish) => self.apply_finish(entry, finish),
-            Body::Committed(committed) => self.apply_committed(entry, committed),
+            Body::Finish(finish) => self.apply_job_finish(entry, finish),
+            Body::Committed(committed) => self.apply_jobs_committed(entry, committed),
             Body::Cancel(cancel) => self.apply_cancel(entry, cancel),
-            Body::Audit(facts) => self.apply_audit(entry, facts),
-            Body::Revoke(revoke) => self.apply_revoke(entry, revoke),
-            Body::Rehash(rehash) => self.apply_rehash(rehash),
-            Body::Cut(cut) => self.apply_truncate(cut),
-            Body::Recorded(recorded) => self.apply_recorded(recorded),
-            Body::Member(step) => self.apply_member(entry, step),
-            Body::Skipped(skipped) => self.apply_skipped(entry, skipped),
-            Body::Raise(raise) => self.apply_raise_level(entry, raise),
+            Body::Audit(facts) => self.apply_audit_records(entry, facts),
+            Body::Revoke(revoke) => self.apply_revoke_token(entry, revoke),
+            Body::Rehash(rehash) => self.apply_password_rehash(rehash),
+            Body::Cut(cut) => self.apply_truncate_history(cut),
+            Body::Recorded(recorded) => self.apply_recorded_value(recorded),
+            Body::Member(step) => self.apply_member_status(entry, step),
+            Body::Skipped(skipped) => self.apply_skipped_entry(entry, skipped),
+            Body::Raise(raise) => self.apply_raise_feature_level(entry, raise),
             Body::Key(step) => self.apply_key_rotation(entry, step),
-            Body::Notice(notice) => self.apply_notice(entry, notice),
+            Body::Notice(notice) => self.apply_node_notice(entry, notice),
             Body::Told(told) => self.apply_observations(entry, told),
-            Body::Expire(expire) => self.apply_expire(entry, expire),
-            Body::Acquire(acquire) => self.apply_acquire(acquire),
-            Body::Enqueue(enqueue) => self.apply_enqueue(entry, enqueue),
+            Body::Expire(expire) => self.apply_request_expiry(entry, expire),
+            Body::Acquire(acquire) => self.apply_acquire_lock(acquire),
+            Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
             Body::Fed(fed) => self.apply_feed_cursor(fed),
         }
     }
 
     /// Appends a record to the hash chain, and emits the effect that writes it to the history.
-    fn archive<T: Serialize>(
+    fn archive_record<T: Serialize>(
         &mut self,
         entry: &mut ApplyContext,
         record: &T,
@@ -169,7 +169,7 @@ impl State {
         let this = chain::hash(&previous, &canonical);
         self.chain.index += 1;
         self.chain.head = this;
-        self.extend_proof(&previous, &canonical);
+        self.extend_digest_chain(&previous, &canonical);
         let link = ChainLink {
             index: self.chain.index,
             previous: chain::to_text(&previous),
@@ -190,7 +190,7 @@ impl State {
         if let Some(salt) = record.commands.iter().find_map(|command| command.salt.clone()) {
             Arc::make_mut(&mut record).result.salt = Some(salt);
         }
-        self.archive(entry, &*record, Some(record.clone()));
+        self.archive_record(entry, &*record, Some(record.clone()));
         if record.kind == Kind::Read {
             self.chain.reads += 1;
         }
@@ -199,7 +199,7 @@ impl State {
 
     /// Removes expired token revocations, join tokens and derived secrets, at most four of each per
     /// entry.
-    fn prune_expired(&mut self) {
+    fn prune_expired_secrets(&mut self) {
         let clock = self.clock_us;
         let ended = self.revoked.iter().take(4).filter(|(_, end)| **end < clock);
         for token in ended.map(|(token, _)| token.clone()).collect::<Vec<_>>() {

@@ -1,7 +1,7 @@
 //! An image's field `fits`, which selects the machines and components for it.
 
-use super::image::matches_any;
-use super::inventory::FirmwareItem;
+use super::bmc_inventory::FirmwareItem;
+use super::image::matches_any_pattern;
 use crate::device_config::MachineIdentity;
 use crate::probe_protocol::BmcSystem;
 use serde::Deserialize;
@@ -30,12 +30,12 @@ pub enum ImageMismatch {
 }
 
 /// Whether `patterns` is non-empty and does not match `fact`.
-fn excludes(patterns: &[String], fact: Option<&String>) -> bool {
-    !patterns.is_empty() && !matches_any(patterns, fact.map_or("", String::as_str))
+fn is_excluded_by_patterns(patterns: &[String], fact: Option<&String>) -> bool {
+    !patterns.is_empty() && !matches_any_pattern(patterns, fact.map_or("", String::as_str))
 }
 
 fn matches_any_text(patterns: &[String], texts: &[String]) -> bool {
-    texts.iter().any(|text| matches_any(patterns, text))
+    texts.iter().any(|text| matches_any_pattern(patterns, text))
 }
 
 impl Compatibility {
@@ -46,13 +46,13 @@ impl Compatibility {
     }
 
     /// The rule that excludes the image for this item of this machine; `None` if it is compatible.
-    pub fn mismatch(&self, system: &BmcSystem, item: &FirmwareItem) -> Option<ImageMismatch> {
+    pub fn find_mismatch(&self, system: &BmcSystem, item: &FirmwareItem) -> Option<ImageMismatch> {
         match self.matches_by_id(item) {
-            Some(true) if self.targets.is_empty() || item.is_named_by(&self.targets) => {
+            Some(true) if self.targets.is_empty() || item.matches_name_patterns(&self.targets) => {
                 let needs_model = system.models_share_ids || !self.systems.is_empty();
                 (needs_model && !self.matches_model(system)).then_some(ImageMismatch::Model)
             }
-            _ if !item.is_named_by(&self.targets) => Some(ImageMismatch::Target),
+            _ if !item.matches_name_patterns(&self.targets) => Some(ImageMismatch::Target),
             Some(_) => Some(ImageMismatch::Id),
             None if self.makers.is_empty() && self.models.is_empty() => Some(ImageMismatch::Id),
             None if !self.systems.is_empty() && !self.matches_model(system) => {
@@ -68,27 +68,30 @@ impl Compatibility {
     /// Whether a software id or the PCI ids match; `None` if image and item have no kind of id in
     /// common.
     fn matches_by_id(&self, item: &FirmwareItem) -> Option<bool> {
-        let is_of_class = item.class.is_none() || !excludes(&self.classes, item.class.as_ref());
-        let has_ids = item.ids().next().is_some() && self.ids.iter().any(|id| id != "0");
-        let by_id = has_ids.then(|| is_of_class && item.ids().any(|id| matches_any(&self.ids, id)));
+        let is_of_class =
+            item.class.is_none() || !is_excluded_by_patterns(&self.classes, item.class.as_ref());
+        let has_ids = item.software_ids().next().is_some() && self.ids.iter().any(|id| id != "0");
+        let by_id = has_ids.then(|| {
+            is_of_class && item.software_ids().any(|id| matches_any_pattern(&self.ids, id))
+        });
         let pci = item.pci.as_ref().filter(|_| !self.pci.is_empty());
-        by_id.max(pci.map(|pci| matches_any(&self.pci, pci)))
+        by_id.max(pci.map(|pci| matches_any_pattern(&self.pci, pci)))
     }
 
     fn identity_mismatch(&self, is: &MachineIdentity) -> Option<ImageMismatch> {
-        if excludes(&self.makers, is.maker.as_ref()) {
+        if is_excluded_by_patterns(&self.makers, is.maker.as_ref()) {
             return Some(ImageMismatch::Maker);
         }
-        excludes(&self.models, is.model.as_ref()).then_some(ImageMismatch::Model)
+        is_excluded_by_patterns(&self.models, is.model.as_ref()).then_some(ImageMismatch::Model)
     }
 
     /// Whether the image lists the machine's model. The vendor's system id takes precedence over
     /// the model name.
     pub fn matches_model(&self, system: &BmcSystem) -> bool {
         match &system.system_id {
-            Some(id) if !self.systems.is_empty() => matches_any(&self.systems, id),
+            Some(id) if !self.systems.is_empty() => matches_any_pattern(&self.systems, id),
             None if !self.systems.is_empty() && self.models.is_empty() => false,
-            _ => !excludes(&self.models, system.is.model.as_ref()),
+            _ => !is_excluded_by_patterns(&self.models, system.is.model.as_ref()),
         }
     }
 
@@ -100,7 +103,7 @@ impl Compatibility {
     }
 
     /// Describes a mismatch for the operator.
-    pub fn explain(
+    pub fn describe_mismatch(
         &self,
         mismatch: ImageMismatch,
         is: &MachineIdentity,
@@ -109,7 +112,7 @@ impl Compatibility {
         let (rule, wanted, found) = match mismatch {
             ImageMismatch::Target => ("target", &self.targets, Some(&item.target)),
             ImageMismatch::Maker => ("maker", &self.makers, is.maker.as_ref()),
-            ImageMismatch::Id => ("software id", &self.ids, item.ids().next()),
+            ImageMismatch::Id => ("software id", &self.ids, item.software_ids().next()),
             ImageMismatch::Model => ("model", &self.models, is.model.as_ref()),
         };
         format!(
@@ -204,8 +207,10 @@ mod tests {
             ),
         ] {
             let read: Compatibility = from_value(fits.clone()).unwrap();
-            let found = read
-                .mismatch(&from_value(system.clone()).unwrap(), &from_value(item.clone()).unwrap());
+            let found = read.find_mismatch(
+                &from_value(system.clone()).unwrap(),
+                &from_value(item.clone()).unwrap(),
+            );
             assert_eq!(found, mismatch, "{fits}");
         }
     }

@@ -3,7 +3,7 @@
 use super::image::Component;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::tree::merge_patch;
+use tiebeam_core::config_tree::merge_patch;
 use tiebeam_proto::time::Time;
 
 const IDRAC_ID: &str = "25227";
@@ -47,7 +47,7 @@ impl XmlElement {
     }
 
     /// The attribute `value` of a child.
-    fn child_value(&self, child: &str) -> &str {
+    fn child_value_attribute(&self, child: &str) -> &str {
         self.find_all(child).first().map_or("", |child| child.attribute("value"))
     }
 }
@@ -83,7 +83,7 @@ pub struct DellPackage {
 /// The package of a component; `None` for drivers and for packages that only Linux installs.
 pub fn parse_package(component: &XmlElement) -> Option<DellPackage> {
     let package_type = component.attribute("packageType");
-    let kind = component.child_value("ComponentType");
+    let kind = component.child_value_attribute("ComponentType");
     if !["LW64", "LWXP"].contains(&package_type) || !["BIOS", "FRMW", "APAC"].contains(&kind) {
         return None;
     }
@@ -91,14 +91,14 @@ pub fn parse_package(component: &XmlElement) -> Option<DellPackage> {
         name: format!("dell-{}", component.attribute("packageID").to_lowercase()),
         path: component.attribute("path").replace('\\', "/"),
         bytes: component.attribute("size").parse().ok(),
-        checksums: checksums(component),
+        checksums: parse_checksums(component),
         is_32_bit: package_type == "LWXP",
         is_tool: kind == "APAC",
-        fields: image_fields(component),
+        fields: build_image_fields(component),
     })
 }
 
-fn checksums(component: &XmlElement) -> Vec<Checksum> {
+fn parse_checksums(component: &XmlElement) -> Vec<Checksum> {
     let nested = component.find_all("Cryptography/Hash");
     let nested = nested.iter().map(|hash| (hash.attribute("algorithm"), hash.text.trim()));
     let given = nested.chain([
@@ -117,7 +117,7 @@ fn checksums(component: &XmlElement) -> Vec<Checksum> {
     checksums
 }
 
-fn image_fields(component: &XmlElement) -> Value {
+fn build_image_fields(component: &XmlElement) -> Value {
     let devices = component.find_all("SupportedDevices/Device");
     let ids = devices.iter().map(|device| device.attribute("componentID"));
     let ids: BTreeSet<&str> = ids.filter(|id| !["", "0"].contains(id)).collect();
@@ -132,7 +132,7 @@ fn image_fields(component: &XmlElement) -> Value {
         "component": kind,
         "version": component.attribute("vendorVersion"),
         "released": released.map(|time| time.to_string()),
-        "fits": fits_field(component, ids),
+        "fits": build_compatibility_field(component, ids),
         "restart": (!is_bmc).then_some("host"),
         "restart_if_staged": (!is_bmc && !needs_restart).then_some(true),
         "evacuate": is_bmc.then_some(false),
@@ -141,7 +141,7 @@ fn image_fields(component: &XmlElement) -> Value {
     merge_patch(None, &fields)
 }
 
-fn fits_field(component: &XmlElement, ids: BTreeSet<&str>) -> Value {
+fn build_compatibility_field(component: &XmlElement, ids: BTreeSet<&str>) -> Value {
     let models = component.find_all("SupportedSystems/Brand/Model");
     let number = |model: &&XmlElement| u32::from_str_radix(model.attribute("systemID"), 16).ok();
     let systems = models.iter().filter_map(number).map(|id| format!("{id:04X}"));
@@ -165,7 +165,7 @@ fn fits_field(component: &XmlElement, ids: BTreeSet<&str>) -> Value {
 }
 
 fn classify_component(component: &XmlElement, ids: &BTreeSet<&str>) -> Component {
-    if component.child_value("ComponentType") == "BIOS" {
+    if component.child_value_attribute("ComponentType") == "BIOS" {
         return Component::Bios;
     }
     if ids.contains(IDRAC_ID) {

@@ -1,10 +1,10 @@
 //! A firmware image: one file and its metadata. `daemon/docs/firmware.md` has the table of fields.
 
 use super::compatibility::Compatibility;
-use super::version::VersionKey;
-use crate::device_config::read_fields;
-use crate::registry::parse_entries;
-use crate::select;
+use super::version_ordering::VersionKey;
+use crate::device_config::deserialize_fields;
+use crate::device_selector;
+use crate::registry::parse_config_entries;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -125,14 +125,14 @@ pub struct ImageRequirements {
 }
 
 /// The stored images.
-pub fn images(config: &Tree) -> Images {
-    parse_entries(config, &["firmware", "images"])
+pub fn images_from_config(config: &Tree) -> Images {
+    parse_config_entries(config, &["firmware", "images"])
 }
 
 /// Whether any pattern matches `text`, ignoring case and surrounding whitespace.
-pub fn matches_any(patterns: &[String], text: &str) -> bool {
+pub fn matches_any_pattern(patterns: &[String], text: &str) -> bool {
     let plain = |text: &str| text.trim().to_lowercase();
-    patterns.iter().any(|pattern| select::glob_matches(&plain(pattern), &plain(text)))
+    patterns.iter().any(|pattern| device_selector::glob_matches(&plain(pattern), &plain(text)))
 }
 
 impl Image {
@@ -145,7 +145,7 @@ impl Image {
         if let Some(field) = ["version", "order", "needs/from"].into_iter().find(is_number) {
             return Err(RpcError::invalid(field, "put it in quotes: as a number, 1.10 is 1.1"));
         }
-        let image: Image = read_fields(fields)?;
+        let image: Image = deserialize_fields(fields)?;
         let needs = &image.needs;
         let is_ordered =
             |text: &Option<String>| text.iter().all(|text| VersionKey::parse(text).is_some());
@@ -154,7 +154,7 @@ impl Image {
             (image.fits.is_specific(), "fits", "give `ids`, or `targets` and `models`"),
             (is_ordered(&image.order), "order", "give a dotted number such as 1.15.2"),
             (
-                image.released.is_some() == image.released().is_some(),
+                image.released.is_some() == image.release_time().is_some(),
                 "released",
                 "give a time with its zone",
             ),
@@ -182,7 +182,7 @@ impl Image {
     }
 
     /// The vendor's release time. It orders images whose versions are not dotted numbers.
-    pub fn released(&self) -> Option<Time> {
+    pub fn release_time(&self) -> Option<Time> {
         Time::parse(self.released.as_deref()?)
     }
 
@@ -192,7 +192,7 @@ impl Image {
     }
 
     /// The restart that the image specifies, or the default for its component.
-    pub fn restart(&self) -> Restart {
+    pub fn required_restart(&self) -> Restart {
         self.restart.unwrap_or(match self.component {
             Component::Bmc => Restart::Bmc,
             Component::Psu | Component::Other => Restart::None,
@@ -202,11 +202,11 @@ impl Image {
 
     /// Whether the update takes the machine down.
     pub fn restarts_host(&self) -> bool {
-        self.restart() >= Restart::Host
+        self.required_restart() >= Restart::Host
     }
 
     /// The tags, or the default.
-    pub fn tags(&self) -> impl Iterator<Item = &str> {
+    pub fn effective_tags(&self) -> impl Iterator<Item = &str> {
         self.tags.iter().map(String::as_str).chain(self.tags.is_empty().then_some(DEFAULT_TAG))
     }
 
@@ -220,7 +220,7 @@ impl Image {
                 && self.version_key() == other.version_key();
         is_release
             && self.component == other.component
-            && self.tags().any(|tag| other.tags().any(|theirs| tag == theirs))
+            && self.effective_tags().any(|tag| other.effective_tags().any(|theirs| tag == theirs))
             && self.fits.overlaps(&other.fits)
     }
 }

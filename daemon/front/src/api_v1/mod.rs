@@ -1,23 +1,23 @@
 //! `/api/v1`: a plain HTTP API for dashboards and scripts that do not speak RPC.
 //!
 //! `routes` maps a URL to a call, with the same login and rights as any other call. GETs are
-//! volatile, so a dashboard writes no records. POSTs start jobs, in `start`. `render` formats the
+//! volatile, so a dashboard writes no records. POSTs start jobs, in `post_routes`. `response_rendering` formats the
 //! response as JSON, text or HTML.
 
 mod openapi;
-mod render;
+mod post_routes;
+mod response_rendering;
 mod routes;
-mod start;
 
-use super::connection::Connection;
-use super::console;
-use super::dispatch::RequestContext;
-use super::http::authenticate;
-use super::login::{LoginClaim, challenge, extract_claim};
-use super::origin;
-use super::request_facts::request_facts;
-use super::response::{self, HttpResponse};
-use super::service::API_V1_PROTOCOL;
+use super::http_connection::Connection;
+use super::http_response::{self, HttpResponse};
+use super::origin_check;
+use super::request_credentials::{LoginClaim, challenge, extract_credentials};
+use super::request_metadata::request_facts;
+use super::request_router::authenticate;
+use super::rpc_dispatch::RequestContext;
+use super::service_trait::API_V1_PROTOCOL;
+use super::web_console;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -71,12 +71,12 @@ pub fn allowed_methods(path: &str) -> &'static str {
 
 /// Whether the request is a top-level browser navigation, from the address bar or a link. These are
 /// safe, because the linking page cannot read the response and a GET changes nothing.
-pub fn is_navigation(parts: &Parts) -> bool {
+pub fn is_browser_navigation(parts: &Parts) -> bool {
     let header = |name: &str| parts.headers.get(name).map(HeaderValue::as_bytes);
     parts.method == Method::GET
         && (is_api_path(parts.uri.path())
-            || console::allowed_methods(parts.uri.path()).is_some()
-            || console::is_browser_at_root(parts))
+            || web_console::allowed_methods(parts.uri.path()).is_some()
+            || web_console::is_browser_at_root(parts))
         && header("sec-fetch-mode") == Some(b"navigate")
         && header("sec-fetch-dest").is_none_or(|destination| destination == b"document")
 }
@@ -85,12 +85,13 @@ pub fn is_navigation(parts: &Parts) -> bool {
 pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpResponse {
     if parts.method == Method::OPTIONS {
         let methods = allowed_methods(parts.uri.path());
-        let mut answer = origin::preflight(methods);
+        let mut answer = origin_check::cors_preflight_response(methods);
         *answer.status_mut() = StatusCode::OK;
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static(methods));
         return answer;
     }
-    let LoginClaim::Login(credentials) = extract_claim(&parts.headers, &connection.peer) else {
+    let LoginClaim::Login(credentials) = extract_credentials(&parts.headers, &connection.peer)
+    else {
         return challenge(parts);
     };
     let caller = match authenticate(connection, parts, credentials).await {
@@ -101,11 +102,11 @@ pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpRespo
     let facts = request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), 0);
     let context = RequestContext::new(connection, Some(caller), Arc::new(facts));
     let query = ApiQuery::from_request(parts);
-    match serve(&context, parts, &query).await {
+    match serve_route(&context, parts, &query).await {
         Ok(answer) => answer,
         Err(ApiRefusal(StatusCode::UNAUTHORIZED, _)) => challenge(parts),
         Err(ApiRefusal(status, error)) => {
-            let mut answer = render::error_response(status, &error, &query);
+            let mut answer = response_rendering::error_response(status, &error, &query);
             if status == StatusCode::SERVICE_UNAVAILABLE {
                 answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
             }
@@ -114,17 +115,17 @@ pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpRespo
     }
 }
 
-async fn serve(
+async fn serve_route(
     context: &RequestContext,
     parts: &Parts,
     query: &ApiQuery,
 ) -> Result<HttpResponse, ApiRefusal> {
     let (route, name) = Route::find(parts.uri.path())?;
-    start::refuse_body(parts)?;
+    post_routes::reject_post_body(parts)?;
     route.validate_query(query)?;
     let status = |devices: &str, checks: &str| {
-        let params = query.status_params(devices, checks);
-        run_volatile_job(context, "device_status", params)
+        let params = query.device_status_params(devices, checks);
+        run_unrecorded_read_job(context, "device_status", params)
     };
     let table = match route.source {
         RouteHandler::Status { devices, checks } => {
@@ -139,23 +140,29 @@ async fn serve(
             table => table?,
         },
         RouteHandler::Groups => {
-            run_volatile_job(context, "device_list", json!({"by": "group"})).await?
+            run_unrecorded_read_job(context, "device_list", json!({"by": "group"})).await?
         }
-        RouteHandler::Start(_) => return start::post(context, query).await,
+        RouteHandler::Start(_) => return post_routes::start_job_from_post(context, query).await,
         RouteHandler::Job if parts.method == Method::DELETE => {
             context.call("job_cancel", Params::Positional(vec![name.into()])).await?;
-            return Ok(response::no_content());
+            return Ok(http_response::no_content());
         }
         RouteHandler::Job => {
-            return Ok(render::object_response(route, &job_status(context, &name).await?, query));
+            return Ok(response_rendering::object_response(
+                route,
+                &fetch_job_status(context, &name).await?,
+                query,
+            ));
         }
-        RouteHandler::OpenApi => return Ok(response::json(StatusCode::OK, &openapi::document())),
+        RouteHandler::OpenApi => {
+            return Ok(http_response::json(StatusCode::OK, &openapi::build_openapi_document()));
+        }
     };
-    Ok(render::table_response(route, &table, query)?)
+    Ok(response_rendering::table_response(route, &table, query)?)
 }
 
 /// Runs a volatile job and returns its output.
-async fn run_volatile_job(
+async fn run_unrecorded_read_job(
     context: &RequestContext,
     job: &str,
     params: Value,
@@ -169,7 +176,7 @@ async fn run_volatile_job(
     Ok(result["result_output"].take())
 }
 
-async fn job_status(context: &RequestContext, id: &str) -> Result<Value, RpcError> {
+async fn fetch_job_status(context: &RequestContext, id: &str) -> Result<Value, RpcError> {
     let record = context.call("job_info", Params::Positional(vec![id.into()])).await?;
     let result = &record["result"];
     let is_running = record["outcome"].is_null() || result["result_code"] == UNFINISHED;

@@ -16,8 +16,8 @@ const ERROR_RESPONSES: [(&str, &str); 8] = [
 ];
 
 /// Builds the OpenAPI document.
-pub fn document() -> Value {
-    let paths = ROUTES.iter().map(|route| (route.path.to_owned(), operations(route)));
+pub fn build_openapi_document() -> Value {
+    let paths = ROUTES.iter().map(|route| (route.path.to_owned(), route_operations(route)));
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Tiebeam", "version": env!("CARGO_PKG_VERSION")},
@@ -31,20 +31,20 @@ pub fn document() -> Value {
     })
 }
 
-fn operations(route: &Route) -> Value {
+fn route_operations(route: &Route) -> Value {
     match route.source {
-        RouteHandler::Start(_) => json!({"post": operation(route, "201")}),
+        RouteHandler::Start(_) => json!({"post": operation_object(route, "201")}),
         RouteHandler::Job => {
-            let mut cancel = operation(route, "204");
+            let mut cancel = operation_object(route, "204");
             cancel["summary"] = json!("Cancel a job");
             cancel["responses"]["204"] = json!({"description": "the job stops, or has ended"});
-            json!({"get": operation(route, "200"), "delete": cancel})
+            json!({"get": operation_object(route, "200"), "delete": cancel})
         }
-        _ => json!({"get": operation(route, "200")}),
+        _ => json!({"get": operation_object(route, "200")}),
     }
 }
 
-fn operation(route: &Route, success: &str) -> Value {
+fn operation_object(route: &Route, success: &str) -> Value {
     let in_path = route.path.split_once('{').map(|(_, name)| {
         let name = name.trim_end_matches('}');
         json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}})

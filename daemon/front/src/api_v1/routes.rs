@@ -37,24 +37,24 @@ const fn route(path: &'static str, summary: &'static str, source: RouteHandler) 
     Route { path, summary, source }
 }
 
-const fn status_handler(checks: &'static str) -> RouteHandler {
+const fn device_status_handler(checks: &'static str) -> RouteHandler {
     RouteHandler::Status { devices: "", checks }
 }
 
 /// All routes. The first one also handles the bare prefix.
 pub static ROUTES: [Route; 16] = [
-    route("/status", "Devices", status_handler("")),
-    route("/status/cmd/uptime", "One check", status_handler("uptime")),
-    route("/status/cmd/df", "Free space in GiB", status_handler("df")),
-    route("/status/cmd/df/{path}", "Free space in GiB", status_handler("df:/{}")),
+    route("/status", "Devices", device_status_handler("")),
+    route("/status/cmd/uptime", "One check", device_status_handler("uptime")),
+    route("/status/cmd/df", "Free space in GiB", device_status_handler("df")),
+    route("/status/cmd/df/{path}", "Free space in GiB", device_status_handler("df:/{}")),
     route("/status/{name}", "One check, or one device", RouteHandler::CheckOrDevice),
-    route("/status-{check}", "One check", status_handler("{}")),
-    route("/df", "Free space in GiB", status_handler("df")),
-    route("/df/{path}", "Free space in GiB", status_handler("df:/{}")),
+    route("/status-{check}", "One check", device_status_handler("{}")),
+    route("/df", "Free space in GiB", device_status_handler("df")),
+    route("/df/{path}", "Free space in GiB", device_status_handler("df:/{}")),
     route(
         "/hostinfo",
         "Facts of a device",
-        status_handler("all,health,boot,uptime,load,users,jobs"),
+        device_status_handler("all,health,boot,uptime,load,users,jobs"),
     ),
     route(
         "/sinfo",
@@ -227,7 +227,7 @@ impl ApiQuery {
     }
 
     /// The value of one parameter.
-    pub fn value(&self, name: &str) -> Option<&str> {
+    pub fn last_value(&self, name: &str) -> Option<&str> {
         self.pairs.iter().rfind(|(own, _)| own == name).map(|(_, value)| value.as_str())
     }
 
@@ -237,7 +237,7 @@ impl ApiQuery {
     }
 
     /// The parameters of `device_status`: the route's devices and checks, and the query's.
-    pub fn status_params(&self, devices: &str, checks: &str) -> Value {
+    pub fn device_status_params(&self, devices: &str, checks: &str) -> Value {
         let groups = self.values(&["groups", "g"]).flat_map(|list| list.split(',')).map(str::trim);
         let groups = groups.map(|g| if g == "all" { g.to_owned() } else { format!("group:{g}") });
         let named = self.values(&["devices", "h"]).chain([devices]).filter(|list| !list.is_empty());

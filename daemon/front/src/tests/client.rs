@@ -2,8 +2,8 @@
 
 use super::service::{PASSWORD, ServiceDouble, ServiceDoubleHandle};
 use crate::Front;
-use crate::connection::ConnectionTimeouts;
-use crate::tls::{ClientCertMode, TlsState};
+use crate::http_connection::ConnectionTimeouts;
+use crate::tls_config::{ClientCertMode, TlsState};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -77,7 +77,7 @@ pub async fn start_with_timers(mode: ClientCertMode, timers: ConnectionTimeouts)
     let tls = Arc::new(TlsState::new(chain, key, &ca, mode).unwrap());
     let double = ServiceDouble::new();
     let front = Arc::new(
-        Front::with_timers(Arc::new(ServiceDoubleHandle(Arc::clone(&double))), timers).unwrap(),
+        Front::with_timeouts(Arc::new(ServiceDoubleHandle(Arc::clone(&double))), timers).unwrap(),
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -1,9 +1,9 @@
 //! Tests of connections: plain HTTP, limits, certificate rotation, the unix socket and draining.
 
 use super::client::{admin, read_response, start, start_with_timers};
-use crate::connection::ConnectionTimeouts;
-use crate::handshake::PeerAcceptor;
-use crate::tls::ClientCertMode;
+use crate::http_connection::ConnectionTimeouts;
+use crate::tls_config::ClientCertMode;
+use crate::tls_handshake::PeerAcceptor;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ async fn peers_are_accepted_when_all_client_slots_are_taken() {
     // Peers use no client slots, and the drain does not wait for them.
     assert_eq!(running.front.connections_open(), 2);
     drop((client, late));
-    running.front.drain().await;
+    running.front.shut_down_gracefully().await;
     peer.write_all(b"on").await.unwrap();
     let mut received = [0; 2];
     inside.read_exact(&mut received).await.unwrap();
@@ -120,7 +120,7 @@ async fn an_idle_connection_is_closed_and_one_with_an_open_request_is_not() {
     assert_eq!(read_response(&mut idle).await.status, 200);
     assert!(matches!(idle.read(&mut [0; 99]).await, Ok(0) | Err(_)));
     let front = Arc::clone(&running.front);
-    let draining = tokio::spawn(async move { front.drain().await });
+    let draining = tokio::spawn(async move { front.shut_down_gracefully().await });
     assert_eq!(read_response(&mut waiting).await.json()["result"], false);
     draining.await.unwrap();
 }
@@ -171,7 +171,7 @@ async fn a_new_certificate_leaves_open_connections_alone() {
     let first = leaf(&open);
     let (chain, key) = running.authority.issue("second", None);
     let second = chain[0].clone();
-    running.tls.replace(chain, key, &[], ClientCertMode::None).unwrap();
+    running.tls.replace_config(chain, key, &[], ClientCertMode::None).unwrap();
     open.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut open).await.status, 200);
     let new = running.tls_stream("http/1.1", None).await;
@@ -181,9 +181,9 @@ async fn a_new_certificate_leaves_open_connections_alone() {
     // Require client certificates. Requiring them without a CA is rejected and changes nothing.
     let ca = [running.authority.certificate.clone()];
     let (chain, key) = running.authority.issue("third", None);
-    running.tls.replace(chain, key, &ca, ClientCertMode::Required).unwrap();
+    running.tls.replace_config(chain, key, &ca, ClientCertMode::Required).unwrap();
     let (chain, key) = running.authority.issue("fourth", None);
-    assert!(running.tls.replace(chain, key, &[], ClientCertMode::Required).is_err());
+    assert!(running.tls.replace_config(chain, key, &[], ClientCertMode::Required).is_err());
     let mut bare = running.tls_stream("http/1.1", None).await;
     assert!(bare.read(&mut [0]).await.is_err());
     open.write_all(request(ECHO).as_bytes()).await.unwrap();
@@ -205,7 +205,7 @@ async fn a_join_connection_cannot_bypass_required_client_certificates() {
 
     let ca = [running.authority.certificate.clone()];
     let (chain, key) = running.authority.issue("second", None);
-    running.tls.replace(chain, key, &ca, ClientCertMode::Optional).unwrap();
+    running.tls.replace_config(chain, key, &ca, ClientCertMode::Optional).unwrap();
     let mut joining = running.tls_stream("tiebeam-join/1", None).await;
     joining.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut joining).await.status, 200);
@@ -223,7 +223,7 @@ async fn the_unix_socket_knows_its_caller_and_is_never_redirected() {
     assert_eq!(mode & 0o777, 0o660);
     assert!(running.front.serve_unix(&path).is_err(), "it is taken");
     let address = "10.0.0.12:20003".to_owned();
-    running.double.set_routing(crate::service::Routing::Master { address });
+    running.double.set_routing(crate::service_trait::Routing::Master { address });
     let mut stream = UnixStream::connect(&path).await.unwrap();
     let length = ECHO.len();
     let request = format!("POST / HTTP/1.1\r\nHost: any\r\nContent-Length: {length}\r\n\r\n{ECHO}");
@@ -234,7 +234,7 @@ async fn the_unix_socket_knows_its_caller_and_is_never_redirected() {
     let uid = rustix::process::getuid().as_raw();
     assert_eq!(facts["peer"], format!("unix:11:{uid}:{}", std::process::id()));
     assert!(facts.get("tls").is_none());
-    running.front.drain().await;
+    running.front.shut_down_gracefully().await;
     assert!(!path.exists());
     std::fs::remove_dir(&folder).unwrap();
 }
@@ -255,7 +255,7 @@ async fn draining_answers_open_requests_and_closes_idle_connections() {
     running.double.open.notified().await;
 
     let front = Arc::clone(&running.front);
-    let draining = tokio::spawn(async move { front.drain().await });
+    let draining = tokio::spawn(async move { front.shut_down_gracefully().await });
     let got = read_response(&mut waiting).await;
     assert_eq!(got.json()["result"], false);
     assert_eq!(got.headers["connection"], "close");

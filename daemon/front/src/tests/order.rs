@@ -1,8 +1,8 @@
 //! Tests of the order of request checks, of redirects, and of the non-RPC endpoints.
 
 use super::client::{RawHttpResponse, admin, basic, collect, start, start_with_client_auth};
-use crate::service::Routing;
-use crate::tls::ClientCertMode;
+use crate::service_trait::Routing;
+use crate::tls_config::ClientCertMode;
 use std::sync::atomic::Ordering;
 use tiebeam_proto::limits::BODIES_BYTES_MAX;
 use tokio::io::AsyncWriteExt;
@@ -63,7 +63,7 @@ async fn a_single_login_call_needs_no_login() {
     assert_challenges(&running.post("/", None, &format!("[{good}]")).await);
     let padded = format!("{good}{}", " ".repeat(4096));
     assert_challenges(&running.post("/", None, &padded).await);
-    let mut others = running.front.shared.admission.body_permit();
+    let mut others = running.front.shared.admission.new_body_permit();
     assert!(others.try_add(BODIES_BYTES_MAX));
     assert_eq!(running.post("/", None, &good).await.status, 503, "nobody has looked at it");
     drop(others);

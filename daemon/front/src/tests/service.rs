@@ -1,9 +1,9 @@
 //! A service double with one password user (`admin`, password `geheim:ü`), a token, a certificate
 //! user, and a few methods that expose the behaviour of `Front`.
 
-use crate::service::{
-    AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo,
-    MethodClass, RequestSource, Routing, Service,
+use crate::service_trait::{
+    AuthMethod, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo, MethodClass,
+    RequestSource, Routing, RpcCallContext, Service,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -79,7 +79,7 @@ impl Service for ServiceDoubleHandle {
         self.0.routing.lock().unwrap().clone()
     }
 
-    fn methods(&self) -> Vec<&'static str> {
+    fn method_names(&self) -> Vec<&'static str> {
         vec![
             "job_list",
             "job_start",
@@ -97,20 +97,20 @@ impl Service for ServiceDoubleHandle {
     fn method_class(&self, method: &str) -> MethodClass {
         match method {
             "job_list" => MethodClass::Here,
-            other if self.methods().contains(&other) => MethodClass::Master,
+            other if self.method_names().contains(&other) => MethodClass::Master,
             _ => MethodClass::Unknown,
         }
     }
 
     fn method_help(&self, method: &str) -> Option<String> {
-        self.methods().contains(&method).then(|| format!("about {method}"))
+        self.method_names().contains(&method).then(|| format!("about {method}"))
     }
 
     fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
-        self.methods().contains(&method).then(|| vec![vec!["array"]])
+        self.method_names().contains(&method).then(|| vec![vec!["array"]])
     }
 
-    fn openrpc(&self) -> Value {
+    fn openrpc_document(&self) -> Value {
         json!({"openrpc": "1.3.2"})
     }
 
@@ -150,13 +150,13 @@ impl Service for ServiceDoubleHandle {
         *self.0.status.lock().unwrap()
     }
 
-    fn revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
+    fn wait_until_revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
         self.0.revoked.clone().cancelled_owned().boxed()
     }
 
     fn call(
         &self,
-        call: Call,
+        call: RpcCallContext,
         method: String,
         params: Params,
     ) -> BoxFuture<'static, Result<Value, RpcError>> {

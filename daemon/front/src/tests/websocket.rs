@@ -1,7 +1,7 @@
 //! Tests of `/ws`: the upgrade, calls, subscriptions and session termination.
 
 use super::client::{RunningFront, admin, read_response, start};
-use crate::service::{LoginStatus, Routing};
+use crate::service_trait::{LoginStatus, Routing};
 use serde_json::{Value, json};
 use soketto::handshake::{Client, ServerResponse};
 use std::sync::Arc;
@@ -143,7 +143,7 @@ async fn a_session_closes_on_drain_and_on_login_revocation() {
     session.send(&call(json!(1), "job_wait", json!([]))).await;
     running.double.open.notified().await;
     let front = Arc::clone(&running.front);
-    let draining = tokio::spawn(async move { front.drain().await });
+    let draining = tokio::spawn(async move { front.shut_down_gracefully().await });
     assert_eq!(session.next().await.unwrap()["result"], false);
     assert_eq!(session.next().await, None);
     draining.await.unwrap();

@@ -47,7 +47,7 @@ async fn a_killed_shim_leaves_an_indeterminate_result_and_no_processes() {
     host.start(shell("doubt", &script)).await.unwrap();
     let family = wait_for_pids(&path).await;
     eventually_async("the command prints", async || {
-        !host.tail(JOB, "doubt", 0).await.unwrap().bytes.is_empty()
+        !host.read_output_from(JOB, "doubt", 0).await.unwrap().bytes.is_empty()
     })
     .await;
     data.shim_process("doubt").signal(Signal::KILL).unwrap();

@@ -1,13 +1,13 @@
 //! `cert_update`: replaces the certificate that clients see.
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::node_selector;
-use crate::world::CertificateInput;
+use crate::world_traits::CertificateInput;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
             own certificates. Returns the details of the certificate.",
         params: &[
             Param::mandatory("key", ParamType::Text, "the private key, in PEM format")
-                .secret(Secrecy::Secret),
+                .with_secrecy(Secrecy::Secret),
             Param::mandatory(
                 "cert",
                 ParamType::Text,
@@ -62,7 +62,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     for name in ["cert", "ca"] {
         let text = params.get(name).and_then(Value::as_str).unwrap_or_default();
         if text.contains("PRIVATE KEY-----") {
-            let error = invalid(name, format!("`{name}` must not hold a private key"));
+            let error = invalid_param(name, format!("`{name}` must not hold a private key"));
             return Err(error.hint("give certificates only; the key goes into `key`"));
         }
     }
@@ -81,11 +81,11 @@ async fn cert_update(run: Run) -> Result<Value, JobError> {
     };
     let checked = run.secrets().check_certificate(&input)?;
     checked.warnings.into_iter().for_each(|warning| run.warn(warning));
-    run.set(&path(&["ssl", "certificate"]), json!(checked.chain))?;
+    run.set_config(&path(&["ssl", "certificate"]), json!(checked.chain))?;
     let authority = path(&["ssl", "authority"]);
     match &input.ca {
-        Some(ca) => run.set(&authority, json!(ca))?,
-        None if run.has_path(&authority) => run.remove(&authority)?,
+        Some(ca) => run.set_config(&authority, json!(ca))?,
+        None if run.has_config_path(&authority) => run.remove_config(&authority)?,
         None => {}
     }
     run.set_secret(&path(&["ssl", "key"]), &json!(input.key))?;
@@ -98,5 +98,5 @@ fn member_hosts(run: &Run) -> Vec<String> {
         let (host, _) = entry["address"].as_str()?.rsplit_once(':')?;
         Some(host.trim_start_matches('[').trim_end_matches(']').to_owned())
     };
-    node_selector::node_entries(run).values().filter_map(host).collect()
+    node_selector::node_config_entries(run).values().filter_map(host).collect()
 }

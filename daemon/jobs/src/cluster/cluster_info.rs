@@ -1,10 +1,10 @@
 //! `cluster_info`: summarises the cluster.
 
-use super::quorum;
+use super::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::Declaration;
-use tiebeam_core::member::NodeState;
+use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::membership::NodeState;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn cluster_info(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let (master, term) = run.cluster().master();
+    let (master, term) = run.cluster().master_and_term();
     let mut members = Map::new();
     let mut versions = Map::new();
     let mut problems = Map::new();
@@ -44,7 +44,7 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         }
     }
     let voters = state.members.values().filter(|member| member.voter).count();
-    quorum::warn_if_even(&run, voters);
+    membership_checks::warn_if_even_voters(&run, voters);
     Ok(json!({
         "name": state.cluster.name,
         "id": state.cluster.id,

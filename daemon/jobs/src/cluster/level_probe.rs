@@ -3,8 +3,8 @@
 
 use crate::Job;
 use serde_json::json;
-use tiebeam_core::declaration::Declaration;
-use tiebeam_core::level;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -12,7 +12,7 @@ pub(crate) static JOB: Job = Job {
         group: "cluster",
         summary: "Show the feature level that introduced this job",
         everyone: true,
-        since_level: level::NEXT,
+        since_level: feature_level::NEXT,
         ..Declaration::READ
     },
     run: |run| Box::pin(async move { Ok(json!({"feature_level": run.state().feature_level})) }),

@@ -1,10 +1,10 @@
 //! `master_change`: transfers leadership to another node.
 
-use crate::cluster::quorum;
+use crate::cluster::membership_checks;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -32,9 +32,9 @@ pub(crate) static JOB: Job = Job {
 async fn master_change(run: Run) -> Result<Value, JobError> {
     // After a transfer the job runs again on the new master. This check tells whether that master
     // is the requested one.
-    let (master, _) = run.cluster().master();
-    let was = run.world().submitted_to();
-    let wanted = candidates(&run)?;
+    let (master, _) = run.cluster().master_and_term();
+    let was = run.world().master_at_submission();
+    let wanted = master_candidates(&run)?;
     let done = match wanted.as_slice() {
         [] => master != was,
         wanted => wanted.contains(&master),
@@ -47,7 +47,7 @@ async fn master_change(run: Run) -> Result<Value, JobError> {
 }
 
 /// The voters that may become the master, in the caller's order.
-fn candidates(run: &Run) -> Result<Vec<u32>, JobError> {
+fn master_candidates(run: &Run) -> Result<Vec<u32>, JobError> {
     let Some(selectors) = run.param("nids").and_then(Value::as_array) else {
         return match run.state().voters().count() {
             1 => Err(JobError::failed("there is no other voter")),
@@ -56,13 +56,13 @@ fn candidates(run: &Run) -> Result<Vec<u32>, JobError> {
     };
     let mut wanted: Vec<u32> = Vec::new();
     for selector in selectors {
-        for node in node_selector::resolve(run, "nids", &json!([selector]))? {
+        for node in node_selector::nodes_from_selectors(run, "nids", &json!([selector]))? {
             if !wanted.contains(&node) {
                 wanted.push(node);
             }
         }
     }
-    wanted.retain(|node| quorum::find_member(run, *node).is_ok_and(|role| role.voter));
+    wanted.retain(|node| membership_checks::find_member(run, *node).is_ok_and(|role| role.voter));
     match wanted.is_empty() {
         true => Err(JobError::failed("none of these nodes votes; only a voter can be the master")),
         false => Ok(wanted),

@@ -1,9 +1,10 @@
-//! Jobs about the cluster and its members. `quorum` decides which nodes may leave the raft group.
+//! Jobs about the cluster and its members. `membership_checks` decides which nodes may leave the raft group.
 
 pub mod cluster_info;
 #[cfg(feature = "next-level")]
 pub mod level_probe;
 pub mod master_change;
+mod membership_checks;
 pub mod node_add;
 pub mod node_demote;
 pub mod node_info;
@@ -19,4 +20,3 @@ pub mod node_suspend;
 pub mod node_token;
 pub mod node_wait_offline;
 pub mod node_wait_ready;
-mod quorum;

@@ -4,16 +4,16 @@
 //! therefore has no parameter for the key. [`NODE_JOIN`] has one, and only the join endpoint, which
 //! checks tokens, runs it.
 
-use crate::cluster::quorum;
-use crate::error::check_range;
+use crate::cluster::membership_checks;
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::expiry::Now;
-use tiebeam_core::member::{JoinToken, MemberChange};
-use tiebeam_core::proposal::Write;
+use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::membership::{JoinToken, MemberChange};
+use tiebeam_core::raft_proposal::Write;
 use tiebeam_proto::RpcError;
 
 const NID: Param =
@@ -40,10 +40,16 @@ pub(crate) static JOB: Job = Job {
             to vote once it has caught up. Unless a role is given, joining nodes become \
             voters until there are 3, and further nodes stay learners. Returns `{nid, \
             role}`.",
-        params: &[NID, NAME, ADDRESS.with_substitutes(&["priv_net"]), quorum::PRIV_NET, ROLE],
+        params: &[
+            NID,
+            NAME,
+            ADDRESS.with_substitutes(&["priv_net"]),
+            membership_checks::PRIV_NET,
+            ROLE,
+        ],
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003"}"#],
         deadline_s: Some(60),
-        locks: quorum::membership_lock,
+        locks: membership_checks::membership_lock,
         precheck: check_params,
         ..Declaration::ACT
     },
@@ -74,8 +80,8 @@ pub static NODE_JOIN: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_range(params, "nid", 1..=quorum::NODE_ID_MAX)?;
-    quorum::check_node_params(params)
+    check_param_range(params, "nid", 1..=membership_checks::NODE_ID_MAX)?;
+    membership_checks::check_node_params(params)
 }
 
 async fn node_add(run: Run) -> Result<Value, JobError> {
@@ -87,8 +93,8 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
              the new machine, which starts this job by itself",
         ));
     };
-    let token = valid_token(&state, token_id, key_hash, run.principal().now)?;
-    let entries = quorum::node_entries(&run);
+    let token = find_valid_join_token(&state, token_id, key_hash, run.principal().now)?;
+    let entries = membership_checks::node_entries(&run);
     let node = choose_node_id(&run, token, &entries)?;
     if let Some(member) = state.members.get(&node) {
         if member.key_hash == key_hash {
@@ -109,10 +115,10 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
     }
     let (name, address) =
         (run.str_param("name").unwrap_or(""), run.str_param("address").unwrap_or(""));
-    quorum::check_unique(&entries, node, "name", name)?;
-    quorum::check_unique(&entries, node, "address", address)?;
+    membership_checks::check_node_field_unique(&entries, node, "name", name)?;
+    membership_checks::check_node_field_unique(&entries, node, "address", address)?;
     let role = choose_role(&run, token, &entries)?;
-    run.set(
+    run.set_config(
         &State::node_path(node),
         json!({
             "id": node,
@@ -125,13 +131,13 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
         }),
     )?;
     let (id, key_hash) = (token_id.to_owned(), key_hash.to_owned());
-    run.write(Write::JoinTokenUsed { id, key_hash: key_hash.clone() });
+    run.add_state_write(Write::JoinTokenUsed { id, key_hash: key_hash.clone() });
     let raft_id = state.next_raft_id(node);
     run.change_member(MemberChange::Add { node, raft_id, key_hash });
     Ok(json!({"nid": node, "role": role}))
 }
 
-fn valid_token<'a>(
+fn find_valid_join_token<'a>(
     state: &'a State,
     id: &str,
     key_hash: &str,
@@ -160,7 +166,7 @@ fn choose_node_id(
     }
     let next = || entries.keys().next_back().map_or(1, |last| last.saturating_add(1));
     let node = asked.or(token.node).unwrap_or_else(next);
-    if i64::from(node) > quorum::NODE_ID_MAX {
+    if i64::from(node) > membership_checks::NODE_ID_MAX {
         return Err(JobError::failed("there is no free id above the last one; give `nid`"));
     }
     Ok(node)
@@ -171,7 +177,7 @@ fn choose_role(
     token: &JoinToken,
     entries: &BTreeMap<u32, Value>,
 ) -> Result<&'static str, JobError> {
-    let voters = quorum::intended_voters(entries);
+    let voters = membership_checks::count_configured_voters(entries);
     let asked = run.str_param("role").map(str::to_owned);
     let role = match (asked, token.role.clone()) {
         (Some(asked), Some(meant)) if asked != meant => {
@@ -181,18 +187,19 @@ fn choose_role(
     };
     let votes = match role {
         Some(role) => role == "voter",
-        None => voters < quorum::DEFAULT_VOTERS,
+        None => voters < membership_checks::DEFAULT_VOTERS,
     };
-    if votes && voters >= quorum::VOTERS_MAX {
+    if votes && voters >= membership_checks::VOTERS_MAX {
         let text = format!("there are {voters} voters, as many as can be; let it be a learner");
         return Err(JobError::Failed(text));
     }
-    if !votes && entries.len() - voters >= quorum::LEARNERS_MAX {
-        let text = format!("there are {} learners, as many as can be", quorum::LEARNERS_MAX);
+    if !votes && entries.len() - voters >= membership_checks::LEARNERS_MAX {
+        let text =
+            format!("there are {} learners, as many as can be", membership_checks::LEARNERS_MAX);
         return Err(JobError::Failed(text));
     }
     if votes {
-        quorum::warn_if_even(run, voters + 1);
+        membership_checks::warn_if_even_voters(run, voters + 1);
     }
     Ok(if votes { "voter" } else { "learner" })
 }

@@ -1,11 +1,11 @@
 //! `node_demote`: makes a voter a learner.
 
-use crate::cluster::quorum;
+use crate::cluster::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param};
-use tiebeam_core::member::MemberChange;
+use tiebeam_core::job_declaration::{Declaration, Param};
+use tiebeam_core::membership::MemberChange;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,38 +16,38 @@ pub(crate) static JOB: Job = Job {
             but no longer votes. The job is refused if too few of the remaining voters \
             respond to form a quorum. If the node is the master, another voter takes over \
             first. Returns `{nid, voters}`.",
-        params: &[Param { about: "the id or name of the voter", ..quorum::NODE_PARAM }],
+        params: &[Param { about: "the id or name of the voter", ..membership_checks::NODE_PARAM }],
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(60),
-        locks: quorum::membership_lock,
+        locks: membership_checks::membership_lock,
         ..Declaration::ACT
     },
     run: |run| Box::pin(node_demote(run)),
 };
 
 async fn node_demote(run: Run) -> Result<Value, JobError> {
-    let node = quorum::single_node(&run)?;
-    let member_role = quorum::find_member(&run, node)?;
+    let node = membership_checks::resolve_single_node(&run)?;
+    let member_role = membership_checks::find_member(&run, node)?;
     let state = run.state();
     if !member_role.voter {
         let role = State::node_path(node).child("role");
-        if run.get(&role) == Some(json!("voter")) {
+        if run.get_config(&role) == Some(json!("voter")) {
             // The node is still catching up. With this role it is not promoted afterwards.
-            run.set(&role, json!("learner"))?;
+            run.set_config(&role, json!("learner"))?;
             return Ok(json!({"nid": node, "voters": state.voters().count()}));
         }
         return Err(JobError::Failed(format!("node {node} is a learner already")));
     }
     let learners = state.members.len() - state.voters().count();
-    if learners >= quorum::LEARNERS_MAX {
+    if learners >= membership_checks::LEARNERS_MAX {
         return Err(JobError::Failed(format!("there are {learners} learners, as many as can be")));
     }
-    quorum::check_not_last_voter(&run, node)?;
-    quorum::check_quorum_without(&run, node).await?;
-    quorum::step_down_if_master(&run, node).await?;
+    membership_checks::check_not_last_voter(&run, node)?;
+    membership_checks::check_quorum_without(&run, node).await?;
+    membership_checks::step_down_if_master(&run, node).await?;
     let voters = state.voters().count() - 1;
-    quorum::warn_if_even(&run, voters);
-    run.set(&State::node_path(node).child("role"), json!("learner"))?;
+    membership_checks::warn_if_even_voters(&run, voters);
+    run.set_config(&State::node_path(node).child("role"), json!("learner"))?;
     run.change_member(MemberChange::Demote { node, raft_id: member_role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))
 }

@@ -4,7 +4,7 @@ use super::node_state::node_state_name;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,17 +24,17 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_info(run: Run) -> Result<Value, JobError> {
-    let members = node_selector::node_entries(&run);
+    let members = node_selector::node_config_entries(&run);
     let mut infos: Vec<(u32, Value)> = Vec::new();
-    for node in node_selector::find_nodes(&run, "nid")? {
+    for node in node_selector::nodes_from_param(&run, "nid")? {
         let mut entry = match run.cluster().node_facts(node) {
             Value::Object(facts) => facts,
             _ => Map::new(),
         };
         entry.extend(members.get(&node).and_then(Value::as_object).cloned().unwrap_or_default());
         entry.insert("state".to_owned(), json!(node_state_name(&run, node)));
-        entry.insert("booted".to_owned(), json!(run.cluster().node_booted(node)));
-        entry.insert("master".to_owned(), json!(run.master() == node));
+        entry.insert("booted".to_owned(), json!(run.cluster().node_boot_time(node)));
+        entry.insert("master".to_owned(), json!(run.master_node_id() == node));
         infos.push((node, Value::Object(entry)));
     }
     match infos.as_mut_slice() {

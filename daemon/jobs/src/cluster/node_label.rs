@@ -1,11 +1,11 @@
 //! `node_label`: sets and deletes labels of a node.
 
-use crate::cluster::quorum;
-use crate::error::invalid;
+use crate::cluster::membership_checks;
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 /// Maximum number of labels per node.
@@ -24,9 +24,9 @@ pub(crate) static JOB: Job = Job {
             and booleans are stored as strings. Deleting a label that does not exist is not \
             an error. Returns the node's labels.",
         params: &[
-            quorum::NODE_PARAM,
+            membership_checks::NODE_PARAM,
             Param::optional("set", ParamType::Dict, "the labels to set, such as {rack: a}")
-                .strings_at(&[""]),
+                .with_strings_at(&[""]),
             Param::optional(
                 "delete",
                 ParamType::Lines,
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"nid": 13, "set": {"group": "db,web"}}"#,
             r#"{"nid": "n12", "delete": ["rack"]}"#,
         ],
-        locks: quorum::membership_lock,
+        locks: membership_checks::membership_lock,
         precheck: check_params,
         ..Declaration::MODIFY
     },
@@ -49,15 +49,20 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     let labels = params.get("set").and_then(Value::as_object);
     let deleted = params.get("delete").and_then(Value::as_array);
     if labels.is_none_or(|map| map.is_empty()) && deleted.is_none_or(|list| list.is_empty()) {
-        return Err(invalid("set", "there is nothing to change").hint("give `set` or `delete`"));
+        return Err(
+            invalid_param("set", "there is nothing to change").hint("give `set` or `delete`")
+        );
     }
     for (name, value) in labels.into_iter().flatten() {
         if !is_label_name(name) {
             let text = "a label's name must have 1 to 63 letters, digits, dots, dashes, _ or /";
-            return Err(invalid("set", text));
+            return Err(invalid_param("set", text));
         }
-        if label_value(value).is_none() {
-            return Err(invalid("set", "a label's value must be one line of at most 63 bytes"));
+        if parse_label_value(value).is_none() {
+            return Err(invalid_param(
+                "set",
+                "a label's value must be one line of at most 63 bytes",
+            ));
         }
     }
     Ok(())
@@ -70,7 +75,7 @@ fn is_label_name(name: &str) -> bool {
 
 /// Converts a label's value to the string that selectors compare. Returns `None` for an invalid
 /// value.
-fn label_value(value: &Value) -> Option<String> {
+fn parse_label_value(value: &Value) -> Option<String> {
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Number(_) | Value::Bool(_) => value.to_string(),
@@ -80,19 +85,19 @@ fn label_value(value: &Value) -> Option<String> {
 }
 
 async fn node_label(run: Run) -> Result<Value, JobError> {
-    let node = quorum::single_node(&run)?;
+    let node = membership_checks::resolve_single_node(&run)?;
     let at = State::node_path(node).child("labels");
     let set = run.param("set").and_then(Value::as_object).cloned().unwrap_or_default();
     for (name, value) in set {
-        run.set(&at.child(&name), json!(label_value(&value)))?;
+        run.set_config(&at.child(&name), json!(parse_label_value(&value)))?;
     }
     for name in run.list_param("delete") {
         let label = at.child(&name);
-        if run.has_path(&label) {
-            run.remove(&label)?;
+        if run.has_config_path(&label) {
+            run.remove_config(&label)?;
         }
     }
-    let labels = run.get(&at).unwrap_or_else(|| json!({}));
+    let labels = run.get_config(&at).unwrap_or_else(|| json!({}));
     if labels.as_object().is_some_and(|labels| labels.len() > LABELS_MAX) {
         return Err(JobError::Failed(format!("a node has at most {LABELS_MAX} labels")));
     }

@@ -2,8 +2,8 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value};
-use tiebeam_core::declaration::Declaration;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -19,5 +19,5 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_list(run: Run) -> Result<Value, JobError> {
-    Ok(run.get(&path(&["nodes"])).unwrap_or_else(|| Value::Object(Map::new())))
+    Ok(run.get_config(&path(&["nodes"])).unwrap_or_else(|| Value::Object(Map::new())))
 }

@@ -1,11 +1,11 @@
 //! `node_modify`: changes a node's address and its affinity to be the master.
 
-use crate::cluster::quorum;
-use crate::error::{check_range, invalid};
+use crate::cluster::membership_checks;
+use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 /// The largest affinity. Affinity only ranks a handful of nodes, so a small range is enough.
@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
             so that it listens there, and make sure that its certificate covers the host. \
             Returns the node's entry.",
         params: &[
-            quorum::NODE_PARAM,
+            membership_checks::NODE_PARAM,
             Param::optional(
                 "affinity",
                 ParamType::Int,
@@ -37,13 +37,13 @@ pub(crate) static JOB: Job = Job {
                 "the HOST:PORT at which clients and other nodes reach the node",
             )
             .with_substitutes(&["priv_net"]),
-            quorum::PRIV_NET,
+            membership_checks::PRIV_NET,
         ],
         examples: &[
             r#"{"nid": 13, "affinity": 0}"#,
             r#"{"nid": "n12", "address": "10.0.0.12:20003"}"#,
         ],
-        locks: quorum::membership_lock,
+        locks: membership_checks::membership_lock,
         precheck: check_params,
         ..Declaration::MODIFY
     },
@@ -51,17 +51,17 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_range(params, "affinity", 0..=AFFINITY_MAX)?;
+    check_param_range(params, "affinity", 0..=AFFINITY_MAX)?;
     if !["affinity", "address", "priv_net"].iter().any(|name| params.contains_key(*name)) {
-        let error = invalid("affinity", "there is nothing to change");
+        let error = invalid_param("affinity", "there is nothing to change");
         return Err(error.hint("give `affinity` or `address`"));
     }
-    quorum::check_node_params(params)
+    membership_checks::check_node_params(params)
 }
 
 async fn node_modify(run: Run) -> Result<Value, JobError> {
-    let node = quorum::single_node(&run)?;
-    let entries = quorum::node_entries(&run);
+    let node = membership_checks::resolve_single_node(&run)?;
+    let entries = membership_checks::node_entries(&run);
     let at = State::node_path(node);
     if let Some(affinity) = run.int_param("affinity") {
         let can_be_master = |(id, entry): (&u32, &Value)| {
@@ -71,11 +71,11 @@ async fn node_modify(run: Run) -> Result<Value, JobError> {
             let text = "no voter could become the master: every other one has affinity 0";
             return Err(JobError::Declined(text.to_owned()));
         }
-        run.set(&at.child("affinity"), json!(affinity))?;
+        run.set_config(&at.child("affinity"), json!(affinity))?;
     }
     if let Some(address) = run.str_param("address").or_else(|| run.str_param("priv_net")) {
-        quorum::check_unique(&entries, node, "address", address)?;
-        run.set(&at.child("address"), json!(address))?;
+        membership_checks::check_node_field_unique(&entries, node, "address", address)?;
+        run.set_config(&at.child("address"), json!(address))?;
     }
-    Ok(run.get(&at).unwrap_or_default())
+    Ok(run.get_config(&at).unwrap_or_default())
 }

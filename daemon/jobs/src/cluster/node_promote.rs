@@ -1,12 +1,12 @@
 //! `node_promote`: makes a learner a voter.
 
-use crate::cluster::quorum;
+use crate::cluster::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param};
-use tiebeam_core::member::MemberChange;
-use tiebeam_core::member::NodeState;
+use tiebeam_core::job_declaration::{Declaration, Param};
+use tiebeam_core::membership::MemberChange;
+use tiebeam_core::membership::NodeState;
 
 /// The interval for polling the node's progress, in milliseconds.
 const POLL_EVERY_MS: u64 = 200;
@@ -22,30 +22,33 @@ pub(crate) static JOB: Job = Job {
             with the master, and the job waits up to a minute for that. A cluster has at \
             most 7 voters. An odd number is best, because an even number tolerates no more \
             failures than one voter fewer. Returns `{nid, voters}`.",
-        params: &[Param { about: "the id or name of the learner", ..quorum::NODE_PARAM }],
+        params: &[Param {
+            about: "the id or name of the learner",
+            ..membership_checks::NODE_PARAM
+        }],
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(120),
-        locks: quorum::membership_lock,
+        locks: membership_checks::membership_lock,
         ..Declaration::ACT
     },
     run: |run| Box::pin(node_promote(run)),
 };
 
 async fn node_promote(run: Run) -> Result<Value, JobError> {
-    let node = quorum::single_node(&run)?;
-    let role = quorum::find_member(&run, node)?;
+    let node = membership_checks::resolve_single_node(&run)?;
+    let role = membership_checks::find_member(&run, node)?;
     let voters = run.state().voters().count();
     if role.voter {
         let text = format!("node {node} is a voter already");
         return Err(JobError::Failed(text));
     }
-    if voters >= quorum::VOTERS_MAX {
+    if voters >= membership_checks::VOTERS_MAX {
         let text = format!("there are {voters} voters, as many as can be; node_demote one first");
         return Err(JobError::Failed(text));
     }
     wait_until_caught_up(&run, node).await?;
-    quorum::warn_if_even(&run, voters + 1);
-    run.set(&State::node_path(node).child("role"), json!("voter"))?;
+    membership_checks::warn_if_even_voters(&run, voters + 1);
+    run.set_config(&State::node_path(node).child("role"), json!("voter"))?;
     run.change_member(MemberChange::Promote { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters + 1}))
 }
@@ -53,10 +56,10 @@ async fn node_promote(run: Run) -> Result<Value, JobError> {
 /// Waits until the node has caught up. A lagging voter would delay commits, because it counts for
 /// the majority but cannot acknowledge new entries yet.
 async fn wait_until_caught_up(run: &Run, node: u32) -> Result<(), JobError> {
-    quorum::await_contact(run, &[node]).await;
+    membership_checks::wait_for_any_contact(run, &[node]).await;
     for _ in 0..POLLS_MAX {
         match run.cluster().node_state(node) {
-            NodeState::Online if run.cluster().caught_up(node) => return Ok(()),
+            NodeState::Online if run.cluster().is_caught_up(node) => return Ok(()),
             NodeState::Online | NodeState::Joining => run.clock().sleep(POLL_EVERY_MS).await,
             _ => return Err(JobError::Failed(format!("node {node} is offline"))),
         }

@@ -3,17 +3,17 @@
 //! Each membership change is one job, so that one job explains each revision. This job removes a
 //! single node itself. For several nodes it starts a child job each, and reports their outcomes.
 
-use crate::batch::{self, BatchPolicy, NodeResult};
-use crate::cluster::quorum;
+use crate::cluster::membership_checks;
+use crate::node_batches::{self, BatchPolicy, NodeResult};
 use crate::node_selector;
-use crate::world::ChildJob;
+use crate::world_traits::ChildJob;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::member::MemberChange;
-use tiebeam_core::member::NodeState;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::membership::MemberChange;
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::path_lock::Lock;
 use tiebeam_proto::Outcome;
 
 /// The memoization key for the order of removal.
@@ -40,7 +40,7 @@ pub(crate) static JOB: Job = Job {
             removed stay removed. Returns `{result, job, voters}` for each node, with \
             `not_run` for nodes that were not tried.",
         params: &[
-            Param { about: node_selector::REQUIRED_NODES_HELP, ..quorum::NODE_PARAM },
+            Param { about: node_selector::REQUIRED_NODES_HELP, ..membership_checks::NODE_PARAM },
             Param::optional(
                 "force",
                 ParamType::Bool,
@@ -61,44 +61,44 @@ pub(crate) static JOB: Job = Job {
 
 /// With child jobs the parent takes no lock, because that would block them.
 fn locks(state: &State, params: &Params) -> Vec<Lock> {
-    match node_selector::is_single_node(params.get("nid")) {
-        true => quorum::membership_lock(state, params),
+    match node_selector::selects_single_node(params.get("nid")) {
+        true => membership_checks::membership_lock(state, params),
         false => Vec::new(),
     }
 }
 
 async fn node_remove(run: Run) -> Result<Value, JobError> {
-    match node_selector::is_single_node(run.param("nid")) {
-        true => remove_one(&run).await,
-        false => remove_each(&run).await,
+    match node_selector::selects_single_node(run.param("nid")) {
+        true => remove_single_node(&run).await,
+        false => remove_multiple_nodes(&run).await,
     }
 }
 
-async fn remove_one(run: &Run) -> Result<Value, JobError> {
-    let node = quorum::single_node(run)?;
-    let role = quorum::find_member(run, node)?;
+async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
+    let node = membership_checks::resolve_single_node(run)?;
+    let role = membership_checks::find_member(run, node)?;
     let mut voters = run.state().voters().count();
     if role.voter {
         voters -= 1;
-        quorum::check_not_last_voter(run, node)?;
+        membership_checks::check_not_last_voter(run, node)?;
         if !run.bool_param("force", false) {
-            quorum::check_quorum_without(run, node).await?;
+            membership_checks::check_quorum_without(run, node).await?;
         }
-        quorum::step_down_if_master(run, node).await?;
-        quorum::warn_if_even(run, voters);
+        membership_checks::step_down_if_master(run, node).await?;
+        membership_checks::warn_if_even_voters(run, voters);
     }
-    run.remove(&State::node_path(node))?;
+    run.remove_config(&State::node_path(node))?;
     run.change_member(MemberChange::Remove { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))
 }
 
-async fn remove_each(run: &Run) -> Result<Value, JobError> {
+async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
     let force = run.bool_param("force", false);
-    let nodes = plan_removals(run, force).await?;
+    let nodes = memoized_removal_order(run, force).await?;
     let one_by_one = BatchPolicy { size: 1, failures_max: 1 };
-    batch::run_in_batches(run, &nodes, one_by_one, |node| {
+    node_batches::run_in_batches(run, &nodes, one_by_one, |node| {
         let run = run.clone();
-        Box::pin(async move { remove_by_child(&run, node, force).await })
+        Box::pin(async move { remove_via_child_job(&run, node, force).await })
     })
     .await
 }
@@ -106,10 +106,10 @@ async fn remove_each(run: &Run) -> Result<Value, JobError> {
 /// Returns the nodes in removal order. The order is checked and memoized before the first child job
 /// starts. A new master continues with the memoized order, because by then some nodes are removed,
 /// and the master and the online nodes have changed.
-async fn plan_removals(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
+async fn memoized_removal_order(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
     let order = async {
-        let nodes = removal_order(run, node_selector::find_nodes(run, "nid")?);
-        check_removals(run, &nodes, force).await.and(Ok(nodes))
+        let nodes = removal_order(run, node_selector::nodes_from_param(run, "nid")?);
+        check_quorum_after_removals(run, &nodes, force).await.and(Ok(nodes))
     };
     run.memoize(ORDER_KEY, order).await
 }
@@ -118,7 +118,7 @@ async fn plan_removals(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
 /// is then transferred only once, to a node that stays.
 fn removal_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
     let state = run.state();
-    let (master, _) = run.cluster().master();
+    let (master, _) = run.cluster().master_and_term();
     nodes.sort_by_key(|node| {
         let votes = state.members.get(node).is_some_and(|member| member.voter);
         (*node == master, votes, run.cluster().node_state(*node) == NodeState::Online, *node)
@@ -127,7 +127,11 @@ fn removal_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
 }
 
 /// Declines the job if the remaining voters would have no online majority after any one removal.
-async fn check_removals(run: &Run, nodes: &[u32], force: bool) -> Result<(), JobError> {
+async fn check_quorum_after_removals(
+    run: &Run,
+    nodes: &[u32],
+    force: bool,
+) -> Result<(), JobError> {
     let mut remaining: Vec<u32> = run.state().voters().map(|(node, _)| node).collect();
     let votes = |node: &u32| run.state().members.get(node).is_some_and(|member| member.voter);
     for node in nodes.iter().filter(|node| votes(node)) {
@@ -137,14 +141,14 @@ async fn check_removals(run: &Run, nodes: &[u32], force: bool) -> Result<(), Job
             return Err(JobError::Declined(text.to_owned()));
         }
         if !force {
-            quorum::check_majority(run, &remaining).await?;
+            membership_checks::check_online_majority(run, &remaining).await?;
         }
     }
     Ok(())
 }
 
 /// Removes one node by a child job, and returns its result.
-async fn remove_by_child(run: &Run, node: u32, force: bool) -> NodeResult {
+async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> NodeResult {
     let params = json!({"nid": [node.to_string()], "force": force});
     let child = ChildJob {
         child_options: Default::default(),

@@ -3,14 +3,14 @@
 //! A restart request names the daemon instance that is to exit, so a repeated request cannot stop
 //! the new instance.
 
-use super::quorum;
-use crate::error::check_range;
-use crate::world::DaemonInstance;
+use super::membership_checks;
+use crate::error::check_param_range;
+use crate::world_traits::DaemonInstance;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::level;
-use tiebeam_core::member::NodeState;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::membership::NodeState;
 use tiebeam_proto::Outcome;
 
 const POLL_MS: u64 = 200;
@@ -40,21 +40,21 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"nodes": "all"}"#],
-        locks: quorum::membership_lock,
-        precheck: |params| check_range(params, "timeout_s", 1..=3600),
-        since_level: level::FEEDS,
+        locks: membership_checks::membership_lock,
+        precheck: |params| check_param_range(params, "timeout_s", 1..=3600),
+        since_level: feature_level::FEEDS,
         ..Declaration::ACT
     },
     run: |run| Box::pin(node_restart(run)),
 };
 
 async fn node_restart(run: Run) -> Result<Value, JobError> {
-    let instances = run.memoize("runs", current_instances(&run)).await?;
+    let instances = run.memoize("runs", current_daemon_instances(&run)).await?;
     let mut output = Value::from_iter(
         instances.iter().map(|(node, _)| (node.to_string(), json!({"result": "not_run"}))),
     );
     for (done, (node, old)) in instances.iter().enumerate() {
-        run.progress(done, instances.len(), &format!("node {node} restarts"));
+        run.report_progress(done, instances.len(), &format!("node {node} restarts"));
         match run.memoize(&format!("restarted {node}"), restart_node(&run, *node, old)).await {
             Ok(version) => output[node.to_string()] = json!({"result": "ok", "version": version}),
             Err(error) => {
@@ -72,9 +72,9 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
 }
 
 /// The nodes in restart order, each with the id of its current daemon instance.
-async fn current_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
-    let (mut nodes, mut runs) = (node_selector::find_nodes(run, "nodes")?, Vec::new());
-    nodes.sort_by_key(|node| *node == run.master());
+async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
+    let (mut nodes, mut runs) = (node_selector::nodes_from_param(run, "nodes")?, Vec::new());
+    nodes.sort_by_key(|node| *node == run.master_node_id());
     for node in nodes {
         let declined = |why: &str| Err(JobError::Declined(format!("node {node} {why}")));
         match run.cluster().daemon_instance(node, String::new()).await {
@@ -90,14 +90,14 @@ async fn current_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
 
 /// Waits briefly until the other voters form an online majority, and declines otherwise. The check
 /// is skipped for one or two voters, which cannot restart without an outage.
-async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
-    let (world, since_us) = (run.world(), run.clock().clock_us());
+async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobError> {
+    let (world, since_us) = (run.world(), run.clock().cluster_time_us());
     for _ in 0..CONTACT_POLLS {
         let voters = Vec::from_iter(world.latest_state().voters().map(|(voter, _)| voter));
         let is_available = |other: &&u32| {
             **other != node
                 && world.cluster().node_state(**other) == NodeState::Online
-                && world.cluster().caught_up(**other)
+                && world.cluster().is_caught_up(**other)
                 && world.cluster().seen_since(**other, since_us)
         };
         if voters.len() < 3 || voters.iter().filter(is_available).count() > voters.len() / 2 {
@@ -111,11 +111,14 @@ async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
 /// Restarts one node's daemon and returns the version that runs afterwards. A stopping master
 /// transfers leadership by itself.
 async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
-    let (world, term) = (run.world(), run.term());
-    let began_us =
-        run.memoize(&format!("began {node}"), async { Ok(world.clock().clock_us()) }).await?;
+    let (world, term) = (run.world(), run.raft_term());
+    let began_us = run
+        .memoize(&format!("began {node}"), async { Ok(world.clock().cluster_time_us()) })
+        .await?;
     let timeout_s = run.int_param("timeout_s").map_or(300, i64::unsigned_abs);
-    while run.term() == term && world.clock().clock_us() < began_us + timeout_s * 1_000_000 {
+    while run.raft_term() == term
+        && world.clock().cluster_time_us() < began_us + timeout_s * 1_000_000
+    {
         run.ensure_not_stopped()?;
         match world
             .cluster()
@@ -125,7 +128,7 @@ async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobErro
         {
             Some(instance) if instance.run != old => return Ok(instance.version),
             Some(instance) => {
-                check_majority(run, node).await?;
+                check_majority_during_restart(run, node).await?;
                 world.cluster().daemon_instance(node, instance.run).await;
             }
             None => {}

@@ -1,10 +1,10 @@
 //! `node_resume`: lets nodes run commands again.
 
+use crate::cluster::membership_checks;
 use crate::cluster::node_suspend::set_suspended;
-use crate::cluster::quorum;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param};
+use tiebeam_core::job_declaration::{Declaration, Param};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -15,10 +15,10 @@ pub(crate) static JOB: Job = Job {
             still suspended.",
         params: &[Param {
             about: "the nodes to resume: ids, names, `label=value`, `group:g` or `all`",
-            ..quorum::NODE_PARAM
+            ..membership_checks::NODE_PARAM
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": "all"}"#],
-        locks: quorum::membership_lock,
+        locks: membership_checks::membership_lock,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_resume(run)),

@@ -3,8 +3,8 @@
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::Declaration;
-use tiebeam_core::member::NodeState;
+use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::membership::NodeState;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,9 +24,9 @@ pub(crate) static JOB: Job = Job {
 async fn node_state(run: Run) -> Result<Value, JobError> {
     let mut states = Map::new();
     let mut booted = Map::new();
-    for node in node_selector::node_entries(&run).into_keys() {
+    for node in node_selector::node_config_entries(&run).into_keys() {
         states.insert(node.to_string(), json!(node_state_name(&run, node)));
-        if let Some(time) = run.cluster().node_booted(node) {
+        if let Some(time) = run.cluster().node_boot_time(node) {
             booted.insert(node.to_string(), json!(time));
         }
     }

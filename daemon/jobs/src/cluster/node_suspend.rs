@@ -1,12 +1,12 @@
 //! `node_suspend`: stops commands from running on nodes.
 
-use crate::cluster::quorum;
+use crate::cluster::membership_checks;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param};
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -19,10 +19,10 @@ pub(crate) static JOB: Job = Job {
             `{suspended: [node]}`, the list of all suspended nodes.",
         params: &[Param {
             about: "the nodes to suspend: ids, names, `label=value`, `group:g` or `all`",
-            ..quorum::NODE_PARAM
+            ..membership_checks::NODE_PARAM
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": ["n12", "rack=b"]}"#],
-        locks: quorum::membership_lock,
+        locks: membership_checks::membership_lock,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_suspend(run)),
@@ -35,16 +35,16 @@ async fn node_suspend(run: Run) -> Result<Value, JobError> {
 /// Sets or clears the `suspended` flag of the nodes in `nid`. Shared by `node_suspend` and
 /// `node_resume`.
 pub(crate) fn set_suspended(run: &Run, suspended: bool) -> Result<Value, JobError> {
-    run.get(&path(&["nodes"]));
-    for node in node_selector::find_nodes(run, "nid")? {
+    run.get_config(&path(&["nodes"]));
+    for node in node_selector::nodes_from_param(run, "nid")? {
         let at = State::node_path(node).child("suspended");
         match node_selector::is_suspended(run, node) {
-            false if suspended => run.set(&at, json!(true))?,
-            true if !suspended => run.remove(&at)?,
+            false if suspended => run.set_config(&at, json!(true))?,
+            true if !suspended => run.remove_config(&at)?,
             _ => {}
         }
     }
-    let entries = run.get(&path(&["nodes"]));
+    let entries = run.get_config(&path(&["nodes"]));
     let entries = entries.as_ref().and_then(Value::as_object).into_iter().flatten();
     let marked = entries.filter(|(_, entry)| entry["suspended"] == true);
     let mut marked: Vec<u32> = marked.filter_map(|(id, _)| id.parse().ok()).collect();

@@ -1,13 +1,13 @@
 //! `node_token`: creates a token with which one node may join.
 
-use crate::cluster::quorum;
-use crate::error::check_range;
+use crate::cluster::membership_checks;
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::member::JoinToken;
-use tiebeam_core::path::path;
-use tiebeam_core::proposal::Write;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::membership::JoinToken;
+use tiebeam_core::raft_proposal::Write;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -59,9 +59,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_range(params, "ttl_s", 1..=TTL_S_MAX.cast_signed())?;
-    check_range(params, "nid", 1..=quorum::NODE_ID_MAX)?;
-    quorum::check_node_params(params)
+    check_param_range(params, "ttl_s", 1..=TTL_S_MAX.cast_signed())?;
+    check_param_range(params, "nid", 1..=membership_checks::NODE_ID_MAX)?;
+    membership_checks::check_node_params(params)
 }
 
 async fn node_token(run: Run) -> Result<Value, JobError> {
@@ -80,10 +80,10 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
     }
     let fingerprint = run.secrets().ca_fingerprint()?;
     let fingerprint = fingerprint.get(..FINGERPRINT_DIGITS).unwrap_or(&fingerprint);
-    let id = token_id(&run);
+    let id = derive_token_id(&run);
     let form = format!("tbj1.{id}.{{}}.{fingerprint}");
-    let hash = run.derived_text("token", "join", &id, &form);
-    run.derived_text("join", "join", &id, &join_command(&run, node, &form));
+    let hash = run.derive_templated_secret("token", "join", &id, &form);
+    run.derive_templated_secret("join", "join", &id, &join_command_line(&run, node, &form));
     let ttl_s =
         run.int_param("ttl_s").and_then(|ttl| u64::try_from(ttl).ok()).unwrap_or(DEFAULT_TTL_S);
     let token = JoinToken {
@@ -94,7 +94,7 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
         expires_us: ttl_s.saturating_mul(1_000_000),
         ..JoinToken::default()
     };
-    run.write(Write::JoinToken { id: id.clone(), token });
+    run.add_state_write(Write::JoinToken { id: id.clone(), token });
     let lasts_us = i64::try_from(ttl_s).unwrap_or_default().saturating_mul(1_000_000);
     let expires = Time(run.clock().now().0.saturating_add(lasts_us));
     let withheld = json!({"secret": "withheld"});
@@ -103,17 +103,17 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
 
 /// Derives the token's id from the job's nonce. The id stays the same when the job is planned
 /// again, and differs between jobs.
-fn token_id(run: &Run) -> String {
+fn derive_token_id(run: &Run) -> String {
     let hash = run.secrets().derive("join id", "").hash;
     hash.get(..ID_DIGITS).unwrap_or(&hash).to_owned()
 }
 
 /// The command line for the new machine. The token goes through standard input, because every user
 /// of the machine can read a program's arguments.
-fn join_command(run: &Run, node: Option<u32>, token: &str) -> String {
-    let (master, _) = run.cluster().master();
+fn join_command_line(run: &Run, node: Option<u32>, token: &str) -> String {
+    let (master, _) = run.cluster().master_and_term();
     let at = path(&["nodes", &master.to_string(), "address"]);
-    let address = run.state().config.value(&at);
+    let address = run.state().config.redacted_value(&at);
     let address = address.as_ref().and_then(Value::as_str).unwrap_or("MASTER:PORT");
     let node = node.map_or_else(|| "ID".to_owned(), |node| node.to_string());
     format!(

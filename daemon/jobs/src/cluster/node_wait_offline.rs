@@ -1,13 +1,13 @@
 //! `node_wait_offline`: waits until nodes are offline.
 
+use crate::cluster::membership_checks;
 use crate::cluster::node_wait_ready::{PARAMS, wait_for_nodes};
-use crate::cluster::quorum;
-use crate::error::check_range;
+use crate::error::check_param_range;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, ExecutionMode};
-use tiebeam_core::member::NodeState;
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode};
+use tiebeam_core::membership::NodeState;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -21,14 +21,15 @@ pub(crate) static JOB: Job = Job {
         params: PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),
-        precheck: |params| check_range(params, "timeout", 1..=3600),
+        precheck: |params| check_param_range(params, "timeout", 1..=3600),
         ..Declaration::READ
     },
     run: |run| Box::pin(node_wait_offline(run)),
 };
 
 async fn node_wait_offline(run: Run) -> Result<Value, JobError> {
-    quorum::await_contact(&run, &node_selector::find_nodes(&run, "nids")?).await;
+    membership_checks::wait_for_any_contact(&run, &node_selector::nodes_from_param(&run, "nids")?)
+        .await;
     wait_for_nodes(&run, "offline", |run, node| {
         run.cluster().node_state(node) == NodeState::Offline
     })

@@ -1,12 +1,12 @@
 //! `node_wait_ready`: waits until nodes are ready.
 
-use crate::error::check_range;
+use crate::error::check_param_range;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
-use tiebeam_core::member::NodeState;
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType};
+use tiebeam_core::membership::NodeState;
 use tiebeam_proto::Outcome;
 
 /// Poll interval in milliseconds.
@@ -37,22 +37,22 @@ pub(crate) static JOB: Job = Job {
         params: PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
-        precheck: |params| check_range(params, "timeout", 1..=3600),
+        precheck: |params| check_param_range(params, "timeout", 1..=3600),
         ..Declaration::READ
     },
     run: |run| Box::pin(node_wait_ready(run)),
 };
 
 async fn node_wait_ready(run: Run) -> Result<Value, JobError> {
-    wait_for_nodes(&run, "ready", is_ready).await
+    wait_for_nodes(&run, "ready", is_node_ready).await
 }
 
-fn is_ready(run: &Run, node: u32) -> bool {
+fn is_node_ready(run: &Run, node: u32) -> bool {
     let state = run.world().latest_state();
     let votes = state.members.get(&node).is_some_and(|member| member.voter);
-    let role = state.config.value(&State::node_path(node).child("role"));
+    let role = state.config.redacted_value(&State::node_path(node).child("role"));
     run.cluster().node_state(node) == NodeState::Online
-        && run.cluster().caught_up(node)
+        && run.cluster().is_caught_up(node)
         && (votes || role != Some(json!("voter")))
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn wait_for_nodes(
     state_name: &str,
     condition: impl Fn(&Run, u32) -> bool,
 ) -> Result<Value, JobError> {
-    let nodes = node_selector::find_nodes(run, "nids")?;
+    let nodes = node_selector::nodes_from_param(run, "nids")?;
     let timeout_s = run.int_param("timeout").and_then(|timeout| u64::try_from(timeout).ok());
     let polls = timeout_s.unwrap_or(TIMEOUT_S).saturating_mul(1000) / POLL_EVERY_MS;
     for _ in 0..polls {

@@ -4,8 +4,8 @@ use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::Path;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::tree::Node;
+use tiebeam_core::config_tree::Node;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 /// The limit of values in one output, which the history stores.
 const VALUES_MAX: usize = 5_000;
@@ -66,7 +66,7 @@ fn collect_leaves(node: &Node, at: &Path, out: &mut Vec<(Path, u64)>) {
 }
 
 fn revision_author(run: &Run, revision: u64) -> Result<Value, JobError> {
-    Ok(match run.history().revision(revision)? {
+    Ok(match run.history().record_of_revision(revision)? {
         Some(record) => json!({
             "revision": revision,
             "job": record.job,

@@ -1,9 +1,11 @@
 //! `config_delete`: deletes a path below `app`.
 
-use crate::configuration::app_section::{check_app_path, expect_revision, write_lock};
+use crate::configuration::app_section_writes::{
+    check_app_path, check_expected_revision, path_write_lock,
+};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -28,7 +30,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"path": "app/web/port"}"#],
-        locks: write_lock,
+        locks: path_write_lock,
         precheck: check_app_path,
         ..Declaration::MODIFY
     },
@@ -37,13 +39,13 @@ pub(crate) static JOB: Job = Job {
 
 async fn config_delete(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");
-    expect_revision(&run, &path)?;
-    if !run.has_path(&path) {
+    check_expected_revision(&run, &path)?;
+    if !run.has_config_path(&path) {
         run.warn(format!("there was nothing at {path}"));
     } else if path.depth() == 1 {
-        run.set(&path, json!({}))?;
+        run.set_config(&path, json!({}))?;
     } else {
-        run.remove(&path)?;
+        run.remove_config(&path)?;
     }
-    Ok(json!(run.changes()))
+    Ok(json!(run.config_changes()))
 }

@@ -1,12 +1,12 @@
 //! `config_diff`: returns the difference between two revisions.
 
-use super::config_get::tree_at;
-use crate::configuration::app_section::commitment_digest;
-use crate::error::check_range;
+use super::config_get::config_at_revision;
+use crate::configuration::app_section_writes::commitment_digest;
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::{Path, Tree, diff, tree};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::{Path, Tree, config_tree, tree_diff};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -22,8 +22,8 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
         precheck: |params| {
-            check_range(params, "from", 1..=i64::MAX)?;
-            check_range(params, "to", 1..=i64::MAX)
+            check_param_range(params, "from", 1..=i64::MAX)?;
+            check_param_range(params, "to", 1..=i64::MAX)
         },
         ..Declaration::READ
     },
@@ -32,20 +32,24 @@ pub(crate) static JOB: Job = Job {
 
 async fn config_diff(run: Run) -> Result<Value, JobError> {
     let revision = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
-    let old = normalize_secrets(&tree_at(&run, revision("from"))?)?;
-    let new = normalize_secrets(&tree_at(&run, revision("to"))?)?;
-    Ok(json!(diff::between(&old, &new, &Path::root())))
+    let old = normalize_secrets(&config_at_revision(&run, revision("from"))?)?;
+    let new = normalize_secrets(&config_at_revision(&run, revision("to"))?)?;
+    Ok(json!(tree_diff::diff_trees(&old, &new, &Path::root())))
 }
 
 /// Replaces each secret in the tree with a leaf that holds only its commitment. This makes a tree
 /// from State, where secrets are sealed, comparable with one from the history, where they are maps.
 fn normalize_secrets(from: &Tree) -> Result<Tree, JobError> {
-    Ok(Tree::new().set(&Path::root(), &commitments_to_leaves(from.root().to_value()), 0)?)
+    Ok(Tree::new().set(
+        &Path::root(),
+        &commitments_to_leaves(from.root().to_redacted_value()),
+        0,
+    )?)
 }
 
 fn commitments_to_leaves(value: Value) -> Value {
     if let Some(digest) = commitment_digest(&value) {
-        return tree::sealed_value("", digest);
+        return config_tree::encode_sealed_secret("", digest);
     }
     match value {
         Value::Object(object) => {

@@ -1,9 +1,9 @@
 //! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
-use crate::error::check_range;
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 use tiebeam_core::{Path, Tree};
 
 pub(crate) static JOB: Job = Job {
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
-        precheck: |params| check_range(params, "revision", 1..=i64::MAX),
+        precheck: |params| check_param_range(params, "revision", 1..=i64::MAX),
         ..Declaration::READ
     },
     run: |run| Box::pin(config_get(run)),
@@ -37,27 +37,27 @@ pub(crate) static JOB: Job = Job {
 async fn config_get(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let revision = run.int_param("revision").and_then(|number| u64::try_from(number).ok());
-    let value = tree_at(&run, revision)?.value(&path);
+    let value = config_at_revision(&run, revision)?.redacted_value(&path);
     value.ok_or_else(|| missing_path_error(&path, revision))
 }
 
 /// The current configuration, or that of a retained revision. An older revision has commitments in
 /// place of secrets.
-pub(crate) fn tree_at(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
+pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
     let newest = run.state().revision;
     match revision {
         Some(wanted) if wanted > newest => {
             let text = format!("there is no revision {wanted} yet; the newest is {newest}");
             Err(JobError::Failed(text))
         }
-        Some(wanted) if wanted != newest => run.history().tree_at(wanted),
+        Some(wanted) if wanted != newest => run.history().config_at_revision(wanted),
         _ => Ok(run.state().config.clone()),
     }
 }
 
 /// The configuration as plain values for a rollback, with digests in the place of secrets.
-pub(crate) fn values_at(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
-    let values = tree_at(run, revision)?.root().to_value();
+pub(crate) fn plain_config_at_revision(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
+    let values = config_at_revision(run, revision)?.root().to_redacted_value();
     Ok(Tree::new().set(&Path::root(), &values, 0)?)
 }
 

@@ -1,11 +1,11 @@
 //! `config_log`: lists revisions with author, time and reason.
 
-use crate::error::{check_range, invalid};
+use crate::error::{check_param_range, invalid_param};
 use crate::reader::{ChangeQuery, HistoryReader, ScanCoverage};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::{Path, State};
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
@@ -76,11 +76,11 @@ impl Since {
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let since = params.get("since").and_then(Value::as_str);
     if since.is_some_and(|text| Since::parse(text).is_none()) {
-        let error = invalid("since", "`since` must be a revision or an RFC 3339 time");
+        let error = invalid_param("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
     }
-    check_range(params, "before", 1..=i64::MAX)?;
-    check_range(params, "limit", 1..=1000)
+    check_param_range(params, "before", 1..=i64::MAX)?;
+    check_param_range(params, "limit", 1..=1000)
 }
 
 fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError> {
@@ -98,11 +98,11 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         Since::Time(first) => query.since = Some(first),
     }
     let mut lines: Vec<Value> = Vec::new();
-    let coverage = history.changes(&query, &mut |found| {
+    let coverage = history.scan_config_changes(&query, &mut |found| {
         if let Ok(record) = serde_json::from_slice::<JobRecord>(found.canonical) {
             let revision = record.result.result_revision.unwrap_or(0);
             if since.includes(revision, record.stages.finished) {
-                lines.push(log_entry(revision, &record, run.bool_param("values", false)));
+                lines.push(revision_list_entry(revision, &record, run.bool_param("values", false)));
             }
         }
         if lines.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -111,13 +111,14 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         run.warn(format!("looked back to revision {revision} only; go on with before: {revision}"));
         return Ok(json!(lines));
     }
-    coverage.caveat().into_iter().for_each(|caveat| run.warn(caveat));
-    let first = init_entry(&run.state(), &path).filter(|(time, _)| since.includes(1, *time));
+    coverage.incompleteness_warning().into_iter().for_each(|caveat| run.warn(caveat));
+    let first =
+        initial_revision_entry(&run.state(), &path).filter(|(time, _)| since.includes(1, *time));
     lines.extend(first.filter(|_| lines.len() < limit && before != Some(0)).map(|(_, line)| line));
     Ok(json!(lines))
 }
 
-fn log_entry(revision: u64, record: &JobRecord, has_values: bool) -> Value {
+fn revision_list_entry(revision: u64, record: &JobRecord, has_values: bool) -> Value {
     json!({
         "revision": revision,
         "time": record.stages.finished,
@@ -148,16 +149,17 @@ fn summarize_changes(changes: &[Change]) -> String {
 
 /// The log entry for revision 1, if that revision affects `path`. It has no job record, because
 /// `init` created it.
-fn init_entry(state: &State, path: &Path) -> Option<(Option<Time>, Value)> {
+fn initial_revision_entry(state: &State, path: &Path) -> Option<(Option<Time>, Value)> {
     let old = state.config.revision_at(path) == Some(1);
     let made = ["cluster", "groups", "users", "nodes", "app"].contains(&path.section());
     if !(path.is_root() || old || (made && path.depth() == 1)) {
         return None;
     }
-    let nodes = state.config.get(&tiebeam_core::path::path(&["nodes"]));
+    let nodes = state.config.get(&tiebeam_core::config_path::path(&["nodes"]));
     let time = nodes.and_then(|nodes| nodes.as_map()).and_then(|nodes| {
         let added = nodes.iter().filter_map(|(_, node)| node.as_map()?.get("added"));
-        let mut first = added.filter(|leaf| leaf.revision() == 1).map(|leaf| leaf.to_value());
+        let mut first =
+            added.filter(|leaf| leaf.revision() == 1).map(|leaf| leaf.to_redacted_value());
         first.find_map(|value| value.as_str().and_then(Time::parse))
     });
     let line = json!({

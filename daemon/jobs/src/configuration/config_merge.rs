@@ -1,14 +1,14 @@
 //! `config_merge`: merges a patch below `app`.
 
-use crate::configuration::app_section::{
-    check_app_path, child_path, commitment_digest, conceal_value, expect_revision, refuse_reserved,
-    write_lock, write_value,
+use crate::configuration::app_section_writes::{
+    check_app_path, check_expected_revision, child_path, commitment_digest, params_to_redact,
+    path_write_lock, refuse_reserved_key, write_value_sealing_secrets,
 };
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::{Path, tree};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::{Path, config_tree};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -47,8 +47,8 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
-        locks: write_lock,
-        extra_secrets: conceal_value,
+        locks: path_write_lock,
+        extra_secrets: params_to_redact,
         precheck: check_params,
         ..Declaration::MODIFY
     },
@@ -58,18 +58,18 @@ pub(crate) static JOB: Job = Job {
 fn check_params(params: &Params) -> Result<(), RpcError> {
     match params.get("nulls").and_then(Value::as_str) {
         None | Some("keep" | "remove") => check_app_path(params),
-        Some(_) => Err(invalid("nulls", "`nulls` must be keep or remove")),
+        Some(_) => Err(invalid_param("nulls", "`nulls` must be keep or remove")),
     }
 }
 
 async fn config_merge(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let patch = run.param("value").cloned().unwrap_or(Value::Null);
-    refuse_reserved(&patch)?;
-    expect_revision(&run, &path)?;
+    refuse_reserved_key(&patch)?;
+    check_expected_revision(&run, &path)?;
     let keep = run.str_param("nulls") == Some("keep");
     apply_patch(&run, &path, &patch, keep)?;
-    Ok(json!(run.changes()))
+    Ok(json!(run.config_changes()))
 }
 
 /// Applies the patch, recursing only into existing maps. Each write is then as small as the patch,
@@ -78,15 +78,16 @@ fn apply_patch(run: &Run, at: &Path, patch: &Value, keep_nulls: bool) -> Result<
     let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
     let object = patch.as_object().filter(|_| is_map && commitment_digest(patch).is_none());
     let Some(object) = object else {
-        let replacement = if keep_nulls { patch.clone() } else { tree::merge_patch(None, patch) };
-        return write_value(run, at, replacement);
+        let replacement =
+            if keep_nulls { patch.clone() } else { config_tree::merge_patch(None, patch) };
+        return write_value_sealing_secrets(run, at, replacement);
     };
     for (name, value) in object {
         let below = child_path(at, name)?;
         if keep_nulls || !value.is_null() {
             apply_patch(run, &below, value, keep_nulls)?;
-        } else if run.has_path(&below) {
-            run.remove(&below)?;
+        } else if run.has_config_path(&below) {
+            run.remove_config(&below)?;
         }
     }
     Ok(())

@@ -2,15 +2,15 @@
 //!
 //! Users, rights and secrets are not restored exactly as they were. See [`rollback`].
 
-use super::rollback::{self, denial_reason};
+use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
-use crate::error::{check_range, invalid};
+use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::section::{self, Rollback, SECTIONS};
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_sections::{self, Rollback, SECTIONS};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_core::{Path, State};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -50,17 +50,19 @@ pub(crate) static JOB: Job = Job {
 /// restart, and block all changes behind it.
 fn locks(_: &State, params: &Params) -> Vec<Lock> {
     match params.get("path").and_then(Value::as_str).unwrap_or_default() {
-        "" => section::restorable().map(|(section, _)| Lock::write(section)).collect(),
+        "" => config_sections::restorable_sections()
+            .map(|(section, _)| Lock::write(section))
+            .collect(),
         path => vec![Lock::write(path)],
     }
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    check_range(params, "revision", 1..=i64::MAX)?;
+    check_param_range(params, "revision", 1..=i64::MAX)?;
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let path = Path::parse(text).unwrap_or_default();
-    let names: Vec<_> = path.names().collect();
-    let rollback = section::find(path.section()).map(|section| section.rollback);
+    let names: Vec<_> = path.segments().collect();
+    let rollback = config_sections::find_section(path.section()).map(|section| section.rollback);
     match (path.section(), names.get(1)) {
         ("", _) => Ok(()),
         _ if rollback == Some(Rollback::Membership) => {
@@ -69,53 +71,58 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
             Err(error.hint("use the jobs of the group cluster"))
         }
         _ if rollback == Some(Rollback::Devices) => {
-            let error = invalid("path", "devices and what they use are not rolled back");
+            let error = invalid_param("path", "devices and what they use are not rolled back");
             Err(error.hint("device_import takes the `devices` of an older revision as yaml"))
         }
         (section, _) if rollback == Some(Rollback::External) => {
-            Err(invalid("path", format!("{section} is not rolled back; use its own jobs")))
+            Err(invalid_param("path", format!("{section} is not rolled back; use its own jobs")))
         }
         ("ssl", Some(name)) if rollback_rules::CERTIFICATE_KEYS.contains(&&**name) => {
-            let error = invalid("path", "a certificate is rolled back with all of `ssl`");
+            let error = invalid_param("path", "a certificate is rolled back with all of `ssl`");
             Err(error.hint("use cert_update to put another certificate in place"))
         }
         ("users", Some(_)) if names.len() > 2 => {
-            let error = invalid("path", "a user is rolled back as a whole");
+            let error = invalid_param("path", "a user is rolled back as a whole");
             Err(error.hint("give users/<name>, or use user_modify"))
         }
         _ if rollback.is_some() => Ok(()),
-        _ => Err(invalid("path", "there is no such section").hint("config_get shows them")),
+        _ => Err(invalid_param("path", "there is no such section").hint("config_get shows them")),
     }
 }
 
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
     let wanted = run.path_param("path");
     let revision = run.int_param("revision").and_then(|n| u64::try_from(n).ok());
-    let old = super::config_get::values_at(&run, revision)?;
+    let old = super::config_get::plain_config_at_revision(&run, revision)?;
     let mut skipped = Vec::new();
-    for (section, jobs) in section::restorable() {
+    for (section, jobs) in config_sections::restorable_sections() {
         let section = path(&[section]);
         let at = if section.covers(&wanted) { wanted.clone() } else { section.clone() };
         if !wanted.covers(&at) {
             continue;
         }
-        if let Some(why) = denial_reason(&run, jobs) {
+        if let Some(why) = missing_rights_reason(&run, jobs) {
             if !wanted.is_root() {
                 return Err(JobError::Declined(why));
             }
             skipped.push(format!("{section}: {why}"));
             continue;
         }
-        rollback::restore_path(&run, &at, old.value(&at).as_ref(), &mut skipped)?;
+        rollback_writes::restore_config_path(
+            &run,
+            &at,
+            old.redacted_value(&at).as_ref(),
+            &mut skipped,
+        )?;
     }
     if wanted.is_root() {
         let fixed =
             SECTIONS.iter().filter(|section| !matches!(section.rollback, Rollback::With(_)));
         for section in fixed.map(|section| path(&[section.name])) {
-            if run.state().config.value(&section) != old.value(&section) {
+            if run.state().config.redacted_value(&section) != old.redacted_value(&section) {
                 skipped.push(format!("{section}: is not rolled back"));
             }
         }
     }
-    rollback::finish_rollback(&run, skipped)
+    rollback_writes::finish_rollback(&run, skipped)
 }

@@ -1,14 +1,14 @@
 //! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
-use crate::configuration::app_section::{check_app_path, child_path};
-use crate::error::invalid;
+use crate::configuration::app_section_writes::{check_app_path, child_path};
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::tree::sealed_digest;
-use tiebeam_core::{Path, Tree, schema};
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_tree::sealed_digest;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{Path, Tree, config_validation};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -56,7 +56,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     check_app_path(params)?;
     match params.get("schema") {
         Some(Value::Null | Value::Bool(_) | Value::Object(_)) | None => Ok(()),
-        Some(_) => Err(invalid("schema", "`schema` must be a JSON Schema (a map) or null")),
+        Some(_) => Err(invalid_param("schema", "`schema` must be a JSON Schema (a map) or null")),
     }
 }
 
@@ -65,39 +65,40 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
     let schema_path = child_path(&path(&["schemas"]), covered.as_str())?;
     let wanted = run.param("schema").cloned().unwrap_or(Value::Null);
     if wanted.is_null() {
-        if run.has_path(&schema_path) {
-            run.remove(&schema_path)?;
+        if run.has_config_path(&schema_path) {
+            run.remove_config(&schema_path)?;
         } else {
             run.warn(format!("there was no schema for {covered}"));
         }
-        return Ok(json!(run.changes()));
+        return Ok(json!(run.config_changes()));
     }
-    schema::check_schema(&covered, &wanted).map_err(|why| JobError::failed(why.to_string()))?;
+    config_validation::check_schema(&covered, &wanted)
+        .map_err(|why| JobError::failed(why.to_string()))?;
     if has_ignored_secret_mark(&wanted) {
         return Err(JobError::failed(
             "a secret can only be marked at the top of the schema and below `properties` and \
              `additionalProperties`: elsewhere the mark would not be seen",
         ));
     }
-    if let Some(value) = run.get(&covered) {
-        let clear = plaintext_secrets(&run.config(), &covered, &wanted);
+    if let Some(value) = run.get_config(&covered) {
+        let clear = plaintext_secret_paths(&run.config(), &covered, &wanted);
         if let Some(first) = clear.first() {
             return Err(JobError::Failed(format!(
                 "{first} holds a value in clear, and the history keeps it: remove it with \
                     config_delete, set the schema, then set a new secret"
             )));
         }
-        schema::check_value(&covered, &wanted, &value)?;
+        config_validation::check_against_schema(&covered, &wanted, &value)?;
     }
-    run.set(&schema_path, Value::String(wanted.to_string()))?;
-    Ok(json!(run.changes()))
+    run.set_config(&schema_path, Value::String(wanted.to_string()))?;
+    Ok(json!(run.config_changes()))
 }
 
 /// The paths that a schema for `covered` marks as secret but that hold a plaintext value.
-pub(crate) fn plaintext_secrets(config: &Tree, covered: &Path, wanted: &Value) -> Vec<Path> {
-    let Some(value) = config.value(covered) else { return Vec::new() };
+pub(crate) fn plaintext_secret_paths(config: &Tree, covered: &Path, wanted: &Value) -> Vec<Path> {
+    let Some(value) = config.redacted_value(covered) else { return Vec::new() };
     let mut places = Vec::new();
-    schema::collect_secret_paths(wanted, &value, covered, &mut places);
+    config_validation::collect_secret_paths(wanted, &value, covered, &mut places);
     places.retain(|place| {
         let stored = config.get(place).map(|node| node.to_sealed_value());
         stored.is_some_and(|stored| sealed_digest(&stored).is_none())
@@ -108,7 +109,7 @@ pub(crate) fn plaintext_secrets(config: &Tree, covered: &Path, wanted: &Value) -
 /// Whether the schema has a secret mark in a position that [`schema::collect_secret_paths`]
 /// ignores.
 fn has_ignored_secret_mark(wanted: &Value) -> bool {
-    let Some(object) = wanted.as_object().filter(|_| !schema::is_secret(wanted)) else {
+    let Some(object) = wanted.as_object().filter(|_| !config_validation::is_secret(wanted)) else {
         return false;
     };
     object.iter().any(|(keyword, below)| match keyword.as_str() {
@@ -123,7 +124,9 @@ fn has_ignored_secret_mark(wanted: &Value) -> bool {
 
 fn has_secret_mark(value: &Value) -> bool {
     match value {
-        Value::Object(object) => schema::is_secret(value) || object.values().any(has_secret_mark),
+        Value::Object(object) => {
+            config_validation::is_secret(value) || object.values().any(has_secret_mark)
+        }
         Value::Array(list) => list.iter().any(has_secret_mark),
         _ => false,
     }

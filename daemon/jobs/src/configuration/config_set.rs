@@ -1,11 +1,12 @@
 //! `config_set`: sets a value below `app`.
 
-use crate::configuration::app_section::{
-    check_app_path, conceal_value, expect_revision, refuse_reserved, write_lock, write_value,
+use crate::configuration::app_section_writes::{
+    check_app_path, check_expected_revision, params_to_redact, path_write_lock,
+    refuse_reserved_key, write_value_sealing_secrets,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -36,8 +37,8 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
-        locks: write_lock,
-        extra_secrets: conceal_value,
+        locks: path_write_lock,
+        extra_secrets: params_to_redact,
         precheck: check_app_path,
         ..Declaration::MODIFY
     },
@@ -47,8 +48,8 @@ pub(crate) static JOB: Job = Job {
 async fn config_set(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let value = run.param("value").cloned().unwrap_or(Value::Null);
-    refuse_reserved(&value)?;
-    expect_revision(&run, &path)?;
-    write_value(&run, &path, value)?;
-    Ok(json!(run.changes()))
+    refuse_reserved_key(&value)?;
+    check_expected_revision(&run, &path)?;
+    write_value_sealing_secrets(&run, &path, value)?;
+    Ok(json!(run.config_changes()))
 }

@@ -1,16 +1,16 @@
 //! `config_undo`: reverts one revision, and keeps the later ones.
 
-use super::config_get::values_at;
-use super::rollback::{self, denial_reason};
+use super::config_get::plain_config_at_revision;
+use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
-use crate::error::check_range;
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::{Path, diff, level, section};
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{Path, config_sections, feature_level, tree_diff};
 use tiebeam_proto::record::Change;
 
 pub(crate) static JOB: Job = Job {
@@ -29,9 +29,13 @@ pub(crate) static JOB: Job = Job {
             "the revision to undo, as listed by config_log",
         )],
         examples: &[r#"{"revision": 17}"#],
-        locks: |_, _| section::restorable().map(|(section, _)| Lock::write(section)).collect(),
-        precheck: |params| check_range(params, "revision", 1..=i64::MAX),
-        since_level: level::PER_NODE,
+        locks: |_, _| {
+            config_sections::restorable_sections()
+                .map(|(section, _)| Lock::write(section))
+                .collect()
+        },
+        precheck: |params| check_param_range(params, "revision", 1..=i64::MAX),
+        since_level: feature_level::PER_NODE,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_undo(run)),
@@ -40,37 +44,44 @@ pub(crate) static JOB: Job = Job {
 async fn config_undo(run: Run) -> Result<Value, JobError> {
     let revision =
         run.int_param("revision").and_then(|n| u64::try_from(n).ok()).unwrap_or_default();
-    let after = values_at(&run, Some(revision))?;
-    let Some(record) = run.history().revision(revision)? else {
+    let after = plain_config_at_revision(&run, Some(revision))?;
+    let Some(record) = run.history().record_of_revision(revision)? else {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
         return Err(JobError::Failed(text));
     };
-    let before = diff::undo(&after, &record.change, 0)?;
+    let before = tree_diff::revert_changes(&after, &record.change, 0)?;
     let mut left_out = Vec::new();
     for at in paths_to_revert(&record.change) {
-        let Some((_, jobs)) = section::restorable().find(|(name, _)| *name == at.section()) else {
+        let Some((_, jobs)) =
+            config_sections::restorable_sections().find(|(name, _)| *name == at.section())
+        else {
             left_out.push(format!("{at}: is not taken back"));
             continue;
         };
-        if let Some(why) = denial_reason(&run, jobs) {
+        if let Some(why) = missing_rights_reason(&run, jobs) {
             return Err(JobError::Declined(why));
         }
-        if run.state().config.value(&at) != after.value(&at) {
+        if run.state().config.redacted_value(&at) != after.redacted_value(&at) {
             let later = run.revision_at(&at).map(|later| format!(", last in revision {later}"));
             let text = format!("{at} was changed again since{}", later.unwrap_or_default());
             return Err(JobError::Conflict(text));
         }
-        rollback::restore_path(&run, &at, before.value(&at).as_ref(), &mut left_out)?;
+        rollback_writes::restore_config_path(
+            &run,
+            &at,
+            before.redacted_value(&at).as_ref(),
+            &mut left_out,
+        )?;
     }
-    rollback::finish_rollback(&run, left_out)
+    rollback_writes::finish_rollback(&run, left_out)
 }
 
 /// The paths to revert, in the order of the sections. A user and a certificate are reverted only as
 /// a whole.
 fn paths_to_revert(changes: &[Change]) -> Vec<Path> {
-    let changed = changes.iter().map(|change| Path::from_change(&change.path));
+    let changed = changes.iter().map(|change| Path::from_unchecked(&change.path));
     let revert_unit = |at: Path| -> Path {
-        let names: Vec<_> = at.names().collect();
+        let names: Vec<_> = at.segments().collect();
         match (at.section(), names.get(1)) {
             ("users", Some(name)) => path(&["users", name]),
             ("ssl", Some(name)) if rollback_rules::CERTIFICATE_KEYS.contains(&&**name) => {
@@ -80,7 +91,9 @@ fn paths_to_revert(changes: &[Change]) -> Vec<Path> {
         }
     };
     let wanted: BTreeSet<Path> = changed.map(revert_unit).collect();
-    let order = |at: &Path| section::restorable().position(|(section, _)| section == at.section());
+    let order = |at: &Path| {
+        config_sections::restorable_sections().position(|(section, _)| section == at.section())
+    };
     let inner = |at: &Path| wanted.iter().any(|other| other != at && other.covers(at));
     let mut paths: Vec<Path> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
     paths.sort_by_key(order);

@@ -1,11 +1,11 @@
 //! `config_wait`: waits until nodes have published a revision.
 
-use crate::error::check_range;
+use crate::error::check_param_range;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType};
 use tiebeam_proto::Outcome;
 
 pub(crate) static JOB: Job = Job {
@@ -34,8 +34,8 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"revision": 18}"#, r#"{"revision": 18, "nodes": [11], "timeout_s": 5}"#],
         deadline_s: Some(3700),
         precheck: |params| {
-            check_range(params, "revision", 1..=i64::MAX)?;
-            check_range(params, "timeout_s", 1..=3600)
+            check_param_range(params, "revision", 1..=i64::MAX)?;
+            check_param_range(params, "timeout_s", 1..=3600)
         },
         ..Declaration::READ
     },
@@ -46,7 +46,7 @@ async fn config_wait(run: Run) -> Result<Value, JobError> {
     let number = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
     let revision = number("revision").unwrap_or(1);
     let timeout_s = number("timeout_s").unwrap_or(30);
-    let nodes = node_selector::find_nodes(&run, "nodes")?;
+    let nodes = node_selector::nodes_from_param(&run, "nodes")?;
     let waits = nodes.iter().map(|node| run.cluster().wait_published(*node, revision, timeout_s));
     let ends = join_all(waits).await;
     let nodes_where = |end: bool| -> Vec<u32> {

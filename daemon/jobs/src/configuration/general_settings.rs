@@ -1,11 +1,11 @@
 //! `general_settings`: changes general settings.
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::settings::{Setting, SettingError};
+use tiebeam_core::general_settings::{Setting, SettingError};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -27,10 +27,10 @@ pub(crate) static JOB: Job = Job {
             r#"{"changes": {"jobs": {"commit_wait_ms": null}}}"#,
         ],
         locks: |_, params| {
-            let wanted = parse_changes(params).unwrap_or_default();
-            wanted.iter().map(|(setting, _)| Lock::write(setting.path().as_str())).collect()
+            let wanted = parse_setting_changes(params).unwrap_or_default();
+            wanted.iter().map(|(setting, _)| Lock::write(setting.config_path().as_str())).collect()
         },
-        precheck: |params| parse_changes(params).map(drop),
+        precheck: |params| parse_setting_changes(params).map(drop),
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(general_settings(run)),
@@ -38,36 +38,36 @@ pub(crate) static JOB: Job = Job {
 
 /// Parses the `changes` parameter into settings and their new values. An error names the offending
 /// key.
-fn parse_changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
+fn parse_setting_changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
     let mut wanted = Vec::new();
     let sections = params.get("changes").and_then(Value::as_object).into_iter().flatten();
     for (section, keys) in sections {
         let field = format!("changes.{}", sanitize_key(section));
         let Some(keys) = keys.as_object() else {
-            return Err(invalid(field, "a section's changes must be a map {key: value}"));
+            return Err(invalid_param(field, "a section's changes must be a map {key: value}"));
         };
         for (key, value) in keys {
             let field = format!("{field}.{}", sanitize_key(key));
             let setting = Setting::find(section, key).map_err(|_| {
-                invalid(&field, format!("there is no setting {}", &field["changes.".len()..]))
+                invalid_param(&field, format!("there is no setting {}", &field["changes.".len()..]))
                     .hint("settings_list shows them all")
             })?;
             if !value.is_null() {
-                setting.check(value).map_err(|error| setting_error(&field, &error))?;
+                setting.validate_value(value).map_err(|error| setting_error(&field, &error))?;
             }
             wanted.push((setting, value.clone()));
         }
     }
     if wanted.is_empty() {
         return Err(
-            invalid("changes", "there is nothing to change").hint("{section: {key: value}}")
+            invalid_param("changes", "there is nothing to change").hint("{section: {key: value}}")
         );
     }
     Ok(wanted)
 }
 
 fn setting_error(field: &str, error: &SettingError) -> RpcError {
-    invalid(field, error.to_string())
+    invalid_param(field, error.to_string())
 }
 
 /// Sanitizes and truncates a caller's key for use in an error message.
@@ -76,14 +76,15 @@ fn sanitize_key(name: &str) -> String {
 }
 
 async fn general_settings(run: Run) -> Result<Value, JobError> {
-    let wanted = parse_changes(run.params()).map_err(|error| JobError::failed(error.message))?;
+    let wanted =
+        parse_setting_changes(run.params()).map_err(|error| JobError::failed(error.message))?;
     for (setting, value) in wanted {
-        let at = setting.path();
+        let at = setting.config_path();
         if !value.is_null() {
-            run.set(&at, value)?;
-        } else if run.has_path(&at) {
-            run.remove(&at)?;
+            run.set_config(&at, value)?;
+        } else if run.has_config_path(&at) {
+            run.remove_config(&at)?;
         }
     }
-    Ok(json!(run.changes()))
+    Ok(json!(run.config_changes()))
 }

@@ -1,7 +1,7 @@
-//! Jobs about the configuration. `app_section` writes below `app`. `rollback_rules` decides what a
-//! rollback restores, and `rollback` writes it.
+//! Jobs about the configuration. `app_section_writes` writes below `app`. `rollback_rules` decides what a
+//! rollback restores, and `rollback_writes` writes it.
 
-mod app_section;
+mod app_section_writes;
 pub mod config_blame;
 pub mod config_delete;
 pub mod config_diff;
@@ -14,6 +14,6 @@ pub mod config_set;
 pub mod config_undo;
 pub mod config_wait;
 pub mod general_settings;
-mod rollback;
 mod rollback_rules;
+mod rollback_writes;
 pub mod settings_list;

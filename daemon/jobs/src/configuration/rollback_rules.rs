@@ -5,16 +5,16 @@
 //! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.
 //! `then` has commitments in place of secrets, while `now` has the sealed secrets.
 
-use crate::configuration::app_section::commitment_digest;
+use crate::configuration::app_section_writes::commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::Path;
-use tiebeam_core::tree::sealed_digest;
+use tiebeam_core::config_tree::sealed_digest;
 
 /// The keys of `ssl` that are restored together.
 pub(crate) const CERTIFICATE_KEYS: [&str; 3] = ["certificate", "authority", "key"];
 
 /// The restored value for `at`; `None` to delete it.
-pub(crate) fn restored_value(
+pub(crate) fn value_after_rollback(
     at: &Path,
     then: Option<&Value>,
     now: Option<&Value>,
@@ -43,7 +43,7 @@ pub(crate) fn restored_value(
     let Some(object) = then.as_object() else { return Some(then.clone()) };
     let children = object.iter().filter_map(|(name, then)| {
         let now = now.and_then(|now| now.get(name));
-        restored_value(&at.child(name), Some(then), now, left_out)
+        value_after_rollback(&at.child(name), Some(then), now, left_out)
             .map(|value| (name.clone(), value))
     });
     Some(Value::Object(children.collect()))
@@ -51,7 +51,7 @@ pub(crate) fn restored_value(
 
 /// The restored value for `ssl`. A certificate is restored only if its key is still the current
 /// one.
-pub(crate) fn restored_ssl(
+pub(crate) fn ssl_after_rollback(
     at: &Path,
     then: Option<&Value>,
     now: Option<&Value>,
@@ -60,12 +60,12 @@ pub(crate) fn restored_ssl(
     let key_then = then.and_then(|then| commitment_digest(then.get("key")?));
     let key_now = now.and_then(|now| sealed_digest(now.get("key")?));
     if key_then.is_none() || key_then == key_now {
-        return restored_value(at, then, now, left_out);
+        return value_after_rollback(at, then, now, left_out);
     }
     left_out.push(format!("{at}: the certificate of then, whose key is not brought back"));
     let mut then = then.and_then(Value::as_object).cloned().unwrap_or_default();
     CERTIFICATE_KEYS.iter().for_each(|name| drop(then.remove(*name)));
-    let mut restored = match restored_value(at, Some(&Value::Object(then)), now, left_out) {
+    let mut restored = match value_after_rollback(at, Some(&Value::Object(then)), now, left_out) {
         Some(Value::Object(object)) => object,
         _ => Map::new(),
     };
@@ -79,7 +79,7 @@ pub(crate) fn restored_ssl(
 
 /// The restored entry of a user. It grants no access that is revoked now: a restored user cannot
 /// log in, and removed keys stay removed.
-pub(crate) fn restored_user(
+pub(crate) fn user_after_rollback(
     at: &Path,
     then: &Value,
     now: Option<&Value>,
@@ -119,20 +119,20 @@ pub(crate) fn restored_user(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::path::path;
-    use tiebeam_core::tree::sealed_value;
+    use tiebeam_core::config_path::path;
+    use tiebeam_core::config_tree::encode_sealed_secret;
 
     #[test]
     fn no_secret_comes_back_and_none_is_lost() {
         let at = path(&["app", "db"]);
         let shown = |digest: &str| json!({"secret": format!("sha256:{digest}")});
-        let held = |digest: &str| sealed_value("sealed text", &format!("sha256:{digest}"));
+        let held = |digest: &str| encode_sealed_secret("sealed text", &format!("sha256:{digest}"));
         let then = json!({"same": shown("a"), "other": shown("b"), "gone": shown("c"),
             "clear": 5, "host": "h"});
         let now =
             json!({"same": held("a"), "other": held("x"), "clear": held("y"), "new": held("z")});
         let mut left_out = Vec::new();
-        let restored = restored_value(&at, Some(&then), Some(&now), &mut left_out).unwrap();
+        let restored = value_after_rollback(&at, Some(&then), Some(&now), &mut left_out).unwrap();
         let expected =
             json!({"same": held("a"), "other": held("x"), "clear": held("y"), "host": "h"});
         assert_eq!(restored, expected);
@@ -144,17 +144,20 @@ mod tests {
     fn a_certificate_comes_back_only_with_its_key() {
         let at = path(&["ssl"]);
         let shown = |digest: &str| json!({"secret": digest});
-        let key = sealed_value("t", "sha256:n");
+        let key = encode_sealed_secret("t", "sha256:n");
         let now = json!({"certificate": "NEW", "key": key, "cert_verify": "none"});
         let then = json!({"certificate": "OLD", "authority": "A", "key": shown("sha256:o"),
             "cert_verify": "optional"});
         let mut left_out = Vec::new();
-        let restored = restored_ssl(&at, Some(&then), Some(&now), &mut left_out).unwrap();
+        let restored = ssl_after_rollback(&at, Some(&then), Some(&now), &mut left_out).unwrap();
         assert_eq!(restored["certificate"], "NEW");
         assert_eq!(restored["cert_verify"], "optional");
         assert_eq!((restored.get("authority"), left_out.len()), (None, 1));
         let same_key = json!({"certificate": "OLD", "key": shown("sha256:n")});
-        let restored = restored_ssl(&at, Some(&same_key), Some(&now), &mut left_out).unwrap();
-        assert_eq!(restored, json!({"certificate": "OLD", "key": sealed_value("t", "sha256:n")}));
+        let restored = ssl_after_rollback(&at, Some(&same_key), Some(&now), &mut left_out).unwrap();
+        assert_eq!(
+            restored,
+            json!({"certificate": "OLD", "key": encode_sealed_secret("t", "sha256:n")})
+        );
     }
 }

@@ -1,11 +1,11 @@
 //! `settings_list`: lists the general settings.
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::settings::SETTINGS;
+use tiebeam_core::general_settings::SETTINGS;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -34,7 +34,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         if SETTINGS.iter().all(|setting| setting.section != section) {
             let mut known: Vec<&str> = SETTINGS.iter().map(|setting| setting.section).collect();
             known.dedup();
-            let error = invalid("sections", "there is no such section of settings");
+            let error = invalid_param("sections", "there is no such section of settings");
             return Err(error.hint(format!("sections are {}", known.join(", "))));
         }
     }
@@ -48,7 +48,7 @@ async fn settings_list(run: Run) -> Result<Value, JobError> {
     for setting in &SETTINGS {
         if wanted.is_empty() || wanted.iter().any(|section| section == setting.section) {
             let section = listed.entry(setting.section).or_default();
-            section.insert(setting.key.to_owned(), setting.describe(&state.config));
+            section.insert(setting.key.to_owned(), setting.to_listing_row(&state.config));
         }
     }
     Ok(json!(listed))

@@ -1,11 +1,11 @@
 //! `credential_remove`: deletes a credential.
 
-use super::params;
 use super::registry_edit::{self, EditSummary};
+use super::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
@@ -28,15 +28,15 @@ fn remove_credential(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<EditSummary, RpcError> {
-    let name = params::text(params, "name");
+    let name = shared_params::str_param(params, "name");
     find_entry(&registry.credentials, ("name", "credential"), name)?;
     registry.credentials.remove(name);
-    registry_edit::check_unused(registry)?;
+    registry_edit::check_no_dangling_references(registry)?;
     Ok(EditSummary::from_names([name]))
 }
 
 async fn credential_remove(run: Run) -> Result<Value, JobError> {
     registry_edit::plan_edit(&run, remove_credential)?;
-    run.remove(&path(&["credentials", params::text(run.params(), "name")]))?;
+    run.remove_config(&path(&["credentials", shared_params::str_param(run.params(), "name")]))?;
     Ok(Value::Null)
 }

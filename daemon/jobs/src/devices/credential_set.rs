@@ -1,11 +1,11 @@
 //! `credential_set`: stores a credential for BMCs, ssh or programs.
 
-use super::params;
 use super::registry_edit::{self, EditSummary};
+use super::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::probe_protocol::DeviceCredential;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -26,7 +26,7 @@ pub(crate) static JOB: Job = Job {
             Param::mandatory("name", ParamType::Line, "the name that devices and profiles use"),
             Param::mandatory("user", ParamType::Line, "the user on the BMC or device"),
             Param::mandatory("secret", ParamType::Text, "a password, or a private key for ssh")
-                .secret(Secrecy::Password),
+                .with_secrecy(Secrecy::Password),
             Param::optional(
                 "ipmi",
                 ParamType::Bool,
@@ -41,7 +41,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn set_credential(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
-    let [name, user, secret] = ["name", "user", "secret"].map(|key| params::text(params, key));
+    let [name, user, secret] =
+        ["name", "user", "secret"].map(|key| shared_params::str_param(params, key));
     let ipmi = params.get("ipmi") == Some(&Value::Bool(true));
     check_name("name", name)?;
     if user.is_empty() || user.contains(':') || (ipmi && user.len() > IPMI_BYTES_MAX.0) {
@@ -61,8 +62,11 @@ fn set_credential(registry: &mut DeviceRegistry, params: &Params) -> Result<Edit
 
 async fn credential_set(run: Run) -> Result<Value, JobError> {
     registry_edit::plan_edit(&run, set_credential)?;
-    let at = path(&["credentials", params::text(run.params(), "name")]);
-    run.set(&at, json!({"user": run.str_param("user"), "ipmi": run.bool_param("ipmi", false)}))?;
+    let at = path(&["credentials", shared_params::str_param(run.params(), "name")]);
+    run.set_config(
+        &at,
+        json!({"user": run.str_param("user"), "ipmi": run.bool_param("ipmi", false)}),
+    )?;
     // Rewrite the secret even if it is unchanged. The new revision ends the backoff after a denied
     // login, which may have been the BMC's mistake.
     run.replace_secret(&at.child("secret"), &json!(run.str_param("secret")))?;

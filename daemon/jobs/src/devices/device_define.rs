@@ -1,11 +1,11 @@
 //! `device_define`: stores a profile, a program or a rule of advice.
 
 use super::registry_edit::{self, EditSummary};
-use super::{advice, params};
+use super::{shared_params, status_advice};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_devices::advice::AdviceRule;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_devices::advice_rule::AdviceRule;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
 use tiebeam_proto::RpcError;
@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
                 "the name of the definition: letters, digits, `-` and `_`",
             ),
             Param::mandatory("as", ParamType::Dict, "the fields of the definition")
-                .strings_at(&STRING_FIELDS),
+                .with_strings_at(&STRING_FIELDS),
         ],
         examples: &[
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
 
 /// The section that `what` names.
 pub(super) fn definition_section(params: &Params) -> Result<&'static str, RpcError> {
-    match params::text(params, "what") {
+    match shared_params::str_param(params, "what") {
         "profile" => Ok("profiles"),
         "advice" => Ok("advice"),
         "program" => Ok("programs"),
@@ -55,19 +55,27 @@ pub(super) fn definition_section(params: &Params) -> Result<&'static str, RpcErr
 }
 
 async fn device_define(run: Run) -> Result<Value, JobError> {
-    registry_edit::run_edit(run.clone(), definition_section(run.params())?, store_definition).await
+    registry_edit::apply_and_write_edit(
+        run.clone(),
+        definition_section(run.params())?,
+        store_definition,
+    )
+    .await
 }
 
 fn store_definition(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<EditSummary, RpcError> {
-    let name = params::text(params, "name");
+    let name = shared_params::str_param(params, "name");
     check_name("name", name)?;
     let mut fields = params.get("as").cloned().unwrap_or_default();
     stringify_scalars(&mut fields);
     if definition_section(params)? == "advice" {
-        advice::advised_call(&AdviceRule::parse(registry, name, &fields)?, "any")?;
+        status_advice::recommended_action_params(
+            &AdviceRule::parse(registry, name, &fields)?,
+            "any",
+        )?;
     }
     registry_edit::section_entries(registry, definition_section(params)?)
         .insert(name.to_owned(), fields);

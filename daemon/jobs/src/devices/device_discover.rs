@@ -1,19 +1,19 @@
 //! `device_discover`: finds Redfish BMCs among addresses.
 
-use super::register::{DiscoveredSystem, Discovery};
-use super::summary::ResultSummary;
-use super::{params, register, survey};
-use crate::error::check_range;
+use super::register_discovered::{DiscoveredSystem, Discovery};
+use super::result_summary::ResultSummary;
+use super::{probe_requests, register_discovered, shared_params};
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::{State, level};
-use tiebeam_devices::address::{self, Address};
-use tiebeam_devices::check::Check;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, Device, ProbeTarget};
+use tiebeam_devices::network_address::{self, Address};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
@@ -74,18 +74,19 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],
         precheck: |params| {
-            check_range(params, "port", 1..=65_535)?;
-            check_range(params, "at_once", 1..=128)
+            check_param_range(params, "port", 1..=65_535)?;
+            check_param_range(params, "at_once", 1..=128)
         },
         state_check: |state, _, params| check_params(state, params),
-        since_level: level::DEVICES,
+        since_level: feature_level::DEVICES,
         ..Declaration::ACT
     },
     run: |run| Box::pin(device_discover(run)),
 };
 
 fn parse_addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
-    let all = address::expand_addresses(&params::strings(params, "addresses"));
+    let all =
+        network_address::expand_addresses(&shared_params::string_list_param(params, "addresses"));
     let all = all.map_err(|why| RpcError::invalid("addresses", why))?;
     let port = params.get("port").and_then(|port| u16::try_from(port.as_u64()?).ok());
     Ok(all.into_iter().map(|address| address.with_default_port(port)).collect())
@@ -93,7 +94,7 @@ fn parse_addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
 
 fn check_params(state: &State, params: &Params) -> Result<(), RpcError> {
     parse_addresses(params)?;
-    let names = params::strings(params, "credentials");
+    let names = shared_params::string_list_param(params, "credentials");
     if !(1..=CREDENTIALS_MAX).contains(&names.len()) {
         return Err(RpcError::invalid("credentials", "name one to three: BMCs lock accounts"));
     }
@@ -101,13 +102,19 @@ fn check_params(state: &State, params: &Params) -> Result<(), RpcError> {
         DeviceRegistry::from_config(&state.config);
     params
         .get("profile")
-        .map(|_| find_entry(&profiles, ("profile", "profile"), params::text(params, "profile")))
+        .map(|_| {
+            find_entry(
+                &profiles,
+                ("profile", "profile"),
+                shared_params::str_param(params, "profile"),
+            )
+        })
         .transpose()?;
     match (
-        params::flag(params, "add"),
+        shared_params::bool_param(params, "add"),
         ["profile", "names"].into_iter().find(|key| params.contains_key(*key)),
     ) {
-        (true, _) if state.feature_level < level::FIRMWARE => {
+        (true, _) if state.feature_level < feature_level::FIRMWARE => {
             return Err(RpcError::not_in_this_version("add"));
         }
         (false, Some(key)) => return Err(RpcError::invalid(key, "give `add: true`, too")),
@@ -125,14 +132,14 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     // Memoize the scan. The function runs again if the registry changes meanwhile, and must not
     // send the passwords again.
     let mut output = run.memoize("found", scan_addresses(run.clone())).await?;
-    run.acquire(Lock::write("devices")).await?;
-    register::register_systems(&run, &mut output)?;
+    run.acquire_lock(Lock::write("devices")).await?;
+    register_discovered::register_systems(&run, &mut output)?;
     Ok(json!(output))
 }
 
 async fn scan_addresses(run: Run) -> Result<Discovery, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let devices = resolved_devices(&run, &registry).await?;
+    let devices = devices_with_resolved_ips(&run, &registry).await?;
     let addresses = parse_addresses(run.params())?;
     let credentials = run.list_param("credentials");
     let count = addresses.len();
@@ -143,26 +150,29 @@ async fn scan_addresses(run: Run) -> Result<Discovery, JobError> {
     let at_once = run.int_param("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
     let probes = addresses
         .into_iter()
-        .map(|address| probe_address(&run, &base, probe_target(address, &devices)));
+        .map(|address| probe_address(&run, &base, build_probe_target(address, &devices)));
     let mut probes = stream::iter(probes).buffer_unordered(at_once);
     let mut findings = BTreeMap::new();
     while let Some(found) = probes.next().await {
         findings.extend(found?);
         let percent = u8::try_from(100 * findings.len() / count).unwrap_or(100);
-        run.world().progress(percent, &format!("{} of {count} addresses", findings.len()));
+        run.world().report_progress(percent, &format!("{} of {count} addresses", findings.len()));
     }
     let mut tally = ResultSummary::default();
     let mut rows = Vec::new();
     for (address, finding) in &findings {
         if !tally.add_failures(address, finding.failures()) {
-            tally.add("found", address);
+            tally.add_device("found", address);
             rows.extend(
-                finding.systems.iter().map(|one| system_row(address, finding, one, &devices)),
+                finding
+                    .systems
+                    .iter()
+                    .map(|one| build_discovered_system(address, finding, one, &devices)),
             );
         }
     }
     Ok(Discovery {
-        summary: tally.summary(),
+        summary: tally.format_counts(),
         systems: rows,
         added: None,
         addresses: tally.host_lists(),
@@ -171,8 +181,11 @@ async fn scan_addresses(run: Run) -> Result<Discovery, JobError> {
 
 /// The registered devices, plus a copy of each for every IP address that its BMC's host name
 /// resolves to. The copies are needed because a scan reports IP addresses.
-async fn resolved_devices(run: &Run, registry: &DeviceRegistry) -> Result<Vec<Device>, JobError> {
-    let mut devices = params::selected_devices(registry, &Params::new())?;
+async fn devices_with_resolved_ips(
+    run: &Run,
+    registry: &DeviceRegistry,
+) -> Result<Vec<Device>, JobError> {
+    let mut devices = shared_params::selected_devices(registry, &Params::new())?;
     let bmc_as_host = |Device { entry, target }: &Device| {
         let name = target.name.clone();
         let address = target.bmc.as_ref()?.address.clone();
@@ -187,10 +200,11 @@ async fn resolved_devices(run: &Run, registry: &DeviceRegistry) -> Result<Vec<De
         timeout_s: ADDRESS_TIMEOUT_S,
         ..DeviceSurvey::default()
     };
-    for (name, found) in survey::probe_devices(run, registry, &hosts, &base, &|_| Vec::new()).await
+    for (name, found) in
+        probe_requests::probe_devices(run, registry, &hosts, &base, &|_| Vec::new()).await
     {
         for ip in found.addresses {
-            let mut device = registry.device(&name)?;
+            let mut device = registry.resolve_device(&name)?;
             device.target.bmc.iter_mut().for_each(|bmc| bmc.address.host = ip.to_string());
             devices.push(device);
         }
@@ -204,13 +218,13 @@ async fn probe_address(
     target: ProbeTarget,
 ) -> Result<BTreeMap<String, DeviceReport>, JobError> {
     let survey = DeviceSurvey { targets: vec![(target, vec![Check::Bmc])], ..base.clone() };
-    survey::query(run, &run.list_param("via"), survey)
+    probe_requests::send_probe_request(run, &run.list_param("via"), survey)
         .await
         .map_err(|failure| JobError::Failed(failure.why))
 }
 
 /// The probe target for an address. It has the pin of the device that is registered there, if any.
-fn probe_target(address: Address, devices: &[Device]) -> ProbeTarget {
+fn build_probe_target(address: Address, devices: &[Device]) -> ProbeTarget {
     let mut target = ProbeTarget { name: address.to_string(), ..ProbeTarget::default() };
     let address = address.with_default_port(Some(BmcProtocol::Redfish.default_port()));
     let is_there =
@@ -220,7 +234,7 @@ fn probe_target(address: Address, devices: &[Device]) -> ProbeTarget {
     ProbeTarget { bmc: Some(BmcConnection { address, ..BmcConnection::default() }), ..target }
 }
 
-fn system_row(
+fn build_discovered_system(
     address: &str,
     finding: &DeviceReport,
     system: &BmcSystem,

@@ -1,15 +1,15 @@
 //! `device_hold`: blocks other users' actions on devices.
 
-use super::params::{self, DEVICES};
-use super::summary::ResultSummary;
+use super::result_summary::ResultSummary;
+use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::level;
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::hold::Hold;
+use tiebeam_devices::device_hold::Hold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
@@ -31,12 +31,12 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
         locks: |_, _| vec![Lock::write("devices")],
-        precheck: |params| match params::text(params, "why").trim().len() {
+        precheck: |params| match shared_params::str_param(params, "why").trim().len() {
             1..=HOLD_WHY_BYTES_MAX => Ok(()),
             _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
         },
-        state_check: params::check_devices,
-        since_level: level::ACTS,
+        state_check: shared_params::check_device_selectors,
+        since_level: feature_level::ACTS,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(device_hold(run)),
@@ -44,19 +44,20 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_hold(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&["devices"]));
-    let why = params::text(run.params(), "why").trim().to_owned();
+    let why = shared_params::str_param(run.params(), "why").trim().to_owned();
     let hold = Hold { by: run.caller().to_owned(), why, ..Hold::default() };
     let mut tally = ResultSummary::default();
-    for Device { target, .. } in
-        params::selected_devices(&DeviceRegistry::from_config(&run.state().config), run.params())?
-    {
+    for Device { target, .. } in shared_params::selected_devices(
+        &DeviceRegistry::from_config(&run.state().config),
+        run.params(),
+    )? {
         let held = Hold::for_device(&run.state().config, &target.name);
         if let Some(other) = held.filter(|other| !other.allows_action(&hold.by, None)) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));
         }
-        run.set(&path(&["devices", &target.name, "held"]), json!(hold))?;
-        tally.add("held", &target.name);
+        run.set_config(&path(&["devices", &target.name, "held"]), json!(hold))?;
+        tally.add_device("held", &target.name);
     }
-    Ok(tally.output())
+    Ok(tally.to_job_output())
 }

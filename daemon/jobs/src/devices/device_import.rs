@@ -1,15 +1,15 @@
 //! `device_import`: registers the machines of an inventory file.
 
-use super::params;
 use super::registry_edit::{self, EditSummary};
+use super::shared_params;
 use crate::Job;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_devices::hostlist::fold;
-use tiebeam_devices::inventory::{self, Inventory, fields::merge_missing};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_devices::device_selector::{DeviceSelector, json_array_strings};
+use tiebeam_devices::hostlist::compress_names;
+use tiebeam_devices::inventory::{self, Inventory, device_fields::merge_missing_fields};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::select::{DeviceSelector, string_items};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -45,7 +45,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
         // Inventories often have passwords, and the record keeps the parameters.
         extra_secrets: |_, params| {
-            if inventory::may_hold_secret(params::text(params, "text")) {
+            if inventory::may_hold_secret(shared_params::str_param(params, "text")) {
                 vec!["text"]
             } else {
                 vec![]
@@ -54,14 +54,14 @@ pub(crate) static JOB: Job = Job {
         state_check: |state, _, params| registry_edit::check_edit(state, params, import_devices),
         ..registry_edit::DECLARATION
     },
-    run: |run| Box::pin(registry_edit::run_edit(run, "devices", import_devices)),
+    run: |run| Box::pin(registry_edit::apply_and_write_edit(run, "devices", import_devices)),
 };
 
 /// Renames an imported device that is already stored under one of its aliases. For example, a hosts
 /// file has the long name first, while genders uses the short one.
 fn use_stored_name(known: &DeviceSelector<'_>, name: String, mut fields: Value) -> (String, Value) {
     let aliases: Vec<&str> =
-        [name.as_str()].into_iter().chain(string_items(&fields["also"])).collect();
+        [name.as_str()].into_iter().chain(json_array_strings(&fields["also"])).collect();
     let stored = aliases.iter().find_map(|alias| known.canonical_name(alias));
     let Some(own) = stored.filter(|own| *own != name) else { return (name, fields) };
     let also: Vec<_> = aliases.iter().filter(|alias| !alias.eq_ignore_ascii_case(own)).collect();
@@ -72,31 +72,33 @@ fn use_stored_name(known: &DeviceSelector<'_>, name: String, mut fields: Value) 
 fn import_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
     let format = params.get("format").and_then(Value::as_str);
     let Inventory { devices: mut listed, lines, mut warnings, .. } =
-        inventory::read(format, params::text(params, "text"))?;
+        inventory::parse_inventory(format, shared_params::str_param(params, "text"))?;
     if params.contains_key("only") {
         let mut selector = DeviceSelector::new(&listed);
         selector.field = "only";
-        let wanted = selector.select(&params::strings(params, "only"))?;
+        let wanted =
+            selector.select_device_names(&shared_params::string_list_param(params, "only"))?;
         listed.retain(|name, _| wanted.contains(name));
     }
     let shared = json!({"profile": params.get("profile"), "groups": params.get("groups")});
-    registry_edit::check_size(listed.len(), &shared)?;
+    registry_edit::check_config_size_limit(listed.len(), &shared)?;
     let known = DeviceSelector::new(&registry.devices);
     let named = |(name, mut fields): (String, Value)| {
-        merge_missing(&mut fields, &shared);
+        merge_missing_fields(&mut fields, &shared);
         use_stored_name(&known, name, fields)
     };
     let listed = Vec::from_iter(listed.into_iter().map(named));
     let mut names = BTreeSet::new();
     let mut conflicts = BTreeMap::<String, Vec<String>>::new();
     for (own, fields) in listed {
-        for field in merge_missing(registry.devices.entry(own.clone()).or_default(), &fields) {
+        for field in merge_missing_fields(registry.devices.entry(own.clone()).or_default(), &fields)
+        {
             conflicts.entry(field).or_default().push(own.clone());
         }
         names.insert(own);
     }
     let warning = |(field, names): (String, Vec<String>)| {
-        let names = fold(names.iter().map(String::as_str));
+        let names = compress_names(names.iter().map(String::as_str));
         format!(
             "{names}: the stored {field} differs from the file and stays; device_set changes it"
         )

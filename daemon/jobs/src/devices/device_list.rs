@@ -1,14 +1,14 @@
 //! `device_list`: lists registered devices, without contacting them.
 
-use super::params::{self, DEVICES_OR_ALL};
-use super::rights::{self, VIEWER_GROUPS};
+use super::access_rights::{self, VIEWER_GROUPS};
+use super::shared_params::{self, DEVICES_OR_ALL};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::level;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::hostlist::compress_names;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -24,21 +24,21 @@ pub(crate) static JOB: Job = Job {
         ],
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"by": "group"}"#],
-        precheck: |params| match params::text(params, "by") {
+        precheck: |params| match shared_params::str_param(params, "by") {
             "" | "device" | "group" => Ok(()),
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
-        state_check: params::check_devices,
-        scope: Some(rights::survey_scope),
-        since_level: level::DEVICES,
+        state_check: shared_params::check_device_selectors,
+        scope: Some(access_rights::read_only_permit_scope),
+        since_level: feature_level::DEVICES,
         ..Declaration::READ
     },
     run: |run| Box::pin(device_list(run)),
 };
 
 async fn device_list(run: Run) -> Result<Value, JobError> {
-    let devices = params::selected_devices(
-        &rights::visible_registry(&run.state(), run.principal()),
+    let devices = shared_params::selected_devices(
+        &access_rights::visible_registry(&run.state(), run.principal()),
         run.params(),
     )?;
     if run.str_param("by") == Some("group") {
@@ -67,7 +67,7 @@ fn group_table(devices: &[Device]) -> Value {
         entry.groups.iter().for_each(|group| groups.entry(group).or_default().push(&target.name));
     }
     let rows = groups.into_iter().map(
-        |(group, names)| json!({"group": group, "count": names.len(), "devices": fold(names)}),
+        |(group, names)| json!({"group": group, "count": names.len(), "devices": compress_names(names)}),
     );
     json!({"columns": ["group", "count", "devices"], "rows": Value::from_iter(rows)})
 }

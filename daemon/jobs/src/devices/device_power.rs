@@ -1,10 +1,10 @@
 //! `device_power`: switches devices by their BMCs.
 
-use super::act;
-use super::act::params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
-use super::params::DEVICES;
+use super::action;
+use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
+use super::shared_params::DEVICES;
 use crate::Job;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -29,9 +29,9 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"devices": "n0300", "to": "on"}"#],
         scope: Some(|state, caller, params| {
-            params::action_scope("device_power", state, caller, params)
+            action_params::action_permit_scope("device_power", state, caller, params)
         }),
-        ..params::DECLARATION
+        ..action_params::DECLARATION
     },
-    run: |run| Box::pin(act::run_device_action(run)),
+    run: |run| Box::pin(action::run_device_action(run)),
 };

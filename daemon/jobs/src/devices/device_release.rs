@@ -1,13 +1,13 @@
 //! `device_release`: ends holds.
 
-use super::params::{self, DEVICES};
-use super::summary::ResultSummary;
+use super::result_summary::ResultSummary;
+use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::Declaration;
-use tiebeam_core::level;
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::path_lock::Lock;
 use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
@@ -20,8 +20,8 @@ pub(crate) static JOB: Job = Job {
         params: &[DEVICES],
         examples: &[r#"{"devices": "n0017"}"#],
         locks: |_, _| vec![Lock::write("devices")],
-        state_check: params::check_devices,
-        since_level: level::ACTS,
+        state_check: shared_params::check_device_selectors,
+        since_level: feature_level::ACTS,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(device_release(run)),
@@ -30,17 +30,18 @@ pub(crate) static JOB: Job = Job {
 async fn device_release(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&["devices"]));
     let mut tally = ResultSummary::default();
-    for device in
-        params::selected_devices(&DeviceRegistry::from_config(&run.state().config), run.params())?
-    {
+    for device in shared_params::selected_devices(
+        &DeviceRegistry::from_config(&run.state().config),
+        run.params(),
+    )? {
         let name = &device.target.name;
         if let Some(hold) = device.entry.held.as_ref().filter(|hold| hold.job.is_some()) {
             return Err(JobError::Declined(format!("{name} is {hold}; device_return ends that")));
         }
         if device.entry.held.is_some() {
-            run.remove(&path(&["devices", name, "held"]))?;
+            run.remove_config(&path(&["devices", name, "held"]))?;
         }
-        tally.add(device.entry.held.map_or("kept", |_| "released"), name);
+        tally.add_device(device.entry.held.map_or("kept", |_| "released"), name);
     }
-    Ok(tally.output())
+    Ok(tally.to_job_output())
 }

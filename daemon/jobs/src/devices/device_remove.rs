@@ -1,11 +1,11 @@
 //! `device_remove`: unregisters devices.
 
-use super::params::{self, DEVICES};
 use super::registry_edit::{self, EditSummary};
+use super::shared_params::{self, DEVICES};
 use crate::Job;
-use tiebeam_core::declaration::{Declaration, Params};
+use tiebeam_core::job_declaration::{Declaration, Params};
+use tiebeam_devices::device_selector::DeviceSelector;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::select::DeviceSelector;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -20,11 +20,12 @@ pub(crate) static JOB: Job = Job {
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove_devices),
         ..registry_edit::DECLARATION
     },
-    run: |run| Box::pin(registry_edit::run_edit(run, "devices", remove_devices)),
+    run: |run| Box::pin(registry_edit::apply_and_write_edit(run, "devices", remove_devices)),
 };
 
 fn remove_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
-    let names = DeviceSelector::new(&registry.devices).select(&params::selectors(params))?;
+    let names = DeviceSelector::new(&registry.devices)
+        .select_device_names(&shared_params::device_selectors(params))?;
     if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
     {
         return Err(RpcError::invalid("devices", format!("a job holds {name}; see device_return")));

@@ -1,13 +1,13 @@
 //! `device_set`: registers devices, or changes their fields.
 
-use super::params::{self, DEVICES};
 use super::registry_edit::{self, EditSummary};
+use super::shared_params::{self, DEVICES};
 use crate::Job;
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::tree::merge_patch;
+use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_devices::device_selector::DeviceSelector;
 use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};
-use tiebeam_devices::select::DeviceSelector;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -31,20 +31,20 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the BMC settings: {kind, address, credential, system, authority, answer_s}",
             )
-            .strings_at(&["/address", "/credential", "/system"]),
+            .with_strings_at(&["/address", "/credential", "/system"]),
             Param::optional(
                 "ssh",
                 ParamType::Dict,
                 "the ssh settings: {user, port, credential, reboot, boot_id}",
             )
-            .strings_at(&["/boot_id", "/credential", "/reboot", "/user"]),
+            .with_strings_at(&["/boot_id", "/credential", "/reboot", "/user"]),
             Param::optional("groups", ParamType::Lines, "the groups that the device is in"),
             Param::optional(
                 "labels",
                 ParamType::Dict,
                 "labels with string values, such as {rack: r12}",
             )
-            .strings_at(&[""]),
+            .with_strings_at(&[""]),
             Param::optional("also", ParamType::Lines, "other names of the device"),
             Param::optional(
                 "node",
@@ -97,7 +97,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the settings of a device that has outlets: {kind, credential, port, oid, …}",
             )
-            .strings_at(&["/credential"]),
+            .with_strings_at(&["/credential"]),
             Param::optional(
                 "host",
                 ParamType::Line,
@@ -123,13 +123,16 @@ pub(crate) static JOB: Job = Job {
         examples: &[
             r#"{"devices": "n[0001-0004]", "address": "127.0.0.1", "groups": ["compute"]}"#,
         ],
-        state_check: |state, _, params| registry_edit::check_edit(state, params, set_fields),
+        state_check: |state, _, params| registry_edit::check_edit(state, params, set_device_fields),
         ..registry_edit::DECLARATION
     },
-    run: |run| Box::pin(registry_edit::run_edit(run, "devices", set_fields)),
+    run: |run| Box::pin(registry_edit::apply_and_write_edit(run, "devices", set_device_fields)),
 };
 
-fn set_fields(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
+fn set_device_fields(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<EditSummary, RpcError> {
     let is_field = |name: &&str| !["devices", "unset"].contains(name);
     let fields = params.iter().filter(|(name, _)| is_field(&name.as_str()));
     let mut patch = Value::from_iter(fields.map(|(name, value)| (name.clone(), value.clone())));
@@ -137,7 +140,7 @@ fn set_fields(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSumm
     let known = JOB.declaration.params.iter().map(|param| param.name).filter(is_field);
     let known: Vec<&str> = known.chain(["is"]).collect();
     let mut removal = serde_json::json!({});
-    for field in params::strings(params, "unset") {
+    for field in shared_params::string_list_param(params, "unset") {
         if !known.contains(&field.as_str()) {
             return Err(RpcError::no_such("unset", "field", &field, known));
         }
@@ -145,8 +148,8 @@ fn set_fields(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSumm
     }
     let mut selector = DeviceSelector::new(&registry.devices);
     selector.accepts_new = true;
-    let names = selector.select(&params::selectors(params))?;
-    registry_edit::check_size(names.len(), &patch)?;
+    let names = selector.select_device_names(&shared_params::device_selectors(params))?;
+    registry_edit::check_config_size_limit(names.len(), &patch)?;
     for name in &names {
         let rest = merge_patch(registry.devices.remove(name), &removal);
         registry.devices.insert(name.clone(), merge_patch(Some(rest), &patch));

@@ -1,22 +1,22 @@
 //! `device_status`: probes devices and returns one table.
 
-use super::advice::{self, StatusAdviser};
-use super::params::{self, DEVICES_OR_ALL};
-use super::rights::{self, VIEWER_GROUPS};
-use super::survey;
-use crate::error::check_range;
+use super::access_rights::{self, VIEWER_GROUPS};
+use super::probe_requests;
+use super::shared_params::{self, DEVICES_OR_ALL};
+use super::status_advice::{self, StatusAdviser};
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::{State, level};
-use tiebeam_devices::check::Check;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::CheckFailure;
 use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_selector::{self, DeviceSelector, SINFO};
 use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::select::{self, DeviceSelector, SINFO};
-use tiebeam_devices::table::StatusQuery;
+use tiebeam_devices::status_table::StatusQuery;
 use tiebeam_proto::RpcError;
 
 /// Default timeout in seconds for a probe without logins or programs.
@@ -63,36 +63,36 @@ pub(crate) static JOB: Job = Job {
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"devices": "all", "checks": ["load"], "where": {"load": ">8"}}"#],
         precheck: |params| {
-            check_range(params, "max_age_s", 0..=3600)?;
-            check_range(params, "timeout_s", 1..=SLOW_TIMEOUT_S)
+            check_param_range(params, "max_age_s", 0..=3600)?;
+            check_param_range(params, "timeout_s", 1..=SLOW_TIMEOUT_S)
         },
         state_check: check_params,
-        scope: Some(rights::survey_scope),
-        since_level: level::DEVICES,
+        scope: Some(access_rights::read_only_permit_scope),
+        since_level: feature_level::DEVICES,
         ..Declaration::READ
     },
     run: |run| Box::pin(device_status(run)),
 };
 
-fn parse_query(registry: &DeviceRegistry, params: &Params) -> Result<StatusQuery, RpcError> {
+fn parse_status_query(registry: &DeviceRegistry, params: &Params) -> Result<StatusQuery, RpcError> {
     let filter = params.get("where").unwrap_or(&Value::Null);
-    StatusQuery::parse(registry, &params::strings(params, "checks"), filter)
+    StatusQuery::parse(registry, &shared_params::string_list_param(params, "checks"), filter)
 }
 
-fn select_names(
+fn select_device_names(
     registry: &DeviceRegistry,
     params: &Params,
     sinfo: Vec<&str>,
 ) -> Result<Vec<String>, RpcError> {
     let mut selector = DeviceSelector::new(&registry.devices);
     selector.sinfo = Some(sinfo);
-    selector.select(&params::selectors(params)).map(Vec::from_iter)
+    selector.select_device_names(&shared_params::device_selectors(params)).map(Vec::from_iter)
 }
 
 fn check_params(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
-    let registry = rights::visible_registry(state, caller);
-    parse_query(&registry, params)?;
-    select_names(&registry, params, Vec::new()).map(drop)
+    let registry = access_rights::visible_registry(state, caller);
+    parse_status_query(&registry, params)?;
+    select_device_names(&registry, params, Vec::new()).map(drop)
 }
 
 /// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
@@ -103,17 +103,17 @@ fn drained_devices(
     let mut names = Vec::new();
     for (name, finding) in reports {
         let finding = finding.as_ref().map_err(|failure| JobError::failed(&failure.why))?;
-        names.extend(finding.value(&Check::Reason).is_string().then_some(name.as_str()));
+        names.extend(finding.check_value(&Check::Reason).is_string().then_some(name.as_str()));
     }
     Ok(names)
 }
 
 async fn device_status(run: Run) -> Result<Value, JobError> {
-    let registry = rights::visible_registry(&run.state(), run.principal());
+    let registry = access_rights::visible_registry(&run.state(), run.principal());
     let params = run.params();
-    let mut query = parse_query(&registry, params)?;
+    let mut query = parse_status_query(&registry, params)?;
     if query.is_overview() {
-        query.hidden_checks = advice::required_checks(&registry.advice_rules());
+        query.hidden_checks = status_advice::checks_used_by_rules(&registry.advice_rules());
     }
     let limits = |usual_s: i64| DeviceSurvey {
         timeout_s: run.int_param("timeout_s").unwrap_or(usual_s).unsigned_abs(),
@@ -121,20 +121,26 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         ..DeviceSurvey::default()
     };
     let mut reports = BTreeMap::new();
-    if select::split_selectors(&params::selectors(params)).any(|item| item.ends_with(SINFO)) {
-        let all = params::selected_devices(&registry, &Params::new())?;
-        reports = survey::query_slurm(&run, &all, &limits(QUICK_TIMEOUT_S)).await;
+    if device_selector::split_selectors(&shared_params::device_selectors(params))
+        .any(|item| item.ends_with(SINFO))
+    {
+        let all = shared_params::selected_devices(&registry, &Params::new())?;
+        reports = probe_requests::query_slurm(&run, &all, &limits(QUICK_TIMEOUT_S)).await;
     }
-    let names = select_names(&registry, params, drained_devices(&reports)?)?;
+    let names = select_device_names(&registry, params, drained_devices(&reports)?)?;
     let devices: Vec<Device> =
-        names.iter().map(|n| registry.device(n)).collect::<Result<_, _>>()?;
-    let columns = query.checks(&devices);
+        names.iter().map(|n| registry.resolve_device(n)).collect::<Result<_, _>>()?;
+    let columns = query.checks_to_run(&devices);
     let is_slow = |c: &Check| c.uses_ssh() || matches!(c, Check::State | Check::Program(_));
     let base = limits(if columns.iter().any(is_slow) { SLOW_TIMEOUT_S } else { QUICK_TIMEOUT_S });
-    let findings = survey::table_reports(&run, &registry, (&query, &devices), &base, reports).await;
+    let findings =
+        probe_requests::collect_status_reports(&run, &registry, (&query, &devices), &base, reports)
+            .await;
     let state = run.world().latest_state();
     let adviser = query.is_overview().then(|| StatusAdviser::new(&state, &run, &registry));
     Ok(query.build_table(&devices, findings, |device, row| {
-        adviser.iter().for_each(|adviser| adviser.annotate(device, row, devices.len() == 1));
+        adviser
+            .iter()
+            .for_each(|adviser| adviser.annotate_status_row(device, row, devices.len() == 1));
     }))
 }

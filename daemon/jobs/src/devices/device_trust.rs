@@ -3,16 +3,16 @@
 //! The job holds no lock, so an unresponsive machine does not block other changes to the registry.
 //! If an entry that the job read has changed by the time it ends, the job probes again.
 
-use super::params::{self, DEVICES};
-use super::summary::ResultSummary;
-use super::survey;
+use super::probe_requests;
+use super::result_summary::ResultSummary;
+use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::level;
-use tiebeam_core::path::path;
-use tiebeam_core::tree::merge_patch;
-use tiebeam_devices::check::Check;
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -40,8 +40,8 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"devices": "all"}"#],
-        state_check: params::check_devices,
-        since_level: level::DEVICES,
+        state_check: shared_params::check_device_selectors,
+        since_level: feature_level::DEVICES,
         ..Declaration::ACT
     },
     run: |run| Box::pin(device_trust(run)),
@@ -49,7 +49,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_trust(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let mut devices = params::selected_devices(&registry, run.params())?;
+    let mut devices = shared_params::selected_devices(&registry, run.params())?;
     if run.bool_param("replace", false) {
         for Device { target, .. } in &mut devices {
             (target.pins, target.is) = Default::default();
@@ -61,28 +61,32 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
         ..DeviceSurvey::default()
     };
     let checks = |_: &Device| vec![Check::Bmc];
-    let findings = survey::probe_devices(&run, &registry, &devices, &base, &checks).await;
+    let findings = probe_requests::probe_devices(&run, &registry, &devices, &base, &checks).await;
     run.revision_at(&path(&["profiles"]));
     let mut tally = ResultSummary::default();
     let mut has_worked = findings.is_empty();
     for (name, finding) in &findings {
-        let is_new = store_pins(&run, &registry, name, finding)?;
+        let is_new = store_keys_and_identity(&run, &registry, name, finding)?;
         has_worked |= is_new;
         if !tally.add_failures(name, finding.failures()) {
-            tally.add(if is_new { "pinned" } else { "kept" }, name);
+            tally.add_device(if is_new { "pinned" } else { "kept" }, name);
             has_worked = true;
         }
     }
     if !has_worked {
-        let text = format!("no device could be trusted: {}", tally.summary());
-        return Err(JobError::Partly { outcome: Outcome::Failed, text, output: tally.output() });
+        let text = format!("no device could be trusted: {}", tally.format_counts());
+        return Err(JobError::Partly {
+            outcome: Outcome::Failed,
+            text,
+            output: tally.to_job_output(),
+        });
     }
-    Ok(tally.output())
+    Ok(tally.to_job_output())
 }
 
 /// Stores the pins and identity that were probed for one device. Returns false if nothing changed.
 /// A BMC or sshd that did not respond keeps its pin.
-fn store_pins(
+fn store_keys_and_identity(
     run: &Run,
     registry: &DeviceRegistry,
     name: &str,
@@ -104,6 +108,6 @@ fn store_pins(
     }
     let at = path(&["devices", name]);
     run.revision_at(&at);
-    run.set(&at, entry)?;
+    run.set_config(&at, entry)?;
     Ok(true)
 }

@@ -1,11 +1,11 @@
 //! `device_undefine`: removes a profile, a program or a rule of advice.
 
 use super::device_define::{WHAT_PARAM, definition_section};
-use super::params;
 use super::registry_edit::{self, EditSummary};
+use super::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
@@ -27,17 +27,22 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_undefine(run: Run) -> Result<Value, JobError> {
-    registry_edit::run_edit(run.clone(), definition_section(run.params())?, remove_definition).await
+    registry_edit::apply_and_write_edit(
+        run.clone(),
+        definition_section(run.params())?,
+        remove_definition,
+    )
+    .await
 }
 
 fn remove_definition(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<EditSummary, RpcError> {
-    let name = params::text(params, "name");
+    let name = shared_params::str_param(params, "name");
     let entries = registry_edit::section_entries(registry, definition_section(params)?);
-    find_entry(entries, ("name", params::text(params, "what")), name)?;
+    find_entry(entries, ("name", shared_params::str_param(params, "what")), name)?;
     entries.remove(name);
-    registry_edit::check_unused(registry)?;
+    registry_edit::check_no_dangling_references(registry)?;
     Ok(EditSummary::from_names([name]))
 }

@@ -1,9 +1,9 @@
 //! The jobs of the group `devices`. Jobs that change the registry share `registry_edit`, jobs that
-//! probe machines share `survey`, and jobs that change machines share `act`. `summary` formats
-//! results, and `rights` checks permits.
+//! probe machines share `probe_requests`, and jobs that change machines share `action`. `result_summary` formats
+//! results, and `access_rights` checks permits.
 
-pub(crate) mod act;
-mod advice;
+pub(crate) mod access_rights;
+pub(crate) mod action;
 pub mod credential_remove;
 pub mod credential_set;
 pub mod device_define;
@@ -20,12 +20,12 @@ pub mod device_set;
 pub mod device_status;
 pub mod device_trust;
 pub mod device_undefine;
-pub(crate) mod params;
 pub mod permit_issue;
 pub mod permit_list;
 pub mod permit_revoke;
-mod register;
+pub(crate) mod probe_requests;
+mod register_discovered;
 pub(crate) mod registry_edit;
-pub(crate) mod rights;
-pub(crate) mod summary;
-pub(crate) mod survey;
+pub(crate) mod result_summary;
+pub(crate) mod shared_params;
+mod status_advice;

@@ -1,18 +1,18 @@
 //! `permit_issue`: allows a user or a group some actions on some devices.
 
-use super::act::params::ActionKind;
-use super::params::{self, DEVICES};
+use super::action::action_params::ActionKind;
 use super::permit_list::permit_to_json;
-use crate::error::check_range;
+use super::shared_params::{self, DEVICES};
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::permit::Permit;
-use tiebeam_core::proposal::Write;
-use tiebeam_core::{State, level};
+use tiebeam_core::device_permit::Permit;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::device_selector;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::select;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::PERMITS_BYTES_MAX;
 use tiebeam_proto::time::Time;
@@ -50,14 +50,14 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: |_, _| vec![Lock::write("permits")],
         precheck: |params| {
-            check_range(params, "ttl_s", 1..=TTL_S_MAX).and(check_range(
+            check_param_range(params, "ttl_s", 1..=TTL_S_MAX).and(check_param_range(
                 params,
                 "uses",
                 1..=1_000_000,
             ))
         },
         state_check: |state, caller, params| parse_permit(state, caller, params).map(drop),
-        since_level: level::ACTS,
+        since_level: feature_level::ACTS,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(permit_issue(run)),
@@ -69,21 +69,23 @@ const ACTIONS_HELP: &str =
 fn parse_permit(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit, RpcError> {
     let number = |name: &str| params.get(name).and_then(Value::as_u64);
     let permit = Permit {
-        to: params::text(params, "to").to_owned(),
-        may: select::split_selectors(&params::strings(params, "may")).map(str::to_owned).collect(),
-        devices: params::selectors(params),
+        to: shared_params::str_param(params, "to").to_owned(),
+        may: device_selector::split_selectors(&shared_params::string_list_param(params, "may"))
+            .map(str::to_owned)
+            .collect(),
+        devices: shared_params::device_selectors(params),
         by: caller.user.to_owned(),
         expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
         until: None,
         uses: number("uses"),
     };
-    if state.config.at(&permit.holder()).is_none() {
+    if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
         Some(("device_power", to)) => ActionKind::from_power_name(to).is_some(),
-        Some(("device_run", program)) => registry.action_program("may", program).is_ok(),
+        Some(("device_run", program)) => registry.find_action_program("may", program).is_ok(),
         _ => {
             ACTIONS_HELP.split([',', '[']).any(|job| job.trim() == may)
                 && crate::find_job(may).is_some()
@@ -92,7 +94,7 @@ fn parse_permit(state: &State, caller: Principal<'_>, params: &Params) -> Result
     if permit.may.is_empty() || !permit.may.iter().all(is_known) {
         return Err(RpcError::invalid("may", format!("give some of {ACTIONS_HELP}")));
     }
-    params::selected_devices(&registry, params)?;
+    shared_params::selected_devices(&registry, params)?;
     Ok(permit)
 }
 
@@ -119,6 +121,6 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
         permit.expires_us.map(|us| Time(run.clock().now().0.saturating_add_unsigned(us)));
     let id = state.permits.last + 1;
     let output = permit_to_json((&id, &permit));
-    run.write(Write::Permit { id, permit: Box::new(permit) });
+    run.add_state_write(Write::Permit { id, permit: Box::new(permit) });
     Ok(output)
 }

@@ -2,9 +2,9 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Principal};
-use tiebeam_core::level;
-use tiebeam_core::permit::Permit;
+use tiebeam_core::device_permit::Permit;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{Declaration, Principal};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
         users: &[],
         groups: &[],
         everyone: true,
-        since_level: level::ACTS,
+        since_level: feature_level::ACTS,
         ..Declaration::READ
     },
     run: |run| Box::pin(permit_list(run)),
@@ -35,8 +35,8 @@ pub(super) fn permit_to_json(
 async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let Principal { user, now } = run.principal();
-    if !state.is_issuer(user) {
-        return Ok(state.permits_of(user, now).map(permit_to_json).collect());
+    if !state.is_permit_issuer(user) {
+        return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }
     Ok(state
         .permits

@@ -1,17 +1,17 @@
 //! Applies edits to the device registry. An edit is tried at admission, so that an invalid call
 //! creates no job. The job applies it again and writes the difference.
 
-use super::params;
-use super::summary::ResultSummary;
+use super::result_summary::ResultSummary;
+use super::shared_params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::section;
-use tiebeam_core::{State, level};
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_sections;
+use tiebeam_core::job_declaration::{Declaration, Params};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::hold::{EvacuationStep, Hold};
+use tiebeam_devices::device_hold::{EvacuationStep, Hold};
 use tiebeam_devices::inventory::DeviceLines;
 use tiebeam_devices::registry::{DeviceRegistry, RegistrySection};
 use tiebeam_proto::RpcError;
@@ -19,11 +19,11 @@ use tiebeam_proto::RpcError;
 /// Fields with the feature level that they require. An older master could not read an entry that
 /// has them.
 const NEWER_FIELDS: [(&str, u32); 5] = [
-    ("/host", level::FIRMWARE),
-    ("/look_s", level::FIRMWARE),
-    ("/repin", level::FIRMWARE),
-    ("/pdu/off_oid", level::MAKERS),
-    ("/pdu/status", level::MAKERS),
+    ("/host", feature_level::FIRMWARE),
+    ("/look_s", feature_level::FIRMWARE),
+    ("/repin", feature_level::FIRMWARE),
+    ("/pdu/off_oid", feature_level::MAKERS),
+    ("/pdu/status", feature_level::MAKERS),
 ];
 
 #[derive(Default)]
@@ -49,17 +49,17 @@ pub(crate) type RegistryEdit = fn(&mut DeviceRegistry, &Params) -> Result<EditSu
 /// The base of these jobs' declarations. Each locks all device sections, because rules span them
 /// and an edit takes milliseconds.
 pub(crate) const DECLARATION: Declaration = Declaration {
-    locks: |_, _| section::device_sections().map(Lock::write).collect(),
-    since_level: level::DEVICES,
+    locks: |_, _| config_sections::device_sections().map(Lock::write).collect(),
+    since_level: feature_level::DEVICES,
     ..Declaration::MODIFY
 };
 
-fn try_edit(
+fn edit_registry_copy(
     state: &State,
     params: &Params,
     edit: RegistryEdit,
 ) -> Result<(DeviceRegistry, EditSummary), RpcError> {
-    match try_single_edit(state, params, edit) {
+    match try_single_device_edit(state, params, edit) {
         Some(edited) => Ok(edited),
         None => apply_and_validate(DeviceRegistry::from_config(&state.config), state, params, edit),
     }
@@ -67,15 +67,15 @@ fn try_edit(
 
 /// Edits one registered device without validating the whole registry. That is allowed if the edit
 /// changes no name, BMC or outlet, because only those have rules across devices.
-fn try_single_edit(
+fn try_single_device_edit(
     state: &State,
     params: &Params,
     edit: RegistryEdit,
 ) -> Option<(DeviceRegistry, EditSummary)> {
-    let [name] = &params::strings(params, "devices")[..] else { return None };
-    state.config.at(&["devices", name])?;
+    let [name] = &shared_params::string_list_param(params, "devices")[..] else { return None };
+    state.config.get_by_segments(&["devices", name])?;
     let shared = |registry: &DeviceRegistry| {
-        let Device { entry, target } = registry.device(name).ok()?;
+        let Device { entry, target } = registry.resolve_device(name).ok()?;
         Some((entry.also, entry.pdu, json!(target.bmc)))
     };
     let registry = DeviceRegistry::for_device(&state.config, name);
@@ -97,7 +97,7 @@ fn apply_and_validate(
     };
     registry.validate().map_err(located)?;
     for (name, entry) in &registry.devices {
-        let is_moved = |field: &&str| breaks_job_hold(state, name, field, &entry[field]);
+        let is_moved = |field: &&str| conflicts_with_job_hold(state, name, field, &entry[field]);
         if let Some(field) = ["host", "node"].into_iter().find(is_moved) {
             return Err(RpcError::invalid(field, format!("a job holds {name}; see device_return")));
         }
@@ -117,11 +117,11 @@ pub(crate) fn check_edit(
     params: &Params,
     edit: RegistryEdit,
 ) -> Result<(), RpcError> {
-    try_edit(state, params, edit).map(drop)
+    edit_registry_copy(state, params, edit).map(drop)
 }
 
 /// Refuses a removal that would leave another entry with a dangling reference.
-pub(crate) fn check_unused(registry: &DeviceRegistry) -> Result<(), RpcError> {
+pub(crate) fn check_no_dangling_references(registry: &DeviceRegistry) -> Result<(), RpcError> {
     registry.validate().map_err(|error| {
         let why = format!("it is in use. Without it, {}", error.message);
         RpcError::invalid("name", why).hint("change or remove that entry first")
@@ -134,14 +134,14 @@ pub(crate) fn plan_edit(
     run: &Run,
     edit: RegistryEdit,
 ) -> Result<(DeviceRegistry, EditSummary), JobError> {
-    for section in section::device_sections() {
+    for section in config_sections::device_sections() {
         run.revision_at(&path(&[section]));
     }
-    Ok(try_edit(&run.state(), run.params(), edit)?)
+    Ok(edit_registry_copy(&run.state(), run.params(), edit)?)
 }
 
 /// Applies an edit of devices, profiles, programs or advice, and writes the changed entries.
-pub(crate) async fn run_edit(
+pub(crate) async fn apply_and_write_edit(
     run: Run,
     section: &str,
     edit: RegistryEdit,
@@ -153,22 +153,22 @@ pub(crate) async fn run_edit(
     for name in &names {
         let at = path(&[section, name]);
         let result = match (
-            before.config.value(&at),
+            before.config.redacted_value(&at),
             section_entries(&mut registry, section).remove(name),
         ) {
             (old, new) if old == new => "kept",
             (old, Some(new)) => {
-                run.set(&at, new)?;
+                run.set_config(&at, new)?;
                 if old.is_some() { "changed" } else { "added" }
             }
             (_, None) => {
-                run.remove(&at)?;
+                run.remove_config(&at)?;
                 "removed"
             }
         };
-        tally.add(result, name);
+        tally.add_device(result, name);
     }
-    Ok(tally.output())
+    Ok(tally.to_job_output())
 }
 
 /// The entries of a section.
@@ -186,7 +186,7 @@ pub(crate) fn section_entries<'a>(
 
 /// Refuses `fields` if one copy per device would exceed the configuration's size limit. Call this
 /// before making the copies.
-pub(crate) fn check_size(devices: usize, fields: &Value) -> Result<(), RpcError> {
+pub(crate) fn check_config_size_limit(devices: usize, fields: &Value) -> Result<(), RpcError> {
     if devices * fields.to_string().len() <= tiebeam_proto::limits::CONFIG_LIMITS.1 {
         return Ok(());
     }
@@ -196,11 +196,14 @@ pub(crate) fn check_size(devices: usize, fields: &Value) -> Result<(), RpcError>
 
 /// Whether changing `host` or `node` of a device that a job holds would make `device_return`
 /// restore the wrong host or node.
-pub(crate) fn breaks_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
+pub(crate) fn conflicts_with_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
     let Some(hold) = Hold::for_device(&state.config, name).filter(|hold| hold.job.is_some()) else {
         return false;
     };
     let step = if field == "host" { EvacuationStep::Vcenter } else { EvacuationStep::Node };
     (!new.is_null() || hold.undo.contains(&step))
-        && state.config.at(&["devices", name, field]).is_some_and(|old| old.to_value() != *new)
+        && state
+            .config
+            .get_by_segments(&["devices", name, field])
+            .is_some_and(|old| old.to_redacted_value() != *new)
 }

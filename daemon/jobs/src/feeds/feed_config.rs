@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::lock::Lock;
-use tiebeam_core::{State, level};
-use tiebeam_devices::registry::{find_entry, parse_entries};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::Outcome;
 
 pub(crate) const NAME: Param = Param::mandatory("name", ParamType::Name, "the feed's name");
@@ -17,11 +17,11 @@ pub(crate) const DECLARATION: Declaration = Declaration {
     group: "feeds",
     params: &[NAME],
     examples: &[r#"{"name": "ops"}"#],
-    locks: |_, params| vec![Lock::write(format!("{SECTION}/{}", feed_name(params)))],
+    locks: |_, params| vec![Lock::write(format!("{SECTION}/{}", feed_name_param(params)))],
     state_check: |state, _, params| {
-        find_entry(&feeds(state), ("name", "feed"), feed_name(params)).map(drop)
+        find_entry(&configured_feeds(state), ("name", "feed"), feed_name_param(params)).map(drop)
     },
-    since_level: level::FEEDS,
+    since_level: feature_level::FEEDS,
     ..Declaration::MODIFY
 };
 
@@ -93,10 +93,10 @@ impl FeedFilter {
 }
 
 /// All feeds.
-pub fn feeds(state: &State) -> BTreeMap<String, Feed> {
-    parse_entries(&state.config, &[SECTION])
+pub fn configured_feeds(state: &State) -> BTreeMap<String, Feed> {
+    parse_config_entries(&state.config, &[SECTION])
 }
 
-pub(crate) fn feed_name(params: &Params) -> &str {
+pub(crate) fn feed_name_param(params: &Params) -> &str {
     params.get("name").and_then(Value::as_str).unwrap_or_default()
 }

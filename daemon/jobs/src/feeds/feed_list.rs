@@ -1,11 +1,11 @@
 //! `feed_list`: lists the feeds with their cursors.
 
-use super::feed_config::{self, feeds};
+use super::feed_config::{self, configured_feeds};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::Declaration;
+use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::path::path;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -22,12 +22,12 @@ pub(crate) static JOB: Job = Job {
 
 async fn feed_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let rows = feeds(&state).into_iter().map(|(name, feed)| {
+    let rows = configured_feeds(&state).into_iter().map(|(name, feed)| {
         json!({
             "name": name,
             "as": feed.form,
             "to": feed.receiver,
-            "what": state.config.value(&path(&[SECTION, &name, "what"])),
+            "what": state.config.redacted_value(&path(&[SECTION, &name, "what"])),
             "cursor": state.feed_cursor(&name),
             "behind": state.chain.index.saturating_sub(state.feed_cursor(&name)),
             "error": run.cluster().last_retry_error("feed", &name),

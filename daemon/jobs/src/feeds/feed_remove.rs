@@ -3,9 +3,9 @@
 use super::feed_config;
 use crate::Job;
 use serde_json::Value;
-use tiebeam_core::declaration::Declaration;
+use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::path::path;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,7 +16,8 @@ pub(crate) static JOB: Job = Job {
     },
     run: |run| {
         Box::pin(async move {
-            run.remove(&path(&[SECTION, feed_config::feed_name(run.params())])).and(Ok(Value::Null))
+            run.remove_config(&path(&[SECTION, feed_config::feed_name_param(run.params())]))
+                .and(Ok(Value::Null))
         })
     },
 };

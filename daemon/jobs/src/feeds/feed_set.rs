@@ -1,14 +1,14 @@
 //! `feed_set`: creates a feed, or changes its fields.
 
-use super::feed_config::{self, FeedFilter, FeedFormat, feeds};
+use super::feed_config::{self, FeedFilter, FeedFormat, configured_feeds};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::path::path;
-use tiebeam_core::{State, level};
-use tiebeam_devices::address::Address;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::network_address::Address;
 use tiebeam_proto::RpcError;
 
 /// Maximum number of feeds. The master reads the entire history once for each feed.
@@ -35,7 +35,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the destination: a URL, comma-separated mail addresses, file or syslog",
             )
-            .secret(Secrecy::Password),
+            .with_secrecy(Secrecy::Password),
             Param::optional(
                 "as",
                 ParamType::Line,
@@ -47,13 +47,13 @@ pub(crate) static JOB: Job = Job {
                 "which records to send, as lists in {kinds, outcomes, names, users} (default: \
                     everything except reads)",
             )
-            .strings_at(&["/users"]),
+            .with_strings_at(&["/users"]),
             Param::optional(
                 "secret",
                 ParamType::Line,
                 "the secret that signs webhook requests, in the form whsec_…",
             )
-            .secret(Secrecy::Password),
+            .with_secrecy(Secrecy::Password),
             Param::optional(
                 "authority",
                 ParamType::Text,
@@ -85,7 +85,7 @@ fn are_mail_addresses(text: &str) -> bool {
 }
 
 /// Validates `to` for the format, and returns the part that is not secret.
-fn parse_receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
+fn parse_feed_destination(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
     match form {
         FeedFormat::Lines => {
             ["file", "syslog"].contains(&to).then_some(to).ok_or("give file or syslog")
@@ -102,7 +102,7 @@ fn parse_receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
 }
 
 /// Validates a signing secret. Standard Webhooks requires at least 24 bytes, in base64.
-fn is_signing_key(secret: &str) -> bool {
+fn is_valid_signing_key(secret: &str) -> bool {
     let key = secret.strip_prefix("whsec_").unwrap_or_default();
     key.len() >= 32
         && key.len().is_multiple_of(4)
@@ -116,10 +116,10 @@ fn removes_field(params: &Params, key: &str) -> bool {
 
 /// Validates the parameters and returns the unencrypted fields that the call sets.
 fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
-    let all = feeds(state);
+    let all = configured_feeds(state);
     let text =
         |key: &str| params.get(key).and_then(Value::as_str).filter(|_| !removes_field(params, key));
-    let old = all.get(feed_config::feed_name(params)).map(|feed| feed.form);
+    let old = all.get(feed_config::feed_name_param(params)).map(|feed| feed.form);
     let form = params
         .get("as")
         .map(FeedFormat::deserialize)
@@ -132,7 +132,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         .transpose()
         .map_err(|why| RpcError::invalid("what", why))?;
     let has_recipients = form == FeedFormat::Mail && text("to").is_some_and(|to| to.contains(','));
-    if state.feature_level < level::ACCOUNTS && (has_recipients || text("from").is_some()) {
+    if state.feature_level < feature_level::ACCOUNTS && (has_recipients || text("from").is_some()) {
         return Err(RpcError::not_in_this_version(if has_recipients { "to" } else { "from" }));
     }
     let rules = [
@@ -141,7 +141,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         (old.is_some() || all.len() < FEEDS_MAX, "name", "there are 32 feeds; remove one"),
         (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
         (
-            text("secret").is_none_or(is_signing_key),
+            text("secret").is_none_or(is_valid_signing_key),
             "secret",
             "give whsec_ and 24 bytes or more in base64",
         ),
@@ -167,7 +167,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         return Err(RpcError::invalid(field, why));
     }
     let shown = text("to")
-        .map(|to| parse_receiver(form, to))
+        .map(|to| parse_feed_destination(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
     let after = old.is_none().then_some(state.chain.index);
@@ -189,17 +189,17 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
 }
 
 async fn feed_set(run: Run) -> Result<Value, JobError> {
-    let at = path(&[SECTION, feed_config::feed_name(run.params())]);
+    let at = path(&[SECTION, feed_config::feed_name_param(run.params())]);
     run.revision_at(&at);
     for (key, value) in validated_fields(&run.state(), run.params())? {
-        run.set(&at.child(&key), value)?;
+        run.set_config(&at.child(&key), value)?;
     }
     for key in ["to", "secret"].into_iter().filter(|key| !removes_field(run.params(), key)) {
         run.param(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
     }
     for key in REMOVABLE.into_iter().filter(|key| removes_field(run.params(), key)) {
         if run.state().config.get(&at.child(key)).is_some() {
-            run.remove(&at.child(key))?;
+            run.remove_config(&at.child(key))?;
         }
     }
     Ok(Value::Null)

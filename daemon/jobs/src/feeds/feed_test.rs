@@ -3,7 +3,7 @@
 use super::feed_config;
 use crate::{Job, JobError};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, ExecutionMode, no_locks};
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, no_locks};
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
@@ -20,7 +20,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| {
         Box::pin(async move {
             run.cluster()
-                .test_feed(feed_config::feed_name(run.params()).to_owned())
+                .test_feed(feed_config::feed_name_param(run.params()).to_owned())
                 .await
                 .map_err(JobError::Failed)
                 .and(Ok(Value::Null))

@@ -5,9 +5,9 @@ use super::inventory;
 use crate::{JobError, Run};
 use std::collections::BTreeMap;
 use tiebeam_devices::device_config::{BmcProtocol, Device, MachineIdentity};
-use tiebeam_devices::firmware::image_requests::CatalogSelection;
-use tiebeam_devices::firmware::inventory::FirmwareItem;
-use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::firmware::bmc_inventory::FirmwareItem;
+use tiebeam_devices::firmware::image_store_protocol::CatalogSelection;
+use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -22,26 +22,28 @@ fn may_match_vendor(device: &Device) -> bool {
 }
 
 /// Builds the selection from the job's parameters and the registered machines.
-pub async fn build_selection(run: &Run) -> Result<CatalogSelection, JobError> {
+pub async fn build_package_selection(run: &Run) -> Result<CatalogSelection, JobError> {
     let all = run.bool_param("all", false);
     Ok(CatalogSelection {
-        machines: if all { Vec::new() } else { inventory_by_model(run).await? },
+        machines: if all { Vec::new() } else { poll_inventory_by_model(run).await? },
         models: run.list_param("models"),
         all,
         tools: run.bool_param("tools", false),
         download: run.bool_param("download", false),
-        is_dry_run: run.is_preview(),
+        is_dry_run: run.is_action_dry_run(),
     })
 }
 
-async fn inventory_by_model(run: &Run) -> Result<Vec<(BmcSystem, Vec<FirmwareItem>)>, JobError> {
+async fn poll_inventory_by_model(
+    run: &Run,
+) -> Result<Vec<(BmcSystem, Vec<FirmwareItem>)>, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let devices = registry.devices.keys().filter_map(|name| registry.device(name).ok());
+    let devices = registry.devices.keys().filter_map(|name| registry.resolve_device(name).ok());
     let devices = Vec::from_iter(devices.filter(may_match_vendor));
     let mut by_model = BTreeMap::<_, (BmcSystem, Vec<FirmwareItem>)>::new();
     let mut unread = Vec::new();
     for (device, polled) in
-        devices.iter().zip(inventory::poll_fleet(run, &registry, &devices).await?)
+        devices.iter().zip(inventory::poll_fleet_firmware(run, &registry, &devices).await?)
     {
         let Ok(inventory::FirmwareStatus { system, firmware }) = polled else {
             unread.push(device.target.name.as_str());
@@ -59,7 +61,7 @@ async fn inventory_by_model(run: &Run) -> Result<Vec<(BmcSystem, Vec<FirmwareIte
     }
     if !unread.is_empty() {
         let text = "the BMC cannot be read, so nothing is loaded for its components; see `models`";
-        run.warn(format!("{:.300}: {text}", fold(unread)));
+        run.warn(format!("{:.300}: {text}", compress_names(unread)));
     }
     Ok(by_model.into_values().collect())
 }

@@ -1,16 +1,16 @@
 //! `device_claim`: an internal child job that writes a job's hold. `job_list` omits it.
 
-use super::options::{self, DEVICE};
 use super::preconditions;
-use crate::devices::act::preconditions::decline_if;
+use super::update_options::{self, DEVICE};
+use crate::devices::action::preconditions::decline_if;
 use crate::{Job, JobError, Run, node_selector};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_devices::hold::{EvacuationStep, Hold};
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_devices::device_hold::{EvacuationStep, Hold};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -21,25 +21,28 @@ pub(crate) static JOB: Job = Job {
             Param::optional("neighbours", ParamType::Lines, "other devices that are only held"),
         ],
         locks: |_, params| {
-            vec![Lock::write(format!("devices/{}", crate::devices::params::text(params, "device")))]
+            vec![Lock::write(format!(
+                "devices/{}",
+                crate::devices::shared_params::str_param(params, "device")
+            ))]
         },
-        ..options::MODIFY
+        ..update_options::MODIFY
     },
     run: |run| Box::pin(device_claim(run)),
 };
 
 async fn device_claim(run: Run) -> Result<Value, JobError> {
-    let (_, device) = options::resolve_device(&run.state(), run.params())?;
+    let (_, device) = update_options::resolve_device(&run.state(), run.params())?;
     let mut hold = Hold::deserialize(&run.params()["hold"])
         .map_err(|error| JobError::failed(error.to_string()))?;
     for name in run.list_param("neighbours") {
         set_hold(&run, &name, Hold { undo: [].into(), was: None, ..hold.clone() })?;
     }
     let serves = |node: &u32| {
-        run.has_path(&State::node_path(*node)) && !node_selector::is_suspended(&run, *node)
+        run.has_config_path(&State::node_path(*node)) && !node_selector::is_suspended(&run, *node)
     };
     if let Some(node) = device.entry.node.filter(serves) {
-        run.set(&State::node_path(node).child("suspended"), json!(true))?;
+        run.set_config(&State::node_path(node).child("suspended"), json!(true))?;
         hold.undo.insert(EvacuationStep::Node);
     }
     set_hold(&run, &device.target.name, hold)?;
@@ -50,12 +53,12 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
 fn set_hold(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
     let at = path(&["devices", name]);
     let state = run.state();
-    decline_if((!run.has_path(&at)).then(|| format!("{name} is not registered any more")))?;
-    decline_if(preconditions::hold_blocker(&state, name, run.caller()))?;
+    decline_if((!run.has_config_path(&at)).then(|| format!("{name} is not registered any more")))?;
+    decline_if(preconditions::hold_refusal_reason(&state, name, run.caller()))?;
     if let Some(earlier) = Hold::for_device(&state.config, name) {
         hold.over = earlier.user_hold().cloned().map(Box::new);
         hold.undo.extend(earlier.undo);
         hold.was = earlier.was.or(hold.was);
     }
-    run.set(&at.child("held"), json!(hold))
+    run.set_config(&at.child("held"), json!(hold))
 }

@@ -1,12 +1,12 @@
 //! `device_repin`: an internal child job that pins a BMC's new key. `job_list` omits it.
 
-use super::options::{self, DEVICE};
-use crate::devices::params;
+use super::update_options::{self, DEVICE};
+use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         name: "device_repin",
         params: &[DEVICE, Param::mandatory("pin", ParamType::Line, "the pin of the new key")],
         locks: |_, _| vec![Lock::write("devices")],
-        ..options::MODIFY
+        ..update_options::MODIFY
     },
     run: |run| Box::pin(device_repin(run)),
 };
@@ -23,11 +23,12 @@ pub(crate) static JOB: Job = Job {
 async fn device_repin(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let bmc = |device: &Device| device.target.bmc.as_ref().map(|bmc| bmc.address.clone());
-    let own = bmc(&registry.device(params::text(run.params(), "device"))?);
-    for device in
-        params::selected_devices(&registry, &Params::new())?.iter().filter(|one| bmc(one) == own)
+    let own = bmc(&registry.resolve_device(shared_params::str_param(run.params(), "device"))?);
+    for device in shared_params::selected_devices(&registry, &Params::new())?
+        .iter()
+        .filter(|one| bmc(one) == own)
     {
-        run.set(
+        run.set_config(
             &path(&["devices", &device.target.name, "pins", "bmc"]),
             json!(run.str_param("pin")),
         )?;

@@ -4,25 +4,25 @@
 //! The job does not take the device's act lock. It may have to wait for the machine's next update,
 //! whose child jobs would deadlock on that lock. The hold blocks other acts instead.
 
+use super::evacuation::{self, STALL_POLLS};
 use super::inventory::{self, FirmwareStatus};
-use super::maintenance::{self, STALL_POLLS};
-use super::options::{self, ACT_PARAMS, DEVICE};
 use super::poll_timer::PollTimer;
 use super::preconditions;
-use crate::devices::act::device_handle::{DeviceHandle, EXTERNAL_POLICY};
-use crate::devices::act::params::ActParams;
-use crate::devices::act::{drain, quorum_guard};
+use super::update_options::{self, ACT_PARAMS, DEVICE};
+use crate::devices::action::action_params::DeviceActionParams;
+use crate::devices::action::device_handle::{DeviceHandle, EXTERNAL_POLICY};
+use crate::devices::action::{quorum_guard, slurm_drain};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::member::NodeState;
-use tiebeam_core::path::path;
-use tiebeam_devices::act::{DeviceRequest, PowerRequest};
-use tiebeam_devices::firmware::inventory::PollDepth;
-use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
-use tiebeam_devices::hold::{EvacuationStep, Hold};
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
+use tiebeam_devices::device_hold::{EvacuationStep, Hold};
+use tiebeam_devices::firmware::bmc_inventory::PollDepth;
+use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -45,19 +45,20 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"device": "web-04"}"#],
-        locks: |state, params| options::service_locks(state, params, Lock::read),
-        state_check: |state, _, params| options::resolve_device(state, params).map(drop),
+        locks: |state, params| update_options::maintenance_locks(state, params, Lock::read),
+        state_check: |state, _, params| update_options::resolve_device(state, params).map(drop),
         deadline_s: Some(86_400),
-        ..options::ACT
+        ..update_options::ACT
     },
     run: |run| Box::pin(device_return(run)),
 };
 
 async fn device_return(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = options::resolve_device(&run.state(), run.params())?;
-    let call = ActParams { is_forced: run.bool_param("force", false), ..ACT_PARAMS.clone() };
+    let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let call =
+        DeviceActionParams { is_forced: run.bool_param("force", false), ..ACT_PARAMS.clone() };
     let machine = DeviceHandle::new(&run, &registry, &call, &device);
-    call.check_reason(machine.current_job()?.record.reason.as_deref())?;
+    call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
     let is_requested =
         |hold: &&Hold| run.str_param("after").is_none_or(|job| hold.job.as_deref() == Some(job));
     let current = Hold::for_device(&run.state().config, machine.name());
@@ -67,33 +68,35 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     let mut versions = machine.memoize("rested", wait_until_idle(&machine, hold, true)).await?;
     if versions.is_none() {
         machine
-            .send(
+            .send_at_most_once(
                 "on",
                 (DeviceRequest::Power(PowerRequest::On), EXTERNAL_POLICY),
-                machine.sending_member(),
+                machine.choose_sender_node(),
             )
             .await?;
         versions = machine.memoize("started", wait_until_idle(&machine, hold, false)).await?;
     }
     let mut undone: Vec<&EvacuationStep> = Vec::new();
     for step in &hold.undo {
-        match Box::pin(undo(&machine, *step)).await {
+        match Box::pin(undo_evacuation_step(&machine, *step)).await {
             Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
             ended => undone.extend(ended?.then_some(step)),
         }
     }
     // Only this job changes a hold that a job owns, so the hold read above cannot be stale.
     let at = path(&["devices", machine.name(), "held"]);
-    hold.over.as_ref().map_or_else(|| run.remove(&at), |person| run.set(&at, json!(person)))?;
+    hold.over
+        .as_ref()
+        .map_or_else(|| run.remove_config(&at), |person| run.set_config(&at, json!(person)))?;
     Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
 }
 
-fn versions(status: &FirmwareStatus) -> Value {
+fn versions_by_target(status: &FirmwareStatus) -> Value {
     Value::from_iter(status.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
 }
 
 /// Waits until the BMC is idle and the machine is back in its previous state, then returns the
-/// running versions. Returns `None` if the machine stays off and `may_start` is set.
+/// running versions. Returns `None` if the machine stays off and `can_start_job` is set.
 async fn wait_until_idle(
     machine: &DeviceHandle<'_>,
     hold: &Hold,
@@ -101,23 +104,23 @@ async fn wait_until_idle(
 ) -> Result<Option<Value>, JobError> {
     let describe = |why: &str| format!("{}: {why}", machine.name());
     let wait = PollTimer::new(machine);
-    while let Some(why) = machine.run.world().latest_state().busy_reason(machine.name()) {
+    while let Some(why) = machine.run.world().latest_state().device_busy_reason(machine.name()) {
         if machine.call.is_forced {
             return Err(JobError::Declined(why));
         }
-        if wait.polls_elapsed(UNRESPONSIVE_POLLS) {
+        if wait.has_lasted_polls(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
-        wait.pause(0, &describe(&why)).await?;
+        wait.report_and_sleep(0, &describe(&why)).await?;
     }
     let wait = PollTimer::new(machine);
     let was = hold.was.as_deref();
     loop {
-        let why = match inventory::poll_machine(machine, PollDepth::Watch(None)).await? {
+        let why = match inventory::poll_firmware_status(machine, PollDepth::Watch(None)).await? {
             status if machine.call.is_forced => {
-                return Ok(Some(status.as_ref().map_or(json!({}), versions)));
+                return Ok(Some(status.as_ref().map_or(json!({}), versions_by_target)));
             }
-            Err(failure) if inventory::is_permanent(&failure) => {
+            Err(failure) if inventory::is_permanent_failure(&failure) => {
                 return Err(JobError::Failed(failure.why));
             }
             Err(failure) => failure.to_string(),
@@ -128,16 +131,16 @@ async fn wait_until_idle(
                     status.busy_reason()
                 } {
                     Some(why) => why,
-                    None if matches!(was, Some("up" | "on")) && !status.has_power("on") => {
+                    None if matches!(was, Some("up" | "on")) && !status.has_power_state("on") => {
                         if may_start
-                            && status.has_power("off")
-                            && wait.polls_elapsed(AGREEING_POLLS)
+                            && status.has_power_state("off")
+                            && wait.has_lasted_polls(AGREEING_POLLS)
                         {
                             return Ok(None);
                         }
                         "its power is not on".to_owned()
                     }
-                    None if was == Some("up") && !machine.status().await?.is_up() => {
+                    None if was == Some("up") && !machine.probe_status().await?.is_up() => {
                         "it is not up".to_owned()
                     }
                     None if hold.undo.contains(&EvacuationStep::Node)
@@ -146,45 +149,48 @@ async fn wait_until_idle(
                     {
                         "its daemon does not answer".to_owned()
                     }
-                    None if preconditions::may_still_flash(machine, machine.name()) => {
+                    None if preconditions::may_still_be_flashing(machine, machine.name()) => {
                         "its update may still go on".to_owned()
                     }
-                    None => return Ok(Some(versions(&status))),
+                    None => return Ok(Some(versions_by_target(&status))),
                 }
             }
         };
-        if wait.polls_elapsed(UNRESPONSIVE_POLLS) {
+        if wait.has_lasted_polls(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
-        wait.pause(0, &describe(&why)).await?;
+        wait.report_and_sleep(0, &describe(&why)).await?;
     }
 }
 
 /// Whether the machine is a member whose daemon does not answer.
 fn is_node_offline(machine: &DeviceHandle<'_>) -> bool {
-    quorum_guard::affected_node(machine)
+    quorum_guard::affected_cluster_node(machine)
         .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
 }
 
 /// Runs one undo step of a hold. Returns false if the step is skipped because the machine has since
 /// been taken out of service for another reason.
-async fn undo(machine: &DeviceHandle<'_>, step: EvacuationStep) -> Result<bool, JobError> {
+async fn undo_evacuation_step(
+    machine: &DeviceHandle<'_>,
+    step: EvacuationStep,
+) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
         (EvacuationStep::Vcenter, entry) if entry.host.is_some() => {
-            machine.memoize("connected", wait_for_host(machine, false)).await?;
-            maintenance::set_maintenance_mode(machine, "exit", false).await?;
-            machine.memoize("exited", wait_for_host(machine, true)).await?;
+            machine.memoize("connected", wait_for_vcenter_host(machine, false)).await?;
+            evacuation::set_maintenance_mode(machine, "exit", false).await?;
+            machine.memoize("exited", wait_for_vcenter_host(machine, true)).await?;
             Ok(true)
         }
         (EvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
-            drain::undrain(machine).await
+            slurm_drain::resume_in_slurm(machine).await
         }
         (EvacuationStep::Node, entry) if entry.node.is_some() => {
             let flag_path = entry.node.map(|node| State::node_path(node).child("suspended"));
             if let Some(at) = flag_path
                 && machine.run.state().config.get(&at).is_some()
             {
-                machine.run.remove(&at)?;
+                machine.run.remove_config(&at)?;
             }
             Ok(true)
         }
@@ -194,11 +200,16 @@ async fn undo(machine: &DeviceHandle<'_>, step: EvacuationStep) -> Result<bool, 
 
 /// Waits until vCenter reaches the host again. With `must_serve`, also waits until the host has
 /// left maintenance mode.
-async fn wait_for_host(machine: &DeviceHandle<'_>, must_serve: bool) -> Result<(), JobError> {
+async fn wait_for_vcenter_host(
+    machine: &DeviceHandle<'_>,
+    must_serve: bool,
+) -> Result<(), JobError> {
     let wait = PollTimer::new(machine);
     loop {
-        let why = match maintenance::poll_vcenter_host(machine).await? {
-            Some(Err(failure)) if inventory::is_permanent(&failure) || machine.call.is_forced => {
+        let why = match evacuation::poll_vcenter_host(machine).await? {
+            Some(Err(failure))
+                if inventory::is_permanent_failure(&failure) || machine.call.is_forced =>
+            {
                 return Err(JobError::Failed(failure.why));
             }
             Some(Err(failure)) => failure.why,
@@ -209,9 +220,9 @@ async fn wait_for_host(machine: &DeviceHandle<'_>, must_serve: bool) -> Result<(
             }
             _ => return Ok(()),
         };
-        if wait.polls_elapsed(STALL_POLLS) || machine.call.is_forced && !must_serve {
+        if wait.has_lasted_polls(STALL_POLLS) || machine.call.is_forced && !must_serve {
             return Err(JobError::Failed(why));
         }
-        wait.pause(50, &format!("{}: {why}", machine.name())).await?;
+        wait.report_and_sleep(50, &format!("{}: {why}", machine.name())).await?;
     }
 }

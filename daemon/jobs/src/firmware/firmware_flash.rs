@@ -1,12 +1,12 @@
 //! `firmware_flash`: writes one image to one firmware target of a device.
 
-use super::options::{self, DEVICE, LIMIT_S};
-use super::{flash, preconditions, references};
+use super::update_options::{self, DEVICE, LIMIT_S};
+use super::{flash, lookups, preconditions};
 use crate::Job;
 use tiebeam_core::State;
-use tiebeam_core::act::{self, ActTarget, DeviceScope};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::lock::Lock;
+use tiebeam_core::device_action::{self, ActTarget, DeviceScope};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::Lock;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,14 +16,14 @@ pub(crate) static JOB: Job = Job {
             only once, even if a node fails during the job. Returns `{result, from, to, \
             task, attempts}`. Use `firmware_update` to also drain machines and return them \
             to service.",
-        params: &options::with_inherited::<13>(&[
+        params: &update_options::with_inherited_params::<13>(&[
             DEVICE,
             Param::mandatory(
                 "target",
                 ParamType::IntOrLine,
                 "the target, as firmware_status names it",
             )
-            .strings_at(&[""]),
+            .with_strings_at(&[""]),
             Param::mandatory("image", ParamType::Line, "the name of a stored image"),
             Param::optional(
                 "from",
@@ -32,32 +32,35 @@ pub(crate) static JOB: Job = Job {
             ),
         ]),
         examples: &[r#"{"device": "web-04", "target": "BIOS", "image": "r750-bios-1.15.2"}"#],
-        locks,
-        precheck: options::check_inherited,
+        locks: device_and_bmc_locks,
+        precheck: update_options::check_inherited_params,
         state_check: |state, _, params| {
-            preconditions::required_checks(&options::resolve_device(state, params)?.0, params)?;
-            references::find_image(state, params).map(drop)
+            preconditions::parse_required_checks(
+                &update_options::resolve_device(state, params)?.0,
+                params,
+            )?;
+            lookups::find_image(state, params).map(drop)
         },
-        scope: Some(scope),
+        scope: Some(device_scope),
         // Longer than any `limit_s`, so that the limit expires first, while the job can still poll.
         deadline_s: Some(2 * LIMIT_S.1),
-        ..options::ACT
+        ..update_options::ACT
     },
-    run: |run| Box::pin(flash::run(run)),
+    run: |run| Box::pin(flash::run_flash_job(run)),
 };
 
 /// Locks the device and its BMC, which other devices may share.
-pub(super) fn locks(state: &State, params: &Params) -> Vec<Lock> {
-    let Ok((_, device)) = options::resolve_device(state, params) else { return Vec::new() };
+pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<Lock> {
+    let Ok((_, device)) = update_options::resolve_device(state, params) else { return Vec::new() };
     let bmc = device.target.bmc.map(|bmc| Lock::write(format!("bmcs/{}", bmc.address)));
-    [act::lock(&device.target.name)].into_iter().chain(bmc).collect()
+    [device_action::device_action_lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
 
 /// No permit covers a direct call. A child job inherits its parent's permits.
-fn scope(state: &State, _: Principal<'_>, params: &Params) -> DeviceScope {
+fn device_scope(state: &State, _: Principal<'_>, params: &Params) -> DeviceScope {
     let takes_down =
-        |_: &u32| references::find_image(state, params).is_ok_and(|image| image.restarts_host());
-    let aim = options::resolve_device(state, params).ok().map(|(_, device)| ActTarget {
+        |_: &u32| lookups::find_image(state, params).is_ok_and(|image| image.restarts_host());
+    let aim = update_options::resolve_device(state, params).ok().map(|(_, device)| ActTarget {
         device: device.target.name,
         verb: "firmware".to_owned(),
         restarts: false,

@@ -1,18 +1,18 @@
 //! `firmware_full_update`: takes one machine out of service, and updates its targets in order.
 
-use super::maintenance;
-use super::options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
+use super::evacuation;
 use super::plan_format::PlanRow;
-use crate::devices::act::device_handle::DeviceHandle;
-use crate::firmware::row_result::RowResult;
-use crate::world::{ChildJob, ChildOptions};
+use super::update_options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
+use crate::devices::action::device_handle::DeviceHandle;
+use crate::firmware::target_result::RowResult;
+use crate::world_traits::{ChildJob, ChildOptions};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_devices::firmware::image::{Component, images};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_devices::firmware::image::{Component, images_from_config};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
             job for each row. Afterwards, the master returns the machine to service with \
             `device_return`. Returns `{target: {result, job, why}}`.",
-        params: &options::with_inherited::<12>(&[
+        params: &update_options::with_inherited_params::<12>(&[
             DEVICE,
             Param::mandatory(
                 "rows",
@@ -37,11 +37,13 @@ pub(crate) static JOB: Job = Job {
             ),
         ]),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
-        locks: |state, params| options::service_locks(state, params, Lock::write),
-        precheck: |params| parse_rows(params).and(options::check_inherited(params)),
-        state_check: |state, _, params| options::resolve_device(state, params).map(drop),
+        locks: |state, params| update_options::maintenance_locks(state, params, Lock::write),
+        precheck: |params| {
+            parse_plan_rows(params).and(update_options::check_inherited_params(params))
+        },
+        state_check: |state, _, params| update_options::resolve_device(state, params).map(drop),
         deadline_s: Some(WEEK_S),
-        ..options::ACT
+        ..update_options::ACT
     },
     run: |run| Box::pin(firmware_full_update(run)),
 };
@@ -86,7 +88,7 @@ impl TargetResult {
     }
 }
 
-fn parse_rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
+fn parse_plan_rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
     let rows = params.get("rows").and_then(|rows| Vec::<PlanRow>::deserialize(rows).ok());
     let is_complete = |row: &PlanRow| row.image.is_some() && !row.target.is_empty();
     let rows = rows.filter(|rows| !rows.is_empty() && rows.iter().all(is_complete));
@@ -97,13 +99,13 @@ fn parse_rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
 }
 
 async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = options::resolve_device(&run.state(), run.params())?;
-    let rows = parse_rows(run.params())?;
+    let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let rows = parse_plan_rows(run.params())?;
     let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
     let permits =
         machine.current_job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
     let mut child_options = ChildOptions { outlives_parent: true, permits, charged_permit: None };
-    let mut stop = Box::pin(maintenance::enter_maintenance(&machine, &rows, &child_options))
+    let mut stop = Box::pin(evacuation::enter_maintenance(&machine, &rows, &child_options))
         .await
         .err()
         .map(|error| {
@@ -111,12 +113,12 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
             (if is_stopped { RowResult::NotRun } else { RowResult::Declined }, error.to_string())
         });
     let mut results = Vec::new();
-    let images = images(&run.state().config);
+    let images = images_from_config(&run.state().config);
     // A catalog's package writes every port or drive that it fits, so it is sent only once.
     let mut failed_packages = BTreeSet::new();
     for row in &rows {
         let text = format!("{}: {} of {} targets done", machine.name(), results.len(), rows.len());
-        run.progress(results.len(), rows.len(), &text);
+        run.report_progress(results.len(), rows.len(), &text);
         let target_result = match &stop {
             Some((result, why)) => TargetResult::not_started(*result, why),
             None if failed_packages.contains(&row.image) => TargetResult::not_started(
@@ -127,7 +129,7 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
                 machine
                     .memoize(
                         &format!("end {}", row.target),
-                        flash_target(&machine, row, &child_options),
+                        run_flash_child_job(&machine, row, &child_options),
                     )
                     .await?
             }
@@ -164,7 +166,7 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
     Err(JobError::Partly { outcome, text, output })
 }
 
-async fn flash_target(
+async fn run_flash_child_job(
     machine: &DeviceHandle<'_>,
     row: &PlanRow,
     child_options: &ChildOptions,
@@ -177,7 +179,7 @@ async fn flash_target(
     });
     let child = ChildJob {
         job: "firmware_flash",
-        params: options::child_params(machine.run.params(), params),
+        params: update_options::child_job_params(machine.run.params(), params),
         key: format!("flash {}", row.target),
         deadline_s: 2 * LIMIT_S.1,
         child_options: child_options.clone(),

@@ -1,12 +1,12 @@
 //! `firmware_image_delete`: deletes an image.
 
-use super::{options, references};
-use crate::devices::params;
+use super::{lookups, update_options};
+use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path_lock::Lock;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,18 +24,18 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
         locks: |_, _| vec![Lock::write("firmware/images")],
-        state_check: |state, _, params| references::find_image(state, params).map(drop),
-        ..options::MODIFY
+        state_check: |state, _, params| lookups::find_image(state, params).map(drop),
+        ..update_options::MODIFY
     },
     run: |run| Box::pin(firmware_image_delete(run)),
 };
 
 async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
-    let name = params::text(run.params(), "image");
+    let name = shared_params::str_param(run.params(), "image");
     run.revision_at(&path(&["firmware"]));
-    references::find_image(&run.state(), run.params())?;
-    references::check_image_unused(&run, name)?;
-    references::check_snapshots(&run, name)?;
-    run.remove(&path(&["firmware", "images", name]))?;
+    lookups::find_image(&run.state(), run.params())?;
+    lookups::check_image_unused(&run, name)?;
+    lookups::check_unused_by_snapshots(&run, name)?;
+    run.remove_config(&path(&["firmware", "images", name]))?;
     Ok(Value::Null)
 }

@@ -3,21 +3,21 @@
 //! The job holds no lock while it reads the files. If other images were added meanwhile, the
 //! function is rerun from its recorded values, so two loads of one package create only one image.
 
-use super::{catalog_selection, image_replicas, options, references};
-use crate::devices::{params, survey};
+use super::{catalog_selection, image_replicas, lookups, update_options};
+use crate::devices::{probe_requests, shared_params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::{State, level};
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
-use tiebeam_devices::firmware::image::{Image, Images, STRING_FIELDS, images};
-use tiebeam_devices::firmware::image_requests::{
+use tiebeam_devices::firmware::image::{Image, Images, STRING_FIELDS, images_from_config};
+use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
+use tiebeam_devices::firmware::image_store_protocol::{
     ImageRequest, ImportRequest, ImportResult, ListedPackage,
 };
-use tiebeam_devices::firmware::metadata::normalise_lists;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -43,7 +43,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the fields for a bare file: {component, fits, version, …}",
             )
-            .strings_at(&STRING_FIELDS),
+            .with_strings_at(&STRING_FIELDS),
             Param::optional(
                 "via",
                 ParamType::Nodes,
@@ -77,24 +77,25 @@ pub(crate) static JOB: Job = Job {
         ],
         supports_dry_run: true,
         examples: &[r#"{"from": "r750-2026-10.zip"}"#],
-        state_check: |state, _, params| import_request(state, params).map(drop),
-        ..options::ACT
+        state_check: |state, _, params| build_import_request(state, params).map(drop),
+        ..update_options::ACT
     },
     run: |run| Box::pin(firmware_image_load(run)),
 };
 
-fn import_request(state: &State, params: &Params) -> Result<ImportRequest, RpcError> {
-    let from = params::text(params, "from");
-    let catalogs = images(&state.config).into_values().filter_map(|image| image.catalog);
+fn build_import_request(state: &State, params: &Params) -> Result<ImportRequest, RpcError> {
+    let from = shared_params::str_param(params, "from");
+    let catalogs =
+        images_from_config(&state.config).into_values().filter_map(|image| image.catalog);
     let mut load = ImportRequest {
         from: from.to_owned(),
-        bare: parse_bare_file(params)?,
+        bare: parse_bare_file_params(params)?,
         sha256: parse_sha256(state, params)?,
         known_catalogs: BTreeSet::from_iter(catalogs).into_iter().collect(),
         ..ImportRequest::default()
     };
     if let Some((_, fields)) = &load.bare {
-        references::check_feature_level(state, fields)?;
+        lookups::check_image_fields_supported(state, fields)?;
     }
     let is_catalog = from.to_lowercase().trim_end_matches(".gz").ends_with(".xml");
     let reject = |why: &str| Err(RpcError::invalid("from", why));
@@ -137,7 +138,7 @@ fn import_request(state: &State, params: &Params) -> Result<ImportRequest, RpcEr
 fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
     let Some(hex) = params.get("sha256").and_then(Value::as_str) else { return Ok(None) };
     // A member of an older version would not check the file.
-    if state.feature_level < level::MAKERS {
+    if state.feature_level < feature_level::MAKERS {
         return Err(RpcError::not_in_this_version("sha256"));
     }
     if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -146,7 +147,7 @@ fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcErr
     Ok(Some(hex.to_owned()))
 }
 
-fn parse_bare_file(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
+fn parse_bare_file_params(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
     let (name, mut fields) =
         match (params.get("image").and_then(Value::as_str), params.get("fields")) {
             (None, None) => return Ok(None),
@@ -158,22 +159,26 @@ fn parse_bare_file(params: &Params) -> Result<Option<(String, Value)>, RpcError>
                 ));
             }
         };
-    normalise_lists(&mut fields);
+    normalise_list_fields(&mut fields);
     check_name("image", name)?;
     Image::parse(&fields)?;
     Ok(Some((name.to_owned(), fields)))
 }
 
 /// Asks each node in turn to import the files, until one succeeds.
-async fn import_on_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
+async fn import_on_any_node(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
     let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.list_param("via"));
     let mut failures = Vec::new();
-    for node in
-        survey::online_via_nodes(run, &via).map_err(|failure| JobError::Failed(failure.why))?
+    for node in probe_requests::online_via_nodes(run, &via)
+        .map_err(|failure| JobError::Failed(failure.why))?
     {
-        run.world().progress(0, &format!("node {node} reads"));
-        match image_replicas::send_request(run, node, ImageRequest::Load(Box::new(load.clone())))
-            .await
+        run.world().report_progress(0, &format!("node {node} reads"));
+        match image_replicas::send_image_store_request(
+            run,
+            node,
+            ImageRequest::Load(Box::new(load.clone())),
+        )
+        .await
         {
             Ok(loaded) => return Ok(loaded),
             Err(why) => failures.push(format!("node {node}: {why}")),
@@ -184,18 +189,18 @@ async fn import_on_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, 
 
 /// Imports the files and replicates them to the other nodes. The BMCs are polled only for a
 /// catalog.
-async fn import_files(run: &Run) -> Result<ImportResult, JobError> {
-    let mut load = import_request(&run.state(), run.params())?;
-    let mut loaded = import_on_any(run, &load).await?;
+async fn import_and_replicate(run: &Run) -> Result<ImportResult, JobError> {
+    let mut load = build_import_request(&run.state(), run.params())?;
+    let mut loaded = import_on_any_node(run, &load).await?;
     if loaded.needs_selection {
-        if run.state().feature_level < level::MAKERS {
+        if run.state().feature_level < feature_level::MAKERS {
             return Err(RpcError::not_in_this_version("from").into());
         }
-        load.selection = Some(Box::pin(catalog_selection::build_selection(run)).await?);
-        loaded = import_on_any(run, &load).await?;
+        load.selection = Some(Box::pin(catalog_selection::build_package_selection(run)).await?);
+        loaded = import_on_any_node(run, &load).await?;
     }
-    for (name, fields) in loaded.images.iter().filter(|_| !run.is_preview()) {
-        run.world().progress(50, &format!("nodes copy {name}"));
+    for (name, fields) in loaded.images.iter().filter(|_| !run.is_action_dry_run()) {
+        run.world().report_progress(50, &format!("nodes copy {name}"));
         image_replicas::ensure_replicated(run, &Image::parse(fields)?.file)
             .await?
             .map_err(JobError::Failed)?;
@@ -203,7 +208,7 @@ async fn import_files(run: &Run) -> Result<ImportResult, JobError> {
     Ok(loaded)
 }
 
-fn preview(loaded: ImportResult) -> Result<Value, JobError> {
+fn dry_run_output(loaded: ImportResult) -> Result<Value, JobError> {
     let mut files = loaded.listed;
     for (image, fields) in loaded.images {
         let file = Image::parse(&fields)?.file;
@@ -215,7 +220,7 @@ fn preview(loaded: ImportResult) -> Result<Value, JobError> {
 }
 
 /// Returns the name of an existing image that the new image duplicates.
-fn find_duplicate<'a>(
+fn find_duplicate_image<'a>(
     name: &str,
     image: &Image,
     stored: &'a Images,
@@ -244,30 +249,30 @@ fn find_duplicate<'a>(
 }
 
 async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
-    let loaded = run.memoize("loaded", import_files(&run)).await?;
-    if run.is_preview() {
-        return preview(loaded);
+    let loaded = run.memoize("loaded", import_and_replicate(&run)).await?;
+    if run.is_action_dry_run() {
+        return dry_run_output(loaded);
     }
     let ImportResult { images: found, mut refused, skipped, .. } = loaded;
-    run.acquire(Lock::write("firmware/images")).await?;
+    run.acquire_lock(Lock::write("firmware/images")).await?;
     let at = path(&["firmware", "images"]);
     run.revision_at(&at);
-    let stored = images(&run.state().config);
+    let stored = images_from_config(&run.state().config);
     let mut added = Images::new();
     let mut known = Vec::new();
     for (name, mut fields) in found {
         run.str_param("tag").into_iter().for_each(|tag| fields["tags"] = json!([tag]));
         let image = Image::parse(&fields)?;
-        if let Some(other) = find_duplicate(&name, &image, &stored, &added) {
+        if let Some(other) = find_duplicate_image(&name, &image, &stored, &added) {
             known.push(other.clone());
-        } else if let Err(error) =
-            check_name("name", &name).and(references::check_feature_level(&run.state(), &fields))
+        } else if let Err(error) = check_name("name", &name)
+            .and(lookups::check_image_fields_supported(&run.state(), &fields))
         {
             refused.insert(image.file.name, error.message);
         } else if stored.contains_key(&name) || added.contains_key(&name) {
             refused.insert(image.file.name, format!("another image has the name {name}"));
         } else {
-            run.set(&at.child(&name), fields)?;
+            run.set_config(&at.child(&name), fields)?;
             added.insert(name, image);
         }
     }

@@ -1,16 +1,16 @@
 //! `firmware_image_set`: changes an image's metadata.
 
-use super::{options, references};
-use crate::devices::params;
+use super::{lookups, update_options};
+use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::tree::merge_patch;
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_devices::firmware::image::{Image, STRING_FIELDS};
-use tiebeam_devices::firmware::metadata::normalise_lists;
+use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -26,7 +26,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the fields to change: {component, fits, version, order, tags, needs, …}",
             )
-            .strings_at(&STRING_FIELDS),
+            .with_strings_at(&STRING_FIELDS),
             Param::optional(
                 "force",
                 ParamType::Bool,
@@ -35,18 +35,22 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],
         locks: |_, _| vec![Lock::write("firmware/images")],
-        state_check: |state, _, params| merged_fields(state, params).map(drop),
-        ..options::MODIFY
+        state_check: |state, _, params| merge_image_fields(state, params).map(drop),
+        ..update_options::MODIFY
     },
     run: |run| Box::pin(firmware_image_set(run)),
 };
 
-fn merged_fields(state: &State, params: &Params) -> Result<Value, RpcError> {
-    let before = references::find_image(state, params)?;
-    let old = state.config.value(&path(&["firmware", "images", params::text(params, "image")]));
+fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError> {
+    let before = lookups::find_image(state, params)?;
+    let old = state.config.redacted_value(&path(&[
+        "firmware",
+        "images",
+        shared_params::str_param(params, "image"),
+    ]));
     let mut fields = merge_patch(old, &params["fields"]);
-    normalise_lists(&mut fields);
-    references::check_feature_level(state, &fields)?;
+    normalise_list_fields(&mut fields);
+    lookups::check_image_fields_supported(state, &fields)?;
     match Image::parse(&fields)?.file == before.file {
         true => Ok(fields),
         false => Err(RpcError::invalid("fields", "an image keeps its `file`; load another one")),
@@ -54,13 +58,13 @@ fn merged_fields(state: &State, params: &Params) -> Result<Value, RpcError> {
 }
 
 async fn firmware_image_set(run: Run) -> Result<Value, JobError> {
-    let name = params::text(run.params(), "image");
-    let fields = merged_fields(&run.state(), run.params())?;
+    let name = shared_params::str_param(run.params(), "image");
+    let fields = merge_image_fields(&run.state(), run.params())?;
     let at = path(&["firmware", "images", name]);
-    references::check_image_unused(&run, name)?;
-    if run.get(&at).is_some_and(|old| old["version"] != fields["version"]) {
-        references::check_snapshots(&run, name)?;
+    lookups::check_image_unused(&run, name)?;
+    if run.get_config(&at).is_some_and(|old| old["version"] != fields["version"]) {
+        lookups::check_unused_by_snapshots(&run, name)?;
     }
-    run.set(&at, fields)?;
+    run.set_config(&at, fields)?;
     Ok(Value::Null)
 }

@@ -1,16 +1,16 @@
 //! `firmware_queue_clear`: deletes the jobs of a BMC whose queue is stuck.
 
-use super::options::{self, ACT_PARAMS, DEVICE};
+use super::update_options::{self, ACT_PARAMS, DEVICE};
 use super::{firmware_flash, flash};
-use crate::devices::act::device_handle::{Delivery, DeviceHandle, EXTERNAL_POLICY};
-use crate::devices::act::preconditions::{check_hold, decline_if};
+use crate::devices::action::device_handle::{Delivery, DeviceHandle, EXTERNAL_POLICY};
+use crate::devices::action::preconditions::{check_device_not_held, decline_if};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::level;
-use tiebeam_devices::act::{DeviceRequest, UpdateRequest};
-use tiebeam_devices::firmware::update_task::TaskPhase;
-use tiebeam_devices::hold::Hold;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_devices::action_request::{DeviceRequest, UpdateRequest};
+use tiebeam_devices::device_hold::Hold;
+use tiebeam_devices::firmware::bmc_task::TaskPhase;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -30,22 +30,22 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"device": "web-04"}"#],
-        locks: firmware_flash::locks,
-        state_check: |state, _, params| options::resolve_device(state, params).map(drop),
-        since_level: level::MAKERS,
-        ..options::ACT
+        locks: firmware_flash::device_and_bmc_locks,
+        state_check: |state, _, params| update_options::resolve_device(state, params).map(drop),
+        since_level: feature_level::MAKERS,
+        ..update_options::ACT
     },
     run: |run| Box::pin(firmware_queue_clear(run)),
 };
 
 async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = options::resolve_device(&run.state(), run.params())?;
+    let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
     let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
     let force = run.bool_param("force", false);
-    let open = machine.memoize("open", open_jobs(&machine, force)).await?;
+    let open = machine.memoize("open", check_and_list_queue(&machine, force)).await?;
     let request = (DeviceRequest::Update(UpdateRequest::ClearQueue { force }), EXTERNAL_POLICY);
-    let answer = machine.send("clear", request, machine.sending_member()).await?;
-    let receipt = flash::parse_response(&answer);
+    let answer = machine.send_at_most_once("clear", request, machine.choose_sender_node()).await?;
+    let receipt = flash::parse_update_response(&answer);
     match (answer.sent, receipt.status) {
         (Delivery::Complete, _) => Ok(json!({"result": "cleared", "deleted": open})),
         (Delivery::NotSent, _) => Err(JobError::Failed(answer.message)),
@@ -55,7 +55,10 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
 }
 
 /// Checks the preconditions, and returns the paths of the BMC's unfinished update jobs.
-async fn open_jobs(machine: &DeviceHandle<'_>, force: bool) -> Result<Vec<String>, JobError> {
+async fn check_and_list_queue(
+    machine: &DeviceHandle<'_>,
+    force: bool,
+) -> Result<Vec<String>, JobError> {
     let has_reason =
         machine.current_job()?.record.reason.as_ref().is_some_and(|why| !why.trim().is_empty());
     decline_if((force && !has_reason).then(|| "`force` needs a reason".to_owned()))?;
@@ -63,20 +66,25 @@ async fn open_jobs(machine: &DeviceHandle<'_>, force: bool) -> Result<Vec<String
     // block this job.
     let state = machine.run.world().latest_state();
     if Hold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
-        decline_if(super::preconditions::hold_blocker(
+        decline_if(super::preconditions::hold_refusal_reason(
             &state,
             machine.name(),
             machine.run.caller(),
         ))?;
     } else {
-        check_hold(machine)?;
+        check_device_not_held(machine)?;
     }
-    let firmware = flash::first_poll(machine).await?.firmware;
+    let firmware = flash::poll_full_inventory(machine).await?.firmware;
     let unsupported = "its BMC has no job queue that Redfish can clear";
     decline_if((!firmware.can_clear_queue).then(|| unsupported.to_owned()))?;
     let running = firmware.tasks.iter().find(|task| task.phase == TaskPhase::Running && !force);
     decline_if(running.map(|task| {
         format!("the job {} runs ({}). `force` with a reason passes that", task.path, task.said)
     }))?;
-    Ok(firmware.tasks.into_iter().filter(|task| task.is_open()).map(|task| task.path).collect())
+    Ok(firmware
+        .tasks
+        .into_iter()
+        .filter(|task| task.is_unfinished())
+        .map(|task| task.path)
+        .collect())
 }

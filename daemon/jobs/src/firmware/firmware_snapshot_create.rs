@@ -1,19 +1,19 @@
 //! `firmware_snapshot_create`: records the installed versions.
 
-use super::{inventory, options, plan_format, references};
-use crate::devices::params::{self, DEVICES};
-use crate::error::check_range;
+use super::{inventory, lookups, plan_format, update_options};
+use crate::devices::shared_params::{self, DEVICES};
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_devices::device_config::check_name;
-use tiebeam_devices::firmware::image::images;
-use tiebeam_devices::firmware::selection::ImageSelector;
-use tiebeam_devices::firmware::version::is_not_installed;
+use tiebeam_devices::firmware::image::images_from_config;
+use tiebeam_devices::firmware::image_selection::ImageSelector;
+use tiebeam_devices::firmware::version_ordering::is_not_installed;
 use tiebeam_devices::hostlist;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::time::Time;
@@ -39,17 +39,20 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"name": "october", "devices": "all"}"#],
         locks: |_, params| {
-            vec![Lock::write(format!("firmware/snapshots/{}", params::text(params, "name")))]
+            vec![Lock::write(format!(
+                "firmware/snapshots/{}",
+                shared_params::str_param(params, "name")
+            ))]
         },
         precheck: |params| {
-            check_name("name", params::text(params, "name")).and(check_range(
+            check_name("name", shared_params::str_param(params, "name")).and(check_param_range(
                 params,
                 "expires_in_s",
                 1..=EXPIRY_S_MAX,
             ))
         },
-        state_check: params::check_devices,
-        ..options::ACT
+        state_check: shared_params::check_device_selectors,
+        ..update_options::ACT
     },
     run: |run| Box::pin(firmware_snapshot_create(run)),
 };
@@ -63,14 +66,14 @@ struct SnapshotRow<'a> {
 
 async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let name = params::text(run.params(), "name");
-    if references::snapshots(&state).contains_key(name) {
+    let name = shared_params::str_param(run.params(), "name");
+    if lookups::firmware_snapshots(&state).contains_key(name) {
         return Err(JobError::Conflict(format!("there is a snapshot {name}; take another name")));
     }
     let registry = DeviceRegistry::from_config(&state.config);
-    let images = images(&state.config);
-    let devices = params::selected_devices(&registry, run.params())?;
-    let statuses = inventory::poll_fleet(&run, &registry, &devices).await?;
+    let images = images_from_config(&state.config);
+    let devices = shared_params::selected_devices(&registry, run.params())?;
+    let statuses = inventory::poll_fleet_firmware(&run, &registry, &devices).await?;
     let mut all = Vec::new();
     let mut unread = Vec::new();
     for (device, status) in devices.iter().map(|device| device.target.name.as_str()).zip(&statuses)
@@ -95,7 +98,7 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     if all.is_empty() {
         return Err(JobError::failed("no version could be read; firmware_status says why"));
     }
-    let all = plan_format::fold_rows(all);
+    let all = plan_format::merge_identical_rows(all);
     let mut targets = BTreeMap::<_, Vec<_>>::new();
     all.iter().for_each(|row| {
         targets.entry(row["target"].as_str().unwrap_or_default()).or_default().push(row)
@@ -103,8 +106,11 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     let taken = run.clock().now();
     let expires = run.int_param("expires_in_s").map(|seconds| Time(taken.0 + seconds * 1_000_000));
     let snapshot = json!({"taken": taken, "expires": expires, "targets": targets});
-    run.set(&path(&["firmware", "snapshots", name]), plan_format::check_size(snapshot)?)?;
-    let unread = hostlist::fold(unread);
+    run.set_config(
+        &path(&["firmware", "snapshots", name]),
+        plan_format::check_output_size(snapshot)?,
+    )?;
+    let unread = hostlist::compress_names(unread);
     if !unread.is_empty() {
         run.warn(format!("the snapshot lacks {unread:.300}; firmware_status says why"));
     }

@@ -1,11 +1,11 @@
 //! `firmware_snapshot_delete`: deletes a firmware snapshot.
 
-use super::{firmware_snapshot_create, options, references};
-use crate::devices::params;
+use super::{firmware_snapshot_create, lookups, update_options};
+use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -15,14 +15,18 @@ pub(crate) static JOB: Job = Job {
         params: &[Param::mandatory("name", ParamType::Line, "the name of the snapshot")],
         examples: &[r#"{"name": "october"}"#],
         locks: |state, params| (firmware_snapshot_create::JOB.declaration.locks)(state, params),
-        state_check: |state, _, params| references::find_snapshot(state, params, "name").map(drop),
-        ..options::MODIFY
+        state_check: |state, _, params| lookups::find_snapshot(state, params, "name").map(drop),
+        ..update_options::MODIFY
     },
     run: |run| Box::pin(firmware_snapshot_delete(run)),
 };
 
 async fn firmware_snapshot_delete(run: Run) -> Result<Value, JobError> {
-    references::find_snapshot(&run.state(), run.params(), "name")?;
-    run.remove(&path(&["firmware", "snapshots", params::text(run.params(), "name")]))?;
+    lookups::find_snapshot(&run.state(), run.params(), "name")?;
+    run.remove_config(&path(&[
+        "firmware",
+        "snapshots",
+        shared_params::str_param(run.params(), "name"),
+    ]))?;
     Ok(Value::Null)
 }

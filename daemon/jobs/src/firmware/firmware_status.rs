@@ -1,16 +1,16 @@
 //! `firmware_status`: lists installed versions, and marks outdated ones.
 
 use super::inventory;
-use super::options::{self, TAG, TARGETS};
 use super::plan_format::{self, ANY_TARGET};
-use crate::devices::params::{self, DEVICES_OR_ALL};
-use crate::devices::rights;
+use super::update_options::{self, TAG, TARGETS};
+use crate::devices::access_rights;
+use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_core::declaration::Declaration;
-use tiebeam_devices::firmware::image::images;
-use tiebeam_devices::firmware::selection::{ImageSelector, SelectionOptions, VersionOrder};
+use tiebeam_core::job_declaration::Declaration;
+use tiebeam_devices::firmware::image::images_from_config;
+use tiebeam_devices::firmware::image_selection::{ImageSelector, SelectionOptions, VersionOrder};
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
@@ -22,10 +22,10 @@ pub(crate) static JOB: Job = Job {
             compared, why, devices}`. Machines with the same values share a row.",
         params: &[DEVICES_OR_ALL, TARGETS, TAG],
         examples: &[r#"{"devices": "group:web", "targets": ["BIOS"]}"#],
-        groups: rights::VIEWER_GROUPS,
-        state_check: params::check_devices,
-        scope: Some(rights::survey_scope),
-        ..options::ACT
+        groups: access_rights::VIEWER_GROUPS,
+        state_check: shared_params::check_device_selectors,
+        scope: Some(access_rights::read_only_permit_scope),
+        ..update_options::ACT
     },
     run: |run| Box::pin(firmware_status(run)),
 };
@@ -41,11 +41,11 @@ struct StatusRow<'a> {
 }
 
 async fn firmware_status(run: Run) -> Result<Value, JobError> {
-    let registry = rights::visible_registry(&run.state(), run.principal());
-    let devices = params::selected_devices(&registry, run.params())?;
-    let images = images(&run.state().config);
-    let statuses = inventory::poll_fleet(&run, &registry, &devices).await?;
-    let request = options::selection_options(run.params());
+    let registry = access_rights::visible_registry(&run.state(), run.principal());
+    let devices = shared_params::selected_devices(&registry, run.params())?;
+    let images = images_from_config(&run.state().config);
+    let statuses = inventory::poll_fleet_firmware(&run, &registry, &devices).await?;
+    let request = update_options::image_selection_options(run.params());
     let mut all = Vec::new();
     for (device, status) in devices.iter().zip(&statuses) {
         let name = device.target.name.as_str();
@@ -55,7 +55,7 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
             .and_then(|status| Ok((&status.system, status.selected_items(run.params())?)))
         {
             Ok((system, items)) => all.extend(items.into_iter().map(|item| {
-                (name, status_row(ImageSelector { images: &images, system, item }, &request))
+                (name, build_status_row(ImageSelector { images: &images, system, item }, &request))
             })),
             Err(why) => all.push((
                 name,
@@ -63,10 +63,10 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
             )),
         }
     }
-    plan_format::check_size(json!({"rows": plan_format::fold_rows(all)}))
+    plan_format::check_output_size(json!({"rows": plan_format::merge_identical_rows(all)}))
 }
 
-fn status_row<'a>(choice: ImageSelector<'a>, request: &SelectionOptions) -> StatusRow<'a> {
+fn build_status_row<'a>(choice: ImageSelector<'a>, request: &SelectionOptions) -> StatusRow<'a> {
     let row = StatusRow {
         target: &choice.item.target,
         runs: Some(&choice.item.version),
@@ -76,7 +76,7 @@ fn status_row<'a>(choice: ImageSelector<'a>, request: &SelectionOptions) -> Stat
         Ok(((name, image), why)) => StatusRow {
             image: Some(name),
             newest: Some(&image.version),
-            compared: Some(choice.compare(image)),
+            compared: Some(choice.compare_with_installed(image)),
             why,
             ..row
         },

@@ -1,22 +1,22 @@
 //! `firmware_update`: plans an update of many machines, or applies such a plan.
 
-use super::options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
+use super::lookups::{self, PLAN_KEY};
 use super::plan_format::UpdateReport;
-use super::references::{self, PLAN_KEY};
-use super::{plan, plan_format, preconditions, rollout};
-use crate::batch;
-use crate::devices::act::device_handle::{Delivery, DeviceHandle, RESTORE_POLICY};
-use crate::devices::params::{self, DEVICES_OR_ALL};
-use crate::devices::rights::{self, DeviceRights};
+use super::update_options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
+use super::{plan_format, preconditions, rollout, update_planner};
+use crate::devices::access_rights::{self, DeviceRights};
+use crate::devices::action::device_handle::{Delivery, DeviceHandle, RESTORE_POLICY};
+use crate::devices::shared_params::{self, DEVICES_OR_ALL};
+use crate::node_batches;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::act::{DAY_US, DeviceScope};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::lock::Lock;
-use tiebeam_devices::act::DeviceRequest;
+use tiebeam_core::device_action::{DAY_US, DeviceScope};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_devices::action_request::DeviceRequest;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::image::images;
+use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
             `{plan, summary, counts, rows, next}`. With `plan`, it applies exactly that \
             plan, with one child job per machine, and returns `{plan, summary, counts, rows, \
             held}`.",
-        params: &options::with_inherited::<20>(&[
+        params: &update_options::with_inherited_params::<20>(&[
             DEVICES_OR_ALL,
             Param::optional(
                 "snapshot",
@@ -51,11 +51,11 @@ pub(crate) static JOB: Job = Job {
             TAG,
             Param {
                 about: "how many machines to update at once: a number or \"10%\" (default: 1)",
-                ..batch::BATCH
+                ..node_batches::BATCH
             },
             Param {
                 about: "start no more machines after this many have failed (default: 1)",
-                ..batch::STOP_AFTER_FAILURES
+                ..node_batches::STOP_AFTER_FAILURES
             },
             Param::optional(
                 "tell",
@@ -75,24 +75,24 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
-            let takes_turn = applies_plan(params) && !params::flag(params, "beside");
+            let takes_turn = is_apply_call(params) && !shared_params::bool_param(params, "beside");
             Vec::from_iter(takes_turn.then(|| Lock::write("firmware/update")))
         },
-        precheck,
-        state_check,
-        scope: Some(scope),
+        precheck: check_param_combination,
+        state_check: check_params_against_state,
+        scope: Some(permit_scope),
         supports_dry_run: true,
         deadline_s: Some(WEEK_S),
-        ..options::ACT
+        ..update_options::ACT
     },
     run: |run| Box::pin(firmware_update(run)),
 };
 
-fn applies_plan(params: &Params) -> bool {
-    params.contains_key("plan") || params::flag(params, "unseen")
+fn is_apply_call(params: &Params) -> bool {
+    params.contains_key("plan") || shared_params::bool_param(params, "unseen")
 }
 
-fn precheck(params: &Params) -> Result<(), RpcError> {
+fn check_param_combination(params: &Params) -> Result<(), RpcError> {
     let has = |name: &str| params.contains_key(name);
     if !["devices", "snapshot", "plan"].into_iter().any(has) {
         return Err(RpcError::invalid("devices", "give `devices`, `snapshot` or `plan`"));
@@ -103,33 +103,39 @@ fn precheck(params: &Params) -> Result<(), RpcError> {
             false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
                 "the snapshot says that"
             }
-            true if !applies_plan(params) => "this call only plans; give this with `plan`",
+            true if !is_apply_call(params) => "this call only plans; give this with `plan`",
             _ => continue,
         };
         return Err(RpcError::invalid(name, why));
     }
-    batch::check_batch_params(params).and(options::check_inherited(params))
+    node_batches::check_batch_params(params).and(update_options::check_inherited_params(params))
 }
 
-fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
-    let registry = rights::visible_registry(state, caller);
-    if !params.contains_key("plan") && params::selected_devices(&registry, params)?.is_empty() {
+fn check_params_against_state(
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> Result<(), RpcError> {
+    let registry = access_rights::visible_registry(state, caller);
+    if !params.contains_key("plan")
+        && shared_params::selected_devices(&registry, params)?.is_empty()
+    {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
-    if params::flag(params, "any_device")
-        && !images(&state.config).contains_key(params::text(params, "to"))
+    if shared_params::bool_param(params, "any_device")
+        && !images_from_config(&state.config).contains_key(shared_params::str_param(params, "to"))
     {
         return Err(RpcError::invalid("any_device", "name an image in `to`"));
     }
     params
         .get("snapshot")
-        .map(|_| references::find_snapshot(state, params, "snapshot"))
+        .map(|_| lookups::find_snapshot(state, params, "snapshot"))
         .transpose()?;
     params
         .get("tell")
-        .map(|_| registry.action_program("tell", params::text(params, "tell")))
+        .map(|_| registry.find_action_program("tell", shared_params::str_param(params, "tell")))
         .transpose()?;
-    preconditions::required_checks(&registry, params).map(drop)
+    preconditions::parse_required_checks(&registry, params).map(drop)
 }
 
 fn has_no_admin_params(params: &Params) -> bool {
@@ -138,11 +144,11 @@ fn has_no_admin_params(params: &Params) -> bool {
 
 /// Returns the permits that may cover the call. State does not contain a plan's devices, and
 /// planning consumes no permit, so the job checks the permits again when it runs.
-fn scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
+fn permit_scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = DeviceRights::for_caller(state, caller, &registry);
     let is_covered = has_no_admin_params(params)
-        && params::selected_devices(&rights.filter_visible(registry), params).is_ok();
+        && shared_params::selected_devices(&rights.filter_visible(registry), params).is_ok();
     let permits = if is_covered {
         rights.covering_permits((JOB.declaration.name, ""), &[])
     } else {
@@ -152,17 +158,17 @@ fn scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
-    if !applies_plan(run.params()) || run.is_preview() {
+    if !is_apply_call(run.params()) || run.is_action_dry_run() {
         return Ok(json!(match run.str_param("plan") {
-            Some(id) => UpdateReport::from_rows(&load_plan(&run, id).await?.0.unfold_rows()),
-            None => plan::build_plan(&run).await?,
+            Some(id) => UpdateReport::from_rows(&load_plan(&run, id).await?.0.rows_by_device()),
+            None => update_planner::build_plan(&run).await?,
         }));
     }
     // Memoize the outcome. The `tell` program runs only once, so a rerun must not end differently.
     let ended = async {
         Ok(match apply_plan(&run).await {
             Ok(report) => (Outcome::Ok, report.summary.clone(), json!(report)),
-            Err(error) => (error.outcome(), error.to_string(), json!(error.output())),
+            Err(error) => (error.outcome(), error.to_string(), json!(error.partial_output())),
         })
     };
     let registry = DeviceRegistry::from_config(&run.state().config);
@@ -177,9 +183,10 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
         ];
         let words = words.map(|(key, word)| (key.to_owned(), word)).into();
         let step =
-            DeviceRequest::Program { program: registry.action_program("tell", name)?, words };
-        let answer =
-            master.send("tell", (step, RESTORE_POLICY), async { Ok(run.master()) }).await?;
+            DeviceRequest::Program { program: registry.find_action_program("tell", name)?, words };
+        let answer = master
+            .send_at_most_once("tell", (step, RESTORE_POLICY), async { Ok(run.master_node_id()) })
+            .await?;
         if answer.sent != Delivery::Complete {
             run.warn(format!("tell: {}", answer.message));
         }
@@ -193,20 +200,20 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
 
 async fn apply_plan(run: &Run) -> Result<UpdateReport, JobError> {
     let planned = async {
-        rollout::wait_for_orphans(run).await?;
+        rollout::wait_for_orphaned_jobs(run).await?;
         let (mut plan, mut params) = match run.str_param("plan") {
             Some(id) => load_plan(run, id).await?,
-            None => (plan::build_plan(run).await?, Params::new()),
+            None => (update_planner::build_plan(run).await?, Params::new()),
         };
         params.extend(run.params().clone());
-        let all = plan.unfold_rows();
+        let all = plan.rows_by_device();
         let ready = all.iter().filter(|(_, rows)| rows.iter().any(plan_format::PlanRow::is_ready));
         let permits = rollout::caller_permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
         if permits.is_some_and(|permits| permits.is_empty() || !has_no_admin_params(&params)) {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
         }
         let older = params.contains_key("snapshot").then(|| json!({"older": true}));
-        plan.params = Some(options::child_params(&params, older.unwrap_or_default()));
+        plan.params = Some(update_options::child_job_params(&params, older.unwrap_or_default()));
         Ok(plan)
     };
     rollout::run_rollout(run, &run.memoize(PLAN_KEY, planned).await?).await
@@ -216,8 +223,8 @@ async fn apply_plan(run: &Run) -> Result<UpdateReport, JobError> {
 /// parameters.
 async fn load_plan(run: &Run, id: &str) -> Result<(UpdateReport, Params), JobError> {
     let state = run.state();
-    let record = references::find_plan_record(run, id)
-        .filter(|plan| run.viewer().can_see(&plan.user, &plan.job));
+    let record = lookups::find_plan_record(run, id)
+        .filter(|plan| run.caller_as_viewer().can_see_job(&plan.user, &plan.job));
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
     let called = run.world().own_job().and_then(|job| job.record.stages.submitted);
     let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);
@@ -228,15 +235,15 @@ async fn load_plan(run: &Run, id: &str) -> Result<(UpdateReport, Params), JobErr
     }
     let mut plan: UpdateReport =
         serde_json::from_value(json!(record.result.result_output)).unwrap_or_default();
-    let mut all = plan.unfold_rows();
+    let mut all = plan.rows_by_device();
     for name in all.values().flatten().filter(|row| row.is_ready()).flat_map(|row| &row.image) {
-        let stored = state.config.at(&["firmware", "images", name]);
+        let stored = state.config.get_by_segments(&["firmware", "images", name]);
         if stored.is_none_or(|image| image.revision() > record.scheduling.base_revision) {
             return Err(JobError::Conflict(format!("{name} has changed or is gone; plan again")));
         }
     }
     let before = all.clone();
-    plan::check_files(run, &images(&state.config), &mut all).await?;
+    update_planner::check_image_files(run, &images_from_config(&state.config), &mut all).await?;
     if let Some((row, _)) =
         all.values().flatten().zip(before.values().flatten()).find(|(a, b)| a != b)
     {

@@ -3,9 +3,9 @@
 use crate::{JobError, Run};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
-use tiebeam_core::member::NodeState;
+use tiebeam_core::membership::NodeState;
 use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_requests::ImageRequest;
+use tiebeam_devices::firmware::image_store_protocol::ImageRequest;
 
 /// The error message when no node can serve images to BMCs.
 pub const NO_LISTENER: &str = "no node that is online has the setting images.listen";
@@ -13,7 +13,7 @@ pub const NO_LISTENER: &str = "no node that is online has the setting images.lis
 const ROUNDS: u32 = 10;
 
 /// Sends a request to a member's image store.
-pub async fn send_request<T: DeserializeOwned>(
+pub async fn send_image_store_request<T: DeserializeOwned>(
     run: &Run,
     node: u32,
     request: ImageRequest,
@@ -44,8 +44,9 @@ pub async fn ensure_replicated(
     let needed = state.voters().count().min(2);
     loop {
         let nodes = online_nodes(run);
-        let replicate =
-            |node: &u32| send_request::<bool>(run, *node, ImageRequest::Keep(file.clone()));
+        let replicate = |node: &u32| {
+            send_image_store_request::<bool>(run, *node, ImageRequest::Keep(file.clone()))
+        };
         let answers = join_all(nodes.iter().map(replicate)).await;
         run.ensure_not_stopped()?;
         let copies = answers.iter().flatten().count();

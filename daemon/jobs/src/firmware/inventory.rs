@@ -1,16 +1,16 @@
 //! Reads firmware inventories: of one machine during its update, and of a fleet for a table.
 
-use crate::devices::act::device_handle::DeviceHandle;
-use crate::devices::{params, survey};
+use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::Params;
-use tiebeam_devices::check::Check;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, TRIED_AGAIN};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::inventory::{FirmwareItem, Inventory, PollDepth};
-use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, Inventory, PollDepth};
+use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -31,12 +31,12 @@ impl FirmwareStatus {
         report.cells.remove(&Check::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
         let (system, firmware) = both
-            .ok_or_else(|| CheckFailureKind::Skipped.with_reason("it has no BMC with Redfish"))?;
+            .ok_or_else(|| CheckFailureKind::Skipped.into_failure("it has no BMC with Redfish"))?;
         Ok(FirmwareStatus { system, firmware })
     }
 
     /// Whether the BMC reports this power state.
-    pub fn has_power(&self, state: &str) -> bool {
+    pub fn has_power_state(&self, state: &str) -> bool {
         self.system.power.as_deref() == Some(state)
     }
 
@@ -52,29 +52,29 @@ impl FirmwareStatus {
     /// Returns the firmware items that the parameter `targets` selects, or the reason why there are
     /// none.
     pub fn selected_items(&self, params: &Params) -> Result<Vec<&FirmwareItem>, String> {
-        let wanted = params::strings(params, "targets");
+        let wanted = shared_params::string_list_param(params, "targets");
         let all = &self.firmware.items;
         let items = Vec::from_iter(
-            all.iter().filter(|item| wanted.is_empty() || item.is_named_by(&wanted)),
+            all.iter().filter(|item| wanted.is_empty() || item.matches_name_patterns(&wanted)),
         );
         match () {
             () if all.is_empty() => {
                 Err(self.firmware.obstacle.clone().unwrap_or("it lists no firmware".into()))
             }
-            () if items.is_empty() => Err(self.no_such_target()),
+            () if items.is_empty() => Err(self.unknown_target_message()),
             () => Ok(items),
         }
     }
 
     /// The error message for an unknown target.
-    pub fn no_such_target(&self) -> String {
+    pub fn unknown_target_message(&self) -> String {
         let known = Vec::from_iter(self.firmware.items.iter().map(|item| item.target.as_str()));
         format!("it has no such target, only {:.400}", known.join(", "))
     }
 }
 
 /// Whether retrying is pointless. A retry would also risk sending a password to the wrong host.
-pub fn is_permanent(failure: &CheckFailure) -> bool {
+pub fn is_permanent_failure(failure: &CheckFailure) -> bool {
     match failure.fault {
         // A BMC that restarts closes its port.
         CheckFailureKind::Refused => {
@@ -85,15 +85,17 @@ pub fn is_permanent(failure: &CheckFailure) -> bool {
 }
 
 /// Polls the firmware status of one machine.
-pub async fn poll_machine(
+pub async fn poll_firmware_status(
     machine: &DeviceHandle<'_>,
     depth: PollDepth,
 ) -> Result<Result<FirmwareStatus, CheckFailure>, JobError> {
-    Ok(FirmwareStatus::from_report(machine.poll(SurveyKind::Firmware(depth), &[Check::Bmc]).await?))
+    Ok(FirmwareStatus::from_report(
+        machine.probe_once(SurveyKind::Firmware(depth), &[Check::Bmc]).await?,
+    ))
 }
 
 /// Reads the full inventory of each device. The results are in the order of `devices`.
-pub async fn poll_fleet(
+pub async fn poll_fleet_firmware(
     run: &Run,
     registry: &DeviceRegistry,
     devices: &[Device],
@@ -105,9 +107,9 @@ pub async fn poll_fleet(
     for batch in devices.chunks(BATCH_SIZE) {
         let done = statuses.len();
         let count = devices.len();
-        run.progress(done, count, &format!("{done} of {count} BMCs read"));
+        run.report_progress(done, count, &format!("{done} of {count} BMCs read"));
         let mut found =
-            survey::probe_devices(run, registry, batch, &base, &|_| vec![Check::Bmc]).await;
+            probe_requests::probe_devices(run, registry, batch, &base, &|_| vec![Check::Bmc]).await;
         run.ensure_not_stopped()?;
         let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         statuses.extend(findings.map(|finding| {
@@ -121,7 +123,7 @@ pub async fn poll_fleet(
         }
     }
     for (text, names) in warnings.into_iter().take(WARNINGS_MAX) {
-        run.warn(format!("{:.300}: {text}", fold(names)));
+        run.warn(format!("{:.300}: {text}", compress_names(names)));
     }
     Ok(statuses)
 }

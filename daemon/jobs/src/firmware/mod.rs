@@ -1,17 +1,17 @@
 //! The jobs on firmware.
 //!
-//! `firmware_update` builds a `plan` from the `inventory` and the `preconditions`, and `rollout`
-//! applies it. Each machine gets a `firmware_full_update`, which enters `maintenance` and runs one
+//! `firmware_update` builds a `update_planner` from the `inventory` and the `preconditions`, and `rollout`
+//! applies it. Each machine gets a `firmware_full_update`, which enters `evacuation` and runs one
 //! `firmware_flash` for each target. The module `flash` implements the steps of a flash. Only
 //! `device_return` returns a machine to service.
 //!
 //! The keys of recorded values, commands and child jobs are persisted, so they must not change.
 
-mod blades;
 mod catalog_selection;
 pub mod device_claim;
 pub mod device_repin;
 pub mod device_return;
+mod evacuation;
 pub mod firmware_flash;
 pub mod firmware_full_update;
 pub mod firmware_image_delete;
@@ -25,15 +25,15 @@ pub mod firmware_update;
 mod flash;
 mod image_replicas;
 mod inventory;
-mod maintenance;
-mod options;
-mod plan;
+mod lookups;
 mod plan_format;
 mod poll_timer;
 mod preconditions;
-mod references;
 mod rollout;
-mod row_result;
+mod shared_bmc;
+mod target_result;
+mod update_options;
+mod update_planner;
 pub mod vcenter_remove;
 pub mod vcenter_set;
 pub mod vcenter_sync;

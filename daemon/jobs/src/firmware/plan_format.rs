@@ -2,12 +2,12 @@
 //! reads a plan from the history, so the fields must stay compatible.
 
 use crate::JobError;
-use crate::firmware::row_result::RowResult;
+use crate::firmware::target_result::RowResult;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::Params;
-use tiebeam_core::tree::merge_patch;
+use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::firmware::image::Component;
 use tiebeam_devices::hostlist;
 
@@ -58,18 +58,19 @@ impl PlanRow {
 }
 
 /// Merges identical rows, and lists their devices as a host list in the field `devices`.
-pub fn fold_rows<'a, T: Ord + Serialize>(
+pub fn merge_identical_rows<'a, T: Ord + Serialize>(
     rows: impl IntoIterator<Item = (&'a str, T)>,
 ) -> Vec<Value> {
     let mut alike: BTreeMap<T, Vec<&str>> = BTreeMap::new();
     rows.into_iter().for_each(|(device, row)| alike.entry(row).or_default().push(device));
-    let with_devices =
-        |(row, names)| merge_patch(Some(json!({"devices": hostlist::fold(names)})), &json!(row));
+    let with_devices = |(row, names)| {
+        merge_patch(Some(json!({"devices": hostlist::compress_names(names)})), &json!(row))
+    };
     alike.into_iter().map(with_devices).collect()
 }
 
 /// The devices of a folded row.
-pub fn devices_of(row: &Value) -> Vec<String> {
+pub fn row_device_names(row: &Value) -> Vec<String> {
     hostlist::expand(row["devices"].as_str().unwrap_or_default()).unwrap_or_default()
 }
 
@@ -81,7 +82,7 @@ pub struct UpdateReport {
     pub summary: String,
     /// The number of rows with each result.
     pub counts: BTreeMap<String, usize>,
-    /// The rows, as [`fold_rows`] returns them.
+    /// The rows, as [`merge_identical_rows`] returns them.
     pub rows: Vec<Value>,
     /// The id of the job that made the plan.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -113,16 +114,16 @@ impl UpdateReport {
         UpdateReport {
             summary: summary.join(", "),
             counts,
-            rows: fold_rows(each),
+            rows: merge_identical_rows(each),
             ..UpdateReport::default()
         }
     }
 
     /// Expands the folded rows into rows for each device.
-    pub fn unfold_rows(&self) -> PlanRows {
+    pub fn rows_by_device(&self) -> PlanRows {
         let mut rows = PlanRows::new();
         for folded in &self.rows {
-            for device in devices_of(folded) {
+            for device in row_device_names(folded) {
                 rows.entry(device).or_default().extend(PlanRow::deserialize(folded));
             }
         }
@@ -131,7 +132,7 @@ impl UpdateReport {
 }
 
 /// Returns the value, or an error if it is too large for a history record.
-pub fn check_size<T: Serialize>(value: T) -> Result<T, JobError> {
+pub fn check_output_size<T: Serialize>(value: T) -> Result<T, JobError> {
     let why = "the rows have more than 256 KB; take the devices in groups, or name `targets`";
     if json!(value).to_string().len() > BYTES_MAX { Err(JobError::failed(why)) } else { Ok(value) }
 }

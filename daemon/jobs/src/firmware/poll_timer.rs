@@ -1,7 +1,7 @@
 //! Timeouts that are counted in a machine's poll intervals.
 
 use crate::JobError;
-use crate::devices::act::device_handle::DeviceHandle;
+use crate::devices::action::device_handle::DeviceHandle;
 
 /// A timer that is not persisted. A new master restarts it, which only lengthens the wait. Hard
 /// deadlines are recorded instead.
@@ -14,15 +14,15 @@ pub struct PollTimer<'a> {
 impl<'a> PollTimer<'a> {
     /// Starts the timer.
     pub fn new(machine: &'a DeviceHandle<'a>) -> PollTimer<'a> {
-        PollTimer { machine, since_us: machine.run.clock().clock_us() }
+        PollTimer { machine, since_us: machine.run.clock().cluster_time_us() }
     }
 
     fn elapsed_ms(self) -> u64 {
-        self.machine.run.clock().clock_us().saturating_sub(self.since_us) / 1000
+        self.machine.run.clock().cluster_time_us().saturating_sub(self.since_us) / 1000
     }
 
     /// Whether `polls` poll intervals have passed.
-    pub fn polls_elapsed(self, polls: u32) -> bool {
+    pub fn has_lasted_polls(self, polls: u32) -> bool {
         self.elapsed_ms() >= u64::from(polls) * self.machine.device.entry.poll_interval_ms()
     }
 
@@ -32,10 +32,10 @@ impl<'a> PollTimer<'a> {
     }
 
     /// Reports progress and sleeps. The sleep grows with the elapsed time, up to one poll interval.
-    pub async fn pause(self, percent: u8, text: &str) -> Result<(), JobError> {
+    pub async fn report_and_sleep(self, percent: u8, text: &str) -> Result<(), JobError> {
         let world = self.machine.run.world();
         let interval_ms = self.machine.device.entry.poll_interval_ms();
-        world.progress(percent, text);
+        world.report_progress(percent, text);
         world.clock().sleep((self.elapsed_ms() / 10).max(2000).min(interval_ms)).await;
         self.machine.ensure_not_stopped()
     }

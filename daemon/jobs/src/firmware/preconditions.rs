@@ -2,40 +2,41 @@
 //! each image.
 
 use super::inventory::FirmwareStatus;
-use crate::devices::act::device_handle::DeviceHandle;
-use crate::devices::{params, survey};
+use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::declaration::Params;
+use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::write_outcome::UNRESPONSIVE_POLLS;
-use tiebeam_devices::hold::Hold;
+use tiebeam_devices::device_hold::Hold;
+use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
 use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::table::StatusQuery;
+use tiebeam_devices::status_table::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The reason why this BMC cannot currently accept an image.
-pub fn bmc_blocker(polled: &FirmwareStatus, params: &Params) -> Option<String> {
+pub fn bmc_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option<String> {
     polled
         .firmware
         .obstacle
         .clone()
-        .or(polled.firmware.blocking_task())
-        .or(health_blocker(polled, params))
+        .or(polled.firmware.describe_blocking_task())
+        .or(health_refusal_reason(polled, params))
 }
 
 /// The hardware fault that forbids an update or a restart.
-pub fn health_blocker(polled: &FirmwareStatus, params: &Params) -> Option<String> {
-    let defect = polled.firmware.defect.as_ref().filter(|_| !params::flag(params, "unhealthy"));
+pub fn health_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option<String> {
+    let defect =
+        polled.firmware.defect.as_ref().filter(|_| !shared_params::bool_param(params, "unhealthy"));
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
 }
 
 /// Describes the hold that blocks this user's update. The hold of a finished job does not block it,
 /// because the update takes that hold over.
-pub fn hold_blocker(state: &State, device: &str, user: &str) -> Option<String> {
+pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<String> {
     let hold = Hold::for_device(&state.config, device)?;
     let is_live =
         hold.job.as_ref().and_then(|job| state.live_job(job)).is_some_and(|job| !job.has_ended());
@@ -46,37 +47,38 @@ pub fn hold_blocker(state: &State, device: &str, user: &str) -> Option<String> {
 /// Whether a flash on the device recently ended as indeterminate and may still be running. Polling
 /// cannot detect a write without a task, or a shutdown that has just begun. The window is one poll
 /// shorter than the wait in `device_return`, so that this wait outlasts it.
-pub fn may_still_flash(machine: &DeviceHandle<'_>, device: &str) -> bool {
+pub fn may_still_be_flashing(machine: &DeviceHandle<'_>, device: &str) -> bool {
     let world = machine.run.world();
     let lasts_us =
         u64::from(UNRESPONSIVE_POLLS - 1) * machine.device.entry.poll_interval_ms() * 1000;
-    world.latest_state().acts_on(device).last().is_some_and(|act| {
+    world.latest_state().past_device_actions(device).last().is_some_and(|act| {
         act.aim.verb == "firmware"
             && act.outcome == Outcome::Indeterminate
-            && world.clock().clock_us() < act.ended_us + lasts_us
+            && world.clock().cluster_time_us() < act.ended_us + lasts_us
     })
 }
 
 /// Blocks further blades while their shared BMC may still be writing. The reason names no other
 /// blade.
-pub fn shared_bmc_blocker(machine: &DeviceHandle<'_>) -> Option<String> {
+pub fn shared_bmc_refusal_reason(machine: &DeviceHandle<'_>) -> Option<String> {
     let state = machine.run.world().latest_state();
     let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
     let is_behind_own = |name: &str| {
-        let device = DeviceRegistry::for_device(&state.config, name).device(name);
+        let device = DeviceRegistry::for_device(&state.config, name).resolve_device(name);
         device.is_ok_and(|device| device.target.bmc.as_ref().map(|bmc| &bmc.address) == own)
     };
     let is_unsure =
-        state.acts.keys().any(|name| may_still_flash(machine, name) && is_behind_own(name));
+        state.acts.keys().any(|name| may_still_be_flashing(machine, name) && is_behind_own(name));
     is_unsure.then(|| "an update on its BMC has just ended unknown, and may go on".to_owned())
 }
 
 /// Parses the parameter `require` into a query of device checks.
-pub fn required_checks(
+pub fn parse_required_checks(
     registry: &DeviceRegistry,
     params: &Params,
 ) -> Result<Option<StatusQuery>, RpcError> {
-    let checks = Some(params::strings(params, "require")).filter(|checks| !checks.is_empty());
+    let checks = Some(shared_params::string_list_param(params, "require"))
+        .filter(|checks| !checks.is_empty());
     let query = checks.map(|checks| StatusQuery::parse(registry, &checks, &Value::Null));
     query.transpose().map_err(|error| error.field("require"))
 }
@@ -87,10 +89,18 @@ pub async fn unmet_requirements(
     registry: &DeviceRegistry,
     devices: &[Device],
 ) -> Result<BTreeMap<String, String>, JobError> {
-    let Some(query) = required_checks(registry, run.params())? else { return Ok(BTreeMap::new()) };
+    let Some(query) = parse_required_checks(registry, run.params())? else {
+        return Ok(BTreeMap::new());
+    };
     let base =
         DeviceSurvey { timeout_s: SurveyKind::Checks.timeout_s(), ..DeviceSurvey::default() };
-    let probes = survey::table_reports(run, registry, (&query, devices), &base, BTreeMap::new());
+    let probes = probe_requests::collect_status_reports(
+        run,
+        registry,
+        (&query, devices),
+        &base,
+        BTreeMap::new(),
+    );
     let table = query.build_table(devices, Box::pin(probes).await, |_, _| {});
     let unmet = table["rows"].as_array().into_iter().flatten().filter_map(|row| {
         let counted = ["jobs", "users"].into_iter().find(|key| row[key].as_u64() > Some(0));
@@ -102,7 +112,7 @@ pub async fn unmet_requirements(
 }
 
 /// Declines one machine that does not meet `require`.
-pub async fn check_required(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub async fn check_requirements_met(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let unmet =
         unmet_requirements(machine.run, machine.registry, std::slice::from_ref(machine.device))
             .await?;

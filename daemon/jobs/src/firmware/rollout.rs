@@ -1,24 +1,24 @@
 //! Applies a plan: one child job for each machine, in a sliding window, with cluster members last.
 
-use super::blades;
-use super::options::{self, ACT_PARAMS, WEEK_S};
 use super::plan_format::{self, PlanRow, PlanRows, UpdateReport};
-use crate::batch::BatchPolicy;
-use crate::devices::act::device_handle::DeviceHandle;
-use crate::devices::act::drain;
-use crate::devices::act::fleet::{CONCURRENCY_MAX, order_devices};
-use crate::devices::rights::DeviceRights;
-use crate::firmware::row_result::RowResult;
-use crate::world::{ChildJob, ChildOptions};
+use super::shared_bmc;
+use super::update_options::{self, ACT_PARAMS, WEEK_S};
+use crate::devices::access_rights::DeviceRights;
+use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::action::multi_device::{CONCURRENCY_MAX, partition_cluster_nodes_last};
+use crate::devices::action::slurm_drain;
+use crate::firmware::target_result::RowResult;
+use crate::node_batches::BatchPolicy;
+use crate::world_traits::{ChildJob, ChildOptions};
 use crate::{JobError, Run};
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::Params;
+use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::hold::Hold;
+use tiebeam_devices::device_hold::Hold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -63,7 +63,8 @@ type MachineResults = BTreeMap<String, MachineResult>;
 
 /// The caller's permits for an update of all these devices; `None` if the caller needs none.
 pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
-    let state = Some(run.world().latest_state()).filter(|state| !state.is_issuer(run.caller()))?;
+    let state =
+        Some(run.world().latest_state()).filter(|state| !state.is_permit_issuer(run.caller()))?;
     let rights = DeviceRights::for_caller(
         &state,
         run.principal(),
@@ -73,17 +74,19 @@ pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
 }
 
 /// Waits for child jobs that are still running after their parent update was cancelled.
-pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
+pub async fn wait_for_orphaned_jobs(run: &Run) -> Result<(), JobError> {
     while !run.bool_param("beside", false) {
         let state = run.world().latest_state();
         let live = state.running.iter().map(|job| &state.jobs[job]);
-        let orphans =
-            live.filter(|job| job.record.name.starts_with("firmware_") && state.is_orphan(job));
+        let orphans = live.filter(|job| {
+            job.record.name.starts_with("firmware_") && state.is_orphaned_child_job(job)
+        });
         let ids = Vec::from_iter(orphans.map(|job| job.record.job.to_string()).take(NAMED_MAX));
         if ids.is_empty() {
             break;
         }
-        run.world().progress(0, &format!("waits for {} of an earlier update", ids.join(", ")));
+        run.world()
+            .report_progress(0, &format!("waits for {} of an earlier update", ids.join(", ")));
         run.clock().sleep(4 * TICK_MS).await;
         run.ensure_not_stopped()?;
     }
@@ -93,23 +96,23 @@ pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
 /// Applies the recorded plan.
 pub async fn run_rollout(run: &Run, plan: &UpdateReport) -> Result<UpdateReport, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let rows = plan.unfold_rows();
+    let rows = plan.rows_by_device();
     let known = registry
         .devices
         .keys()
-        .filter_map(|name| Some((name.clone(), registry.device(name).ok()?)));
+        .filter_map(|name| Some((name.clone(), registry.resolve_device(name).ok()?)));
     let devices = BTreeMap::from_iter(known);
     let order = async {
         let ready = rows.iter().filter(|(_, rows)| rows.iter().any(PlanRow::is_ready));
         let ready = ready.filter_map(|(name, _)| devices.get(name).cloned()).collect();
         let names = |some: Vec<Device>| Vec::from_iter(some.into_iter().map(|one| one.target.name));
-        Ok(<[_; 2]>::from(order_devices(run, &ACT_PARAMS, ready)).map(names))
+        Ok(<[_; 2]>::from(partition_cluster_nodes_last(run, &ACT_PARAMS, ready)).map(names))
     };
     let [others, members] = run.memoize("order", order).await?;
     let params = plan.params.clone().unwrap_or_default();
     let count = others.len() + members.len();
-    let carriers = blades::bmc_updaters(&devices, &rows);
-    let term = run.term();
+    let carriers = shared_bmc::bmc_updater_by_blade(&devices, &rows);
+    let term = run.raft_term();
     let rollout = Rollout {
         run,
         rows,
@@ -126,7 +129,7 @@ pub async fn run_rollout(run: &Run, plan: &UpdateReport) -> Result<UpdateReport,
     let mut outcomes = MachineResults::new();
     rollout.update_machines(&others, at_once, &mut outcomes).await?;
     rollout.update_machines(&members, 1, &mut outcomes).await?;
-    rollout.build_result(plan, &outcomes)
+    rollout.build_update_report(plan, &outcomes)
 }
 
 impl Rollout<'_> {
@@ -139,7 +142,7 @@ impl Rollout<'_> {
         let world = self.run.world();
         let failures_max = self.run.int_param("stop_after_failures").unwrap_or(1);
         let is_recorded =
-            |what: &str, name: &str| world.recorded(&format!("{what} {name}")).is_some();
+            |what: &str, name: &str| world.recorded_value(&format!("{what} {name}")).is_some();
         let mut live = FuturesUnordered::new();
         let mut new = Vec::new();
         // Children that an earlier master started come first, so that their failures count at once.
@@ -156,7 +159,7 @@ impl Rollout<'_> {
                 && (failures as i64) < failures_max
                 && self.run.stop_reason().is_none()
                 && let Some(at) =
-                    new.iter().rposition(|name| !self.waits_for_bmc(name, names, outcomes))
+                    new.iter().rposition(|name| !self.must_wait_for_bmc(name, names, outcomes))
             {
                 let name = new.remove(at);
                 match self.bmc_failure_result(name, outcomes) {
@@ -178,7 +181,7 @@ impl Rollout<'_> {
     }
 
     /// Whether a blade must wait until another machine in `group` has updated their shared BMC.
-    fn waits_for_bmc(&self, name: &str, group: &[String], outcomes: &MachineResults) -> bool {
+    fn must_wait_for_bmc(&self, name: &str, group: &[String], outcomes: &MachineResults) -> bool {
         self.bmc_updaters
             .get(name)
             .is_some_and(|other| !outcomes.contains_key(other) && group.contains(other))
@@ -191,7 +194,7 @@ impl Rollout<'_> {
         let is_updated = |row: &PlanRow| {
             RowResult::from_output(&targets[&row.target]).is_some_and(RowResult::is_up_to_date)
         };
-        (!self.rows[other].iter().filter(|row| blades::updates_shared_bmc(row)).all(is_updated))
+        (!self.rows[other].iter().filter(|row| shared_bmc::updates_shared_bmc(row)).all(is_updated))
             .then(|| MachineResult {
                 outcome: Some(Outcome::Declined),
                 why: Some("the update of its BMC did not end well".to_owned()),
@@ -200,8 +203,8 @@ impl Rollout<'_> {
     }
 
     /// Fails if the raft term has changed, because the new master continues the job.
-    fn check_term(&self) -> Result<(), JobError> {
-        if self.run.term() != self.term {
+    fn check_term_unchanged(&self) -> Result<(), JobError> {
+        if self.run.raft_term() != self.term {
             return Err(JobError::Indeterminate("another master goes on with the job".to_owned()));
         }
         Ok(())
@@ -212,15 +215,16 @@ impl Rollout<'_> {
         let state = self.run.world().latest_state();
         let mut texts = vec![format!("{done} of {} machines done", self.count)];
         texts.extend((failures > 0).then(|| format!("{failures} failed")));
-        for child in state.live_children(&self.run.job_id()).take(NAMED_MAX) {
-            let deepest = state.live_children(&child.record.job).next().unwrap_or(child);
-            texts.extend(world.history().progress_of(&deepest.record.job));
+        for child in state.live_child_jobs(&self.run.job_id()).take(NAMED_MAX) {
+            let deepest = state.live_child_jobs(&child.record.job).next().unwrap_or(child);
+            texts.extend(world.history().job_progress_text(&deepest.record.job));
         }
-        self.check_term().map(|()| self.run.progress(done, self.count, &texts.join("; ")))
+        self.check_term_unchanged()
+            .map(|()| self.run.report_progress(done, self.count, &texts.join("; ")))
     }
 
-    fn child_job(&self, name: &String) -> ChildJob {
-        let bmc = |name: &String| blades::bmc_address(&self.devices, name);
+    fn build_child_job(&self, name: &String) -> ChildJob {
+        let bmc = |name: &String| shared_bmc::bmc_address(&self.devices, name);
         let shares_bmc =
             |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
         let rows = Vec::from_iter(self.rows[name].iter().filter(|row| row.is_ready()));
@@ -236,7 +240,7 @@ impl Rollout<'_> {
         }
         ChildJob {
             job: CHILD_JOB,
-            params: options::child_params(
+            params: update_options::child_job_params(
                 &self.params,
                 json!({"device": name, "rows": rows, "neighbours": neighbours}),
             ),
@@ -250,15 +254,15 @@ impl Rollout<'_> {
     /// held is known.
     async fn update_machine(&self, name: &String) -> Result<(String, MachineResult), JobError> {
         let end = async {
-            self.run.world().record(&format!("begun {name}"), Value::Null).await?;
-            let was_drained = self.was_drained(name).await?;
-            let end = match self.run.world().run_child(self.child_job(name)).await {
+            self.run.world().record_value(&format!("begun {name}"), Value::Null).await?;
+            let was_drained = self.was_drained_externally(name).await?;
+            let end = match self.run.world().run_child(self.build_child_job(name)).await {
                 Ok(record) => MachineResult {
                     outcome: record.outcome,
                     why: record.result.result_desc.clone(),
                     targets: json!(record.result.result_output),
-                    held: match self.wait_for_return(name, &record.job).await? {
-                        None if !was_drained => self.foreign_drain(name).await,
+                    held: match self.wait_for_device_return(name, &record.job).await? {
+                        None if !was_drained => self.external_drain_reason(name).await,
                         held => held,
                     },
                 },
@@ -268,39 +272,46 @@ impl Rollout<'_> {
                     ..MachineResult::default()
                 },
             };
-            self.check_term()?;
+            self.check_term_unchanged()?;
             Ok(end)
         };
         Ok((name.clone(), self.run.memoize(&format!("end {name}"), end).await?))
     }
 
     /// Slurm's status of a machine, if it has one.
-    async fn slurm_node(&self, name: &str) -> Option<drain::SlurmNode> {
+    async fn query_slurm_node(&self, name: &str) -> Option<slurm_drain::SlurmNode> {
         let machine =
             DeviceHandle::new(self.run, self.registry, &ACT_PARAMS, self.devices.get(name)?);
-        drain::slurm_state(&machine, 0).await.ok()
+        slurm_drain::query_slurm_status(&machine, 0).await.ok()
     }
 
     /// Slurm's reason for draining a machine, unless a job of this cluster drained it.
-    async fn foreign_drain(&self, name: &str) -> Option<String> {
-        Some(format!("Slurm keeps it drained: {}", self.slurm_node(name).await?.foreign_reason?))
+    async fn external_drain_reason(&self, name: &str) -> Option<String> {
+        Some(format!(
+            "Slurm keeps it drained: {}",
+            self.query_slurm_node(name).await?.foreign_reason?
+        ))
     }
 
     /// Whether the machine may have been drained externally before its update began.
-    async fn was_drained(&self, name: &str) -> Result<bool, JobError> {
+    async fn was_drained_externally(&self, name: &str) -> Result<bool, JobError> {
         if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
             return Ok(false);
         }
         let query = async {
             Ok(self
-                .slurm_node(name)
+                .query_slurm_node(name)
                 .await
                 .is_none_or(|slurm_node| slurm_node.foreign_reason.is_some()))
         };
         self.run.memoize(&format!("drained {name}"), query).await
     }
 
-    async fn wait_for_return(&self, name: &str, job: &str) -> Result<Option<String>, JobError> {
+    async fn wait_for_device_return(
+        &self,
+        name: &str,
+        job: &str,
+    ) -> Result<Option<String>, JobError> {
         let world = self.run.world();
         while Hold::for_device(&world.latest_state().config, name)
             .is_some_and(|hold| hold.job.as_deref() == Some(job))
@@ -311,12 +322,12 @@ impl Rollout<'_> {
                 return Ok(Some(why));
             }
             world.clock().sleep(TICK_MS).await;
-            self.check_term()?;
+            self.check_term_unchanged()?;
         }
         Ok(None)
     }
 
-    fn build_result(
+    fn build_update_report(
         mut self,
         plan: &UpdateReport,
         outcomes: &MachineResults,

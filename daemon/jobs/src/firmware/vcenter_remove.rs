@@ -1,12 +1,12 @@
 //! `vcenter_remove`: unregisters a vCenter.
 
-use super::options;
-use crate::devices::params;
+use super::update_options;
 use crate::devices::registry_edit::{self, EditSummary};
+use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
@@ -18,22 +18,27 @@ pub(crate) static JOB: Job = Job {
         params: &[Param::mandatory("name", ParamType::Line, "the name of the vCenter")],
         examples: &[r#"{"name": "vc1"}"#],
         locks: registry_edit::DECLARATION.locks,
-        state_check: |state, _, params| registry_edit::check_edit(state, params, remove),
-        ..options::MODIFY
+        state_check: |state, _, params| {
+            registry_edit::check_edit(state, params, remove_vcenter_entry)
+        },
+        ..update_options::MODIFY
     },
     run: |run| Box::pin(vcenter_remove(run)),
 };
 
-fn remove(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
-    let name = params::text(params, "name");
-    registry.vcenter_device("name", name)?;
+fn remove_vcenter_entry(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<EditSummary, RpcError> {
+    let name = shared_params::str_param(params, "name");
+    registry.vcenter_as_device("name", name)?;
     registry.vcenters.remove(name);
-    registry_edit::check_unused(registry)?;
+    registry_edit::check_no_dangling_references(registry)?;
     Ok(EditSummary::from_names([name]))
 }
 
 async fn vcenter_remove(run: Run) -> Result<Value, JobError> {
-    registry_edit::plan_edit(&run, remove)?;
-    run.remove(&path(&["vcenters", params::text(run.params(), "name")]))?;
+    registry_edit::plan_edit(&run, remove_vcenter_entry)?;
+    run.remove_config(&path(&["vcenters", shared_params::str_param(run.params(), "name")]))?;
     Ok(Value::Null)
 }

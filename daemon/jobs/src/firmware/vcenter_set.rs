@@ -1,12 +1,12 @@
 //! `vcenter_set`: registers a vCenter.
 
-use super::options;
-use crate::devices::params;
+use super::update_options;
 use crate::devices::registry_edit::{self, EditSummary};
+use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
@@ -36,14 +36,17 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"name": "vc1", "address": "vc1.example", "credential": "vc"}"#],
         locks: registry_edit::DECLARATION.locks,
-        state_check: |state, _, params| registry_edit::check_edit(state, params, set),
-        ..options::MODIFY
+        state_check: |state, _, params| registry_edit::check_edit(state, params, set_vcenter_entry),
+        ..update_options::MODIFY
     },
     run: |run| Box::pin(vcenter_set(run)),
 };
 
-fn set(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
-    let name = params::text(params, "name");
+fn set_vcenter_entry(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<EditSummary, RpcError> {
+    let name = shared_params::str_param(params, "name");
     let text = |key: &str| Some(params.get(key)?.as_str()?.to_owned());
     check_name("name", name)?;
     let vcenter = registry.vcenters.entry(name.to_owned()).or_default();
@@ -54,10 +57,10 @@ fn set(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, Rp
 }
 
 async fn vcenter_set(run: Run) -> Result<Value, JobError> {
-    let name = params::text(run.params(), "name");
-    let (registry, _) = registry_edit::plan_edit(&run, set)?;
+    let name = shared_params::str_param(run.params(), "name");
+    let (registry, _) = registry_edit::plan_edit(&run, set_vcenter_entry)?;
     let at = path(&["vcenters", name]);
     run.revision_at(&at);
-    run.set(&at, json!(registry.vcenters.get(name)))?;
+    run.set_config(&at, json!(registry.vcenters.get(name)))?;
     Ok(Value::Null)
 }

@@ -2,14 +2,14 @@
 //!
 //! Like `device_trust`, the job holds no lock. It is rerun if an entry that it writes has changed.
 
-use super::options;
-use crate::devices::summary::ResultSummary;
-use crate::devices::{params, registry_edit, survey};
+use super::update_options;
+use crate::devices::result_summary::ResultSummary;
+use crate::devices::{probe_requests, registry_edit, shared_params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path::path;
-use tiebeam_devices::check::Check;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::device_config::{Device, MachineIdentity};
 use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -29,55 +29,61 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"vcenter": "vc1"}"#],
         state_check: |state, _, params| {
             DeviceRegistry::from_config(&state.config)
-                .vcenter_device("vcenter", params::text(params, "vcenter"))
+                .vcenter_as_device("vcenter", shared_params::str_param(params, "vcenter"))
                 .map(drop)
         },
-        ..options::ACT
+        ..update_options::ACT
     },
     run: |run| Box::pin(vcenter_sync(run)),
 };
 
 async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let name = params::text(run.params(), "vcenter");
-    let vcenter = [registry.vcenter_device("vcenter", name)?];
+    let name = shared_params::str_param(run.params(), "vcenter");
+    let vcenter = [registry.vcenter_as_device("vcenter", name)?];
     let question = SurveyKind::Hosts(None);
     let base =
         DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
     let mut found =
-        survey::probe_devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc]).await;
+        probe_requests::probe_devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc])
+            .await;
     let found = found.remove(name).unwrap_or_default();
     found.failures().next().map_or(Ok(()), |failure| Err(JobError::Failed(failure.to_string())))?;
     let at = path(&["vcenters", name]);
     run.revision_at(&at);
-    run.set(&at.child("pin"), json!(found.pins.bmc))?;
-    let devices = params::selected_devices(&registry, &Params::new())?;
+    run.set_config(&at.child("pin"), json!(found.pins.bmc))?;
+    let devices = shared_params::selected_devices(&registry, &Params::new())?;
     let mut tally = ResultSummary::default();
     let matches =
         Vec::from_iter(found.hosts.iter().map(|host| matching_devices(&devices, &host.is)));
     for (host, own) in found.hosts.iter().zip(&matches) {
         match own[..] {
-            [] => tally.add("unknown", &host.name),
+            [] => tally.add_device("unknown", &host.name),
             [device] if matches.iter().filter(|other| *other == own).count() == 1 => {
                 let at = path(&["devices", device]);
                 let link = json!(format!("{name}/{}", host.name));
                 if registry.devices[device]["host"] == link {
-                    tally.add("kept", device);
-                } else if registry_edit::breaks_job_hold(&run.state(), device, "host", &link) {
+                    tally.add_device("kept", device);
+                } else if registry_edit::conflicts_with_job_hold(
+                    &run.state(),
+                    device,
+                    "host",
+                    &link,
+                ) {
                     run.warn(format!(
                         "{device} is {link}, but keeps its link while a job holds it"
                     ));
-                    tally.add("kept", device);
+                    tally.add_device("kept", device);
                 } else {
                     run.revision_at(&at);
-                    run.set(&at.child("host"), link)?;
-                    tally.add("linked", device);
+                    run.set_config(&at.child("host"), link)?;
+                    tally.add_device("linked", device);
                 }
             }
-            _ => tally.add("ambiguous", &host.name),
+            _ => tally.add_device("ambiguous", &host.name),
         }
     }
-    Ok(tally.output())
+    Ok(tally.to_job_output())
 }
 
 fn matching_devices<'a>(devices: &'a [Device], host: &MachineIdentity) -> Vec<&'a str> {

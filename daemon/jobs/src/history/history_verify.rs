@@ -2,7 +2,7 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, ExecutionMode};
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {

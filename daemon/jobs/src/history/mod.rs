@@ -1,13 +1,13 @@
 //! Jobs about the history.
 
+mod config_path_timeline;
 pub mod history_verify;
-mod job_report;
-mod live_jobs;
-mod node_report;
-mod path_report;
-mod period;
+mod job_timeline;
+mod live_job_summary;
+mod node_timeline;
+mod period_scan;
 pub mod reader;
-mod request;
-mod subject;
-mod user_report;
+mod timeline_request;
+mod timeline_subject;
+mod user_timeline;
 pub mod what_happened;

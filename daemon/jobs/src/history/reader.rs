@@ -5,7 +5,7 @@ use crate::JobError;
 use serde_json::Value;
 use std::ops::ControlFlow;
 use tiebeam_core::Path;
-use tiebeam_core::account::JobViewer;
+use tiebeam_core::account_identity::JobViewer;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
@@ -83,7 +83,7 @@ pub enum ScanCoverage {
 
 impl ScanCoverage {
     /// A sentence that tells the user which records were not scanned.
-    pub fn caveat(self) -> Option<String> {
+    pub fn incompleteness_warning(self) -> Option<String> {
         match self {
             ScanCoverage::Complete => None,
             ScanCoverage::Limit { time, .. } => Some(format!(
@@ -104,19 +104,19 @@ impl ScanCoverage {
 /// Scans the history of this node. The calls block.
 pub trait HistoryReader {
     /// The records of a period, in the reverse order of the chain.
-    fn records(
+    fn scan_records(
         &self,
         query: &RecordQuery,
         visit: RecordVisitor<'_>,
     ) -> Result<ScanCoverage, JobError>;
 
     /// The records of changes, the highest revision first.
-    fn changes(
+    fn scan_config_changes(
         &self,
         query: &ChangeQuery,
         visit: RecordVisitor<'_>,
     ) -> Result<ScanCoverage, JobError>;
 
     /// The events that report a step of the master's clock, with their indexes, newest first.
-    fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError>;
+    fn clock_step_events(&self) -> Result<&[(u64, Seen)], JobError>;
 }

@@ -1,16 +1,16 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
-use super::period::{PeriodScan, RowInclusion};
-use super::request::{TimelineReport, TimelineRequest};
-use super::subject::HistorySubject;
-use super::{job_report, live_jobs, node_report, path_report, user_report};
-use crate::error::{check_range, invalid};
+use super::period_scan::{PeriodScan, RowInclusion};
+use super::timeline_request::{TimelineReport, TimelineRequest};
+use super::timeline_subject::HistorySubject;
+use super::{config_path_timeline, job_timeline, live_job_summary, node_timeline, user_timeline};
+use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError};
 use serde_json::{Value, json};
-use tiebeam_core::act::PastAct;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path::PATH_BYTES_MAX;
-use tiebeam_core::{State, level};
+use tiebeam_core::config_path::PATH_BYTES_MAX;
+use tiebeam_core::device_action::PastAct;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers;
@@ -57,30 +57,30 @@ pub(crate) static JOB: Job = Job {
         groups: &[],
         everyone: true,
         examples: &["{}", r#"{"about": "app/web", "since": "2026-12-01T00:00:00Z"}"#],
-        precheck: check,
-        since_level: level::RECORDED,
+        precheck: check_params,
+        since_level: feature_level::RECORDED,
         ..Declaration::READ
     },
     run: |run| run.read_history(|run, history| what_happened(&TimelineRequest::new(run, history))),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     for name in ["since", "until"] {
         let text = params.get(name).and_then(Value::as_str);
         if text.is_some_and(|text| Time::parse(text).is_none()) {
-            let error = invalid(name, format!("`{name}` must be an RFC 3339 time"));
+            let error = invalid_param(name, format!("`{name}` must be an RFC 3339 time"));
             return Err(error.hint("for example 2026-12-23T04:00:00Z"));
         }
     }
     let time = |name: &str| params.get(name).and_then(Value::as_str).and_then(Time::parse);
     if time("since").zip(time("until")).is_some_and(|(since, until)| since > until) {
-        return Err(invalid("since", "`since` is later than `until`").hint("swap the two"));
+        return Err(invalid_param("since", "`since` is later than `until`").hint("swap the two"));
     }
     let about = params.get("about").and_then(Value::as_str).unwrap_or_default();
     if about.len() > PATH_BYTES_MAX + "path:".len() {
-        return Err(invalid("about", format!("`about` has {PATH_BYTES_MAX} bytes at most")));
+        return Err(invalid_param("about", format!("`about` has {PATH_BYTES_MAX} bytes at most")));
     }
-    check_range(params, "limit", 1..=1000)
+    check_param_range(params, "limit", 1..=1000)
 }
 
 fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
@@ -91,14 +91,16 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
         )));
     }
     let about = HistorySubject::from_params(question)?;
-    let live = live_jobs::describe_live_jobs(question, &about);
+    let live = live_job_summary::describe_live_jobs(question, &about);
     let mut answer = match &about {
-        HistorySubject::Everything => explain_cluster(question, !live.is_empty())?,
-        HistorySubject::Device(device) => explain_device(question, device, !live.is_empty())?,
-        HistorySubject::Node(node) => node_report::explain_node(question, *node)?,
-        HistorySubject::User(user) => user_report::explain_user(question, user)?,
-        HistorySubject::Path(path) => path_report::explain_path(question, path)?,
-        HistorySubject::Job(id) => job_report::explain_job(question, id)?,
+        HistorySubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
+        HistorySubject::Device(device) => {
+            build_device_timeline(question, device, !live.is_empty())?
+        }
+        HistorySubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
+        HistorySubject::User(user) => user_timeline::build_user_timeline(question, user)?,
+        HistorySubject::Path(path) => config_path_timeline::build_path_timeline(question, path)?,
+        HistorySubject::Job(id) => job_timeline::build_job_timeline(question, id)?,
     };
     let is_partial = !question.viewer.sees_all && !matches!(about, HistorySubject::Job(_));
     if is_partial {
@@ -110,7 +112,7 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
     let live_comes_first = matches!(about, HistorySubject::Device(_)) && !is_partial;
     let at = if live_comes_first { 0 } else { answer.sentences.len() };
     answer.sentences.splice(at..at, live);
-    answer.sentences.extend(answer.coverage.caveat());
+    answer.sentences.extend(answer.coverage.incompleteness_warning());
 
     let surplus = answer.rows.len().saturating_sub(question.limit);
     answer.rows.drain(..surplus);
@@ -127,12 +129,12 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
     }))
 }
 
-fn explain_cluster(
+fn build_cluster_timeline(
     question: &TimelineRequest<'_>,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
     let PeriodScan { placed, mut answer } =
-        PeriodScan::read(question, question.start_time(), question.until, |_| {
+        PeriodScan::scan_history(question, question.start_time(), question.until, |_| {
             RowInclusion::Counted
         })?;
     answer.sentences = answers::incidents(&placed, &question.names);
@@ -140,22 +142,27 @@ fn explain_cluster(
     Ok(answer)
 }
 
-fn explain_device(
+fn build_device_timeline(
     question: &TimelineRequest<'_>,
     device: &str,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
-    let period = PeriodScan::read(question, question.start_time(), question.until, |seen| {
-        RowInclusion::counted_if(seen.is_about_device(device))
-    })?;
+    let period =
+        PeriodScan::scan_history(question, question.start_time(), question.until, |seen| {
+            RowInclusion::counted_if(seen.is_about_device(device))
+        })?;
     let mut answer = period.answer;
-    answer.sentences =
-        vec![describe_last_act(&question.state, device), answer.summary_sentence(has_live_jobs)];
+    answer.sentences = vec![
+        describe_last_device_action(&question.state, device),
+        answer.summary_sentence(has_live_jobs),
+    ];
     Ok(answer)
 }
 
-fn describe_last_act(state: &State, device: &str) -> String {
-    let Some(PastAct { job, user, aim, outcome, time, .. }) = state.acts_on(device).last() else {
+fn describe_last_device_action(state: &State, device: &str) -> String {
+    let Some(PastAct { job, user, aim, outcome, time, .. }) =
+        state.past_device_actions(device).last()
+    else {
         return format!("No action on {device} is known.");
     };
     format!(

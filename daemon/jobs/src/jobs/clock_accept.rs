@@ -2,8 +2,8 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::Declaration;
-use tiebeam_core::proposal::Write;
+use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::raft_proposal::Write;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -27,11 +27,11 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn clock_accept(run: Run) -> Result<Value, JobError> {
-    let (node, _) = run.cluster().master();
-    let Some(off_us) = run.clock().clock_off_us() else {
+    let (node, _) = run.cluster().master_and_term();
+    let Some(off_us) = run.clock().suspect_offset_us() else {
         let text = format!("the wall clock of the master, node {node}, is not suspect");
         return Err(JobError::Failed(text));
     };
-    run.write(Write::ClockAccept { node, off_us });
+    run.add_state_write(Write::ClockAccept { node, off_us });
     Ok(json!({"node": node, "off_s": off_us / 1_000_000}))
 }

@@ -1,11 +1,11 @@
 //! `job_retention`: sets the size of the history.
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::settings::Setting;
+use tiebeam_core::general_settings::Setting;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_proto::RpcError;
 
 /// Maps each parameter to its setting in the section `history`.
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"keep_days": 30, "keep_count": 500000}"#, r#"{}"#],
         locks: |_, _| vec![Lock::write("settings/history")],
-        precheck: check,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(job_retention(run)),
@@ -49,16 +49,20 @@ fn requested_settings(params: &Params) -> Result<Vec<(&'static Setting, Value)>,
     let mut wanted = Vec::new();
     for (name, key) in SETTINGS {
         let Some(value) = params.get(name) else { continue };
-        let setting = Setting::find("history", key).map_err(|e| invalid(name, e.to_string()))?;
-        if setting.check(value).is_err() {
-            return Err(invalid(name, format!("`{name}` must be {}", setting.allowed_values())));
+        let setting =
+            Setting::find("history", key).map_err(|e| invalid_param(name, e.to_string()))?;
+        if setting.validate_value(value).is_err() {
+            return Err(invalid_param(
+                name,
+                format!("`{name}` must be {}", setting.allowed_values()),
+            ));
         }
         wanted.push((setting, value.clone()));
     }
     Ok(wanted)
 }
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     requested_settings(params).map(drop)
 }
 
@@ -66,7 +70,7 @@ async fn job_retention(run: Run) -> Result<Value, JobError> {
     for (setting, value) in
         requested_settings(run.params()).map_err(|e| JobError::failed(e.message))?
     {
-        run.set(&setting.path(), value)?;
+        run.set_config(&setting.config_path(), value)?;
     }
     let config = run.config();
     let shown = SETTINGS.iter().filter_map(|(name, key)| {

@@ -3,7 +3,7 @@
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::Declaration;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {

@@ -1,10 +1,10 @@
 //! `lock_release`: releases locks that a job left in doubt.
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::proposal::Write;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::raft_proposal::Write;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
         precheck: |params| {
             let reason = params.get("reason").and_then(Value::as_str).unwrap_or_default();
             if reason.trim().is_empty() {
-                return Err(invalid("reason", "`reason` must say why"));
+                return Err(invalid_param("reason", "`reason` must say why"));
             }
             Ok(())
         },
@@ -50,6 +50,6 @@ async fn lock_release(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Failed(text));
     };
     let locks: Vec<String> = doubt.locks.iter().map(ToString::to_string).collect();
-    run.write(Write::LockRelease { job: job.to_owned() });
+    run.add_state_write(Write::LockRelease { job: job.to_owned() });
     Ok(json!({"job": job, "locks": locks}))
 }

@@ -1,13 +1,13 @@
 //! `command_run`: runs a program on nodes.
 
-use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
-use crate::error::{check_range, invalid};
+use crate::error::{check_param_range, invalid_param};
+use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::level;
+use tiebeam_core::feature_level;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;
 
@@ -48,14 +48,14 @@ pub(crate) static JOB: Job = Job {
                 ParamType::TextDict,
                 "variables to add to a clean environment, with string values",
             )
-            .secret(Secrecy::Secret),
+            .with_secrecy(Secrecy::Secret),
             Param::optional(
                 "env_public",
                 ParamType::Lines,
                 "the names of variables in env whose values are not secret",
             ),
             Param::optional("stdin", ParamType::Text, "the standard input of the program")
-                .secret(Secrecy::Secret),
+                .with_secrecy(Secrecy::Secret),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
@@ -66,8 +66,8 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Int,
                 "how many bytes of output to keep per node, or 0 to keep none",
             ),
-            batch::BATCH,
-            batch::STOP_AFTER_FAILURES,
+            node_batches::BATCH,
+            node_batches::STOP_AFTER_FAILURES,
             Param::optional(
                 "leave",
                 ParamType::Bool,
@@ -79,29 +79,29 @@ pub(crate) static JOB: Job = Job {
             r#"{"argv": ["/usr/bin/systemctl", "is-system-running"], "nodes": ["rack=a", 13],
                 "batch": "20%", "stop_after_failures": 1, "timeout_s": 30}"#,
         ],
-        precheck: check,
+        precheck: check_params,
         ..Declaration::ACT
     },
     run: |run| Box::pin(command_run(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     let program = params.get("argv").and_then(|argv| argv.get(0)?.as_str()).unwrap_or_default();
     if !program.starts_with('/') {
-        let error = invalid("argv", "`argv` must begin with a program's full path");
+        let error = invalid_param("argv", "`argv` must begin with a program's full path");
         return Err(error.hint("for example [\"/usr/bin/uptime\"]"));
     }
     if params.get("cwd").and_then(Value::as_str).is_some_and(|cwd| !cwd.starts_with('/')) {
-        return Err(invalid("cwd", "`cwd` must be a full path"));
+        return Err(invalid_param("cwd", "`cwd` must be a full path"));
     }
     let env = params.get("env").and_then(Value::as_object);
     if env.is_some_and(|env| !env.keys().all(|name| is_allowed_env_name(name))) {
         let text = "a variable's name must have letters, digits and _ only, and not be LD_…";
-        return Err(invalid("env", text).hint("LD_… would run other code than exec.allow"));
+        return Err(invalid_param("env", text).hint("LD_… would run other code than exec.allow"));
     }
-    check_range(params, "timeout_s", 1..=86_400)?;
-    check_range(params, "output_bytes_max", 0..=1 << 30)?;
-    batch::check_batch_params(params)
+    check_param_range(params, "timeout_s", 1..=86_400)?;
+    check_param_range(params, "output_bytes_max", 0..=1 << 30)?;
+    node_batches::check_batch_params(params)
 }
 
 fn is_allowed_env_name(name: &str) -> bool {
@@ -113,7 +113,7 @@ fn is_allowed_env_name(name: &str) -> bool {
 
 async fn command_run(run: Run) -> Result<Value, JobError> {
     let leave = run.bool_param("leave", false);
-    if leave && run.state().feature_level < level::PER_NODE {
+    if leave && run.state().feature_level < feature_level::PER_NODE {
         let text = "`leave` is possible once every node has this version: see cluster_info";
         return Err(JobError::Declined(text.to_owned()));
     }
@@ -142,7 +142,7 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         let request = CommandRequest { key: format!("run-n{node}"), node, ..request.clone() };
         let run = run.clone();
         Box::pin(async move {
-            let ended = run.command(request).await;
+            let ended = run.run_command(request).await;
             if let Ok(CommandRecord { result, evidence: Some(remark), .. }) = &ended
                 && result == "ok"
             {

@@ -1,12 +1,12 @@
 //! `debug_collect`: collects a support archive.
 
-use crate::error::{check_range, invalid};
+use crate::error::{check_param_range, invalid_param};
 use crate::node_selector;
 use crate::nodes::journalctl;
-use crate::world::DebugRequest;
+use crate::world_traits::DebugRequest;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -44,26 +44,26 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{}"#, r#"{"nodes": [11], "start_date": "2026-11-20 06:00:00"}"#],
         deadline_s: Some(1800),
         always_recorded: true,
-        precheck: check,
+        precheck: check_params,
         ..Declaration::ACT
     },
     run: |run| Box::pin(debug_collect(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     for name in ["start_date", "end_date"] {
         let text = params.get(name).and_then(Value::as_str);
         if text.is_some_and(|text| journalctl::parse_timestamp(text).is_none()) {
-            let error = invalid(name, format!("`{name}` must be a time"));
+            let error = invalid_param(name, format!("`{name}` must be a time"));
             return Err(error.hint("for example 2026-11-20T06:00:00Z or 2026-11-20 06:00:00"));
         }
     }
-    journalctl::check_span(params, "start_date", "end_date")?;
-    check_range(params, "timeout", 1..=600)
+    journalctl::check_time_range(params, "start_date", "end_date")?;
+    check_param_range(params, "timeout", 1..=600)
 }
 
 async fn debug_collect(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::find_nodes(&run, "nodes")?;
+    let nodes = node_selector::nodes_from_param(&run, "nodes")?;
     let time = |name: &str| {
         let seconds = run.str_param(name).and_then(journalctl::parse_timestamp)?;
         seconds.checked_mul(1_000_000).map(Time)
@@ -85,7 +85,7 @@ async fn debug_collect(run: Run) -> Result<Value, JobError> {
         .collect();
     let output = json!({
         "file": found.file,
-        "node": run.master(),
+        "node": run.master_node_id(),
         "bytes": found.bytes,
         "nodes": results,
     });

@@ -5,10 +5,10 @@
 //! 254 `--lines` with `--since` otherwise returns the oldest lines.
 
 use crate::Run;
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::nodes::systemctl;
 use serde_json::Value;
-use tiebeam_core::declaration::Params;
+use tiebeam_core::job_declaration::Params;
 use tiebeam_proto::{RpcError, time::Time};
 
 /// Maximum number of lines collected from one node. The record stores only the first and the last
@@ -27,11 +27,11 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
 }
 
 /// Rejects a period whose end `to` is before its start `from`.
-pub(crate) fn check_span(params: &Params, from: &str, to: &str) -> Result<(), RpcError> {
+pub(crate) fn check_time_range(params: &Params, from: &str, to: &str) -> Result<(), RpcError> {
     let time = |name: &str| params.get(name).and_then(Value::as_str).and_then(parse_timestamp);
     match (time(from), time(to)) {
         (Some(begin), Some(end)) if end < begin => {
-            Err(invalid(to, format!("`{to}` must not be before `{from}`")))
+            Err(invalid_param(to, format!("`{to}` must not be before `{from}`")))
         }
         _ => Ok(()),
     }
@@ -39,7 +39,7 @@ pub(crate) fn check_span(params: &Params, from: &str, to: &str) -> Result<(), Rp
 
 /// Parses a duration such as `90`, `15m` or `1w 2d 3h 4m 5s` into seconds. The maximum is ten
 /// years.
-pub(crate) fn parse_interval(text: &str) -> Option<u64> {
+pub(crate) fn parse_duration_s(text: &str) -> Option<u64> {
     let mut sum = 0_u64;
     for word in text.split_whitespace() {
         let digits = word.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -69,7 +69,7 @@ pub(crate) fn parse_priority(text: &str) -> Option<&'static str> {
 }
 
 /// Whether a string is a valid syslog identifier.
-pub(crate) fn is_identifier(text: &str) -> bool {
+pub(crate) fn is_syslog_identifier(text: &str) -> bool {
     (1..=64).contains(&text.len())
         && text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.@:/-".contains(c))
@@ -78,7 +78,7 @@ pub(crate) fn is_identifier(text: &str) -> bool {
 /// Builds the `journalctl` command line.
 pub(crate) fn build_argv(run: &Run) -> Vec<String> {
     let time = |name: &str| run.str_param(name).and_then(parse_timestamp);
-    let back = run.str_param("default_interval").and_then(parse_interval).unwrap_or(INTERVAL_S);
+    let back = run.str_param("default_interval").and_then(parse_duration_s).unwrap_or(INTERVAL_S);
     let since = match (time("start_time"), time("stop_time")) {
         (Some(start), _) => format!("@{start}"),
         (None, Some(stop)) => format!("@{}", stop.saturating_sub_unsigned(back)),
@@ -106,7 +106,7 @@ const NO_JOURNAL: &str = "No journal files were found.";
 
 /// Parses journalctl's output into lines, oldest first. Returns `None` if there is no journal. If
 /// the output was truncated, partial lines are dropped.
-pub(crate) fn parse_lines(output: &str) -> Option<Vec<&str>> {
+pub(crate) fn parse_journal_output(output: &str) -> Option<Vec<&str>> {
     if output.lines().any(|line| line == NO_JOURNAL) {
         return None;
     }
@@ -121,11 +121,11 @@ pub(crate) fn parse_lines(output: &str) -> Option<Vec<&str>> {
             }
             cut = true;
         } else if cut {
-            cut = !begins_entry(line);
+            cut = !starts_journal_entry(line);
             if !cut {
                 entries.push(vec![line]);
             }
-        } else if begins_entry(line) {
+        } else if starts_journal_entry(line) {
             entries.push(vec![line]);
         } else if let (Some(last), false) = (entries.last_mut(), is_journal_notice(line)) {
             last.push(line);
@@ -147,7 +147,7 @@ fn is_journal_notice(line: &str) -> bool {
 
 /// Whether the line starts an entry. An entry starts with a timestamp, and its continuation lines
 /// are indented.
-fn begins_entry(line: &str) -> bool {
+fn starts_journal_entry(line: &str) -> bool {
     let date = line.get(..11).unwrap_or_default();
     date.bytes().enumerate().all(|(at, byte)| match at {
         4 | 7 => byte == b'-',
@@ -166,12 +166,12 @@ mod tests {
         let (a, b, c, d) = (one("a"), one("b"), one("c"), one("d"));
         let more = "                       more of c";
         let newest_first = format!("{d}\n{c}\n{more}\n-- Boot 1 --\n{b}\n{a}\n");
-        assert_eq!(parse_lines(&newest_first), Some(vec![&*a, &b, &c, more, &d]));
+        assert_eq!(parse_journal_output(&newest_first), Some(vec![&*a, &b, &c, more, &d]));
         let cut =
             format!("{d}\n{}\n[4711 bytes not shown]\nalf of it\n more\n{b}\n{a}\n", &c[..30]);
-        assert_eq!(parse_lines(&cut), Some(vec![&*a, &b, &d]));
-        assert_eq!(parse_lines("-- No entries --\n"), Some(Vec::new()));
-        assert_eq!(parse_lines("No journal files were found.\n-- No entries --\n"), None);
+        assert_eq!(parse_journal_output(&cut), Some(vec![&*a, &b, &d]));
+        assert_eq!(parse_journal_output("-- No entries --\n"), Some(Vec::new()));
+        assert_eq!(parse_journal_output("No journal files were found.\n-- No entries --\n"), None);
     }
 
     #[test]
@@ -181,12 +181,16 @@ mod tests {
         for bad in ["yesterday", "-1h", "1970-01-02", "1970-01-02 00:00:00Z --x", ""] {
             assert_eq!(parse_timestamp(bad), None, "{bad}");
         }
-        assert_eq!(parse_interval("90"), Some(90));
-        assert_eq!(parse_interval("1w 2d 3h 4m 5s"), Some(788_645));
+        assert_eq!(parse_duration_s("90"), Some(90));
+        assert_eq!(parse_duration_s("1w 2d 3h 4m 5s"), Some(788_645));
         for bad in ["", "0", "-5", "5x", "h", "1h;", "99999999999999999999", "9999999w"] {
-            assert_eq!(parse_interval(bad), None, "{bad}");
+            assert_eq!(parse_duration_s(bad), None, "{bad}");
         }
         assert_eq!((parse_priority("WARN"), parse_priority("9")), (Some("warning"), None));
-        assert!(is_identifier("sshd") && !is_identifier("-x") && !is_identifier(""));
+        assert!(
+            is_syslog_identifier("sshd")
+                && !is_syslog_identifier("-x")
+                && !is_syslog_identifier("")
+        );
     }
 }

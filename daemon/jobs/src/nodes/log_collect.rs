@@ -1,15 +1,15 @@
 //! `log_collect`: collects the journal entries of services from nodes.
 
-use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
-use crate::error::{check_range, invalid};
+use crate::error::{check_param_range, invalid_param};
+use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::nodes::journalctl::{
-    self, is_identifier, parse_interval, parse_priority, parse_timestamp,
+    self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
 };
 use crate::nodes::systemctl;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -59,8 +59,8 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Int,
                 "the time limit per node in seconds, 1 to 3600 (default: 60)",
             ),
-            batch::BATCH,
-            batch::STOP_AFTER_FAILURES,
+            node_batches::BATCH,
+            node_batches::STOP_AFTER_FAILURES,
         ],
         examples: &[
             r#"{"services": ["sshd"], "default_interval": "15m"}"#,
@@ -70,63 +70,65 @@ pub(crate) static JOB: Job = Job {
         ],
         deadline_s: Some(3700),
         always_recorded: true,
-        precheck: check,
+        precheck: check_params,
         ..Declaration::READ
     },
     run: |run| Box::pin(log_collect(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     let services = params.get("services").and_then(Value::as_array);
     let services = services.into_iter().flatten().filter_map(Value::as_str);
     let units: Option<Vec<String>> = services.map(systemctl::parse_unit_name).collect();
     if units.is_none_or(|units| units.is_empty() || units.len() > 64) {
-        return Err(invalid("services", "`services` must be 1 to 64 names of units"));
+        return Err(invalid_param("services", "`services` must be 1 to 64 names of units"));
     }
     let is_invalid = |name: &str, fits: &dyn Fn(&str) -> bool| {
         params.get(name).and_then(Value::as_str).is_some_and(|text| !fits(text))
     };
     for name in ["start_time", "stop_time"] {
         if is_invalid(name, &|text| parse_timestamp(text).is_some()) {
-            let error = invalid(name, format!("`{name}` must be a time"));
+            let error = invalid_param(name, format!("`{name}` must be a time"));
             return Err(error.hint("2026-11-20 04:05:06 (UTC) or 2026-11-20T04:05:06+01:00"));
         }
     }
-    journalctl::check_span(params, "start_time", "stop_time")?;
-    if is_invalid("default_interval", &|text| parse_interval(text).is_some()) {
-        let error = invalid("default_interval", "`default_interval` must be a length of time");
+    journalctl::check_time_range(params, "start_time", "stop_time")?;
+    if is_invalid("default_interval", &|text| parse_duration_s(text).is_some()) {
+        let error =
+            invalid_param("default_interval", "`default_interval` must be a length of time");
         return Err(error.hint("seconds, or for example 1d 12h"));
     }
     if is_invalid("error_level", &|text| parse_priority(text).is_some()) {
-        let error = invalid("error_level", "`error_level` must be the name of a severity");
+        let error = invalid_param("error_level", "`error_level` must be the name of a severity");
         return Err(error.hint("ERR, WARN, NOTICE or INFO"));
     }
-    if is_invalid("identifier", &is_identifier) {
+    if is_invalid("identifier", &is_syslog_identifier) {
         let text = "`identifier` must be a syslog identifier: letters, digits, _.@:/-";
-        return Err(invalid("identifier", text));
+        return Err(invalid_param("identifier", text));
     }
     if params.contains_key("tag") {
         // In ConfD, `tag` names a cursor that the server stores. Giving it another meaning here
         // would return empty lists to ConfD's clients.
-        let error = invalid("tag", "`tag`, to go on behind the last call, is not in this version");
+        let error =
+            invalid_param("tag", "`tag`, to go on behind the last call, is not in this version");
         return Err(error.hint("give the last call's end as `start_time`"));
     }
-    check_range(params, "timeout_s", 1..=3600)?;
-    batch::check_batch_params(params)
+    check_param_range(params, "timeout_s", 1..=3600)?;
+    node_batches::check_batch_params(params)
 }
 
 async fn log_collect(run: Run) -> Result<Value, JobError> {
     let nodes = node_selector::select_active_nodes(&run, "nodes")?;
     let argv = journalctl::build_argv(&run);
     let each = |node: u32| {
-        let request = systemctl::command_request(&run, format!("log-n{node}"), node, &[]);
-        let command = run.command(CommandRequest { argv: argv.clone(), ..request });
+        let request = systemctl::builtin_command_request(&run, format!("log-n{node}"), node, &[]);
+        let command = run.run_command(CommandRequest { argv: argv.clone(), ..request });
         let run = run.clone();
         Box::pin(async move {
             let gathered = command.await;
             let end = NodeResult::from_result(&gathered);
             let Some(record) = gathered.ok().filter(|r| r.result == "ok") else { return end };
-            let Some(lines) = journalctl::parse_lines(&record.output) else {
+            let Some(lines) = journalctl::parse_journal_output(&record.output) else {
                 return end.into_failure("it keeps no journal");
             };
             if record.truncated {

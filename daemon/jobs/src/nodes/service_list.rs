@@ -1,12 +1,12 @@
 //! `service_list`: lists the services of nodes.
 
-use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
-use crate::error::check_range;
+use crate::error::check_param_range;
+use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -24,14 +24,14 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Int,
                 "the time limit per node in seconds, 1 to 3600 (default: 60)",
             ),
-            batch::BATCH,
-            batch::STOP_AFTER_FAILURES,
+            node_batches::BATCH,
+            node_batches::STOP_AFTER_FAILURES,
         ],
         examples: &["{}", r#"{"nodes": [11]}"#, r#"{"batch": 10}"#],
         deadline_s: Some(3700),
         precheck: |params| {
-            check_range(params, "timeout_s", 1..=3600)?;
-            batch::check_batch_params(params)
+            check_param_range(params, "timeout_s", 1..=3600)?;
+            node_batches::check_batch_params(params)
         },
         ..Declaration::READ
     },
@@ -57,8 +57,9 @@ async fn list_units_on_node(run: &Run, node: u32) -> NodeResult {
         "--plain",
         "--no-pager",
     ];
-    let listed =
-        run.command(systemctl::command_request(run, format!("list-n{node}"), node, &argv)).await;
+    let listed = run
+        .run_command(systemctl::builtin_command_request(run, format!("list-n{node}"), node, &argv))
+        .await;
     let end = NodeResult::from_result(&listed);
     let Some(record) = listed.ok().filter(|record| record.result == "ok") else { return end };
     if record.truncated {

@@ -2,7 +2,7 @@
 
 use crate::Job;
 use crate::nodes::systemctl;
-use tiebeam_core::declaration::Declaration;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -21,8 +21,8 @@ pub(crate) static JOB: Job = Job {
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,
             r#"{"service": "chronyd", "batch": 1, "stop_after_failures": 1}"#,
         ],
-        locks: systemctl::write_lock,
-        precheck: systemctl::check,
+        locks: systemctl::service_write_locks,
+        precheck: systemctl::check_service_params,
         ..Declaration::ACT
     },
     run: |run| Box::pin(systemctl::control_service(run, "restart")),

@@ -1,11 +1,11 @@
 //! `service_state`: reports the state of a service on nodes.
 
-use crate::batch::{BatchPolicy, run_in_batches};
+use crate::node_batches::{BatchPolicy, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, ExecutionMode};
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"service": "sshd", "nodes": "rack=a", "batch": 10}"#,
         ],
         deadline_s: Some(3700),
-        precheck: systemctl::check,
+        precheck: systemctl::check_service_params,
         ..Declaration::READ
     },
     run: |run| Box::pin(service_state(run)),
@@ -33,7 +33,7 @@ async fn service_state(run: Run) -> Result<Value, JobError> {
     let service = run.str_param("service").and_then(systemctl::parse_unit_name).unwrap_or_default();
     let each = |node: u32| {
         let (run, service) = (run.clone(), service.clone());
-        Box::pin(async move { systemctl::state_on_node(&run, node, &service).await }) as _
+        Box::pin(async move { systemctl::service_state_on_node(&run, node, &service).await }) as _
     };
     run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }

@@ -3,14 +3,14 @@
 //! All service jobs share this module. A unit name is validated before it is put into a command, so
 //! it cannot be an option or a path.
 
-use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
-use crate::error::{check_range, invalid};
+use crate::error::{check_param_range, invalid_param};
+use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Param, ParamType, Params};
-use tiebeam_core::lock::Lock;
+use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -51,10 +51,10 @@ const SETTLE: Param = Param::optional(
 
 /// Parameters of a job about one service.
 pub(crate) const PARAMS: &[Param] =
-    &[SERVICE, NODES, TIMEOUT, batch::BATCH, batch::STOP_AFTER_FAILURES];
+    &[SERVICE, NODES, TIMEOUT, node_batches::BATCH, node_batches::STOP_AFTER_FAILURES];
 /// Parameters of a job that starts a service.
 pub(crate) const START_PARAMS: &[Param] =
-    &[SERVICE, NODES, TIMEOUT, batch::BATCH, batch::STOP_AFTER_FAILURES, SETTLE];
+    &[SERVICE, NODES, TIMEOUT, node_batches::BATCH, node_batches::STOP_AFTER_FAILURES, SETTLE];
 
 /// Default for how long a started service must stay up. Many daemons read their configuration first
 /// and exit after a second or two.
@@ -90,32 +90,37 @@ pub(crate) fn parse_unit_name(text: &str) -> Option<String> {
 }
 
 /// Checks the parameters [`PARAMS`].
-pub(crate) fn check(params: &Params) -> Result<(), RpcError> {
+pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
     if params
         .get("service")
         .and_then(Value::as_str)
         .is_some_and(|text| parse_unit_name(text).is_none())
     {
         let text = "`service` must be a unit's name: letters, digits and :_.@\\- only";
-        return Err(invalid("service", text).hint("for example sshd"));
+        return Err(invalid_param("service", text).hint("for example sshd"));
     }
-    check_range(params, "timeout_s", 1..=3600)?;
-    check_range(params, "settle_s", 0..=3600)?;
-    batch::check_batch_params(params)
+    check_param_range(params, "timeout_s", 1..=3600)?;
+    check_param_range(params, "settle_s", 0..=3600)?;
+    node_batches::check_batch_params(params)
 }
 
 /// Locks the service on each selected node, so that only one operation runs on it at a time.
-pub(crate) fn write_lock(state: &State, params: &Params) -> Vec<Lock> {
+pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<Lock> {
     let service =
         params.get("service").and_then(Value::as_str).and_then(parse_unit_name).unwrap_or_default();
-    match params.get("nodes").and_then(|wanted| node_selector::resolve_subset(state, wanted)) {
-        Some(nodes) => nodes.iter().map(|node| Lock::service(&service, Some(*node))).collect(),
-        None => vec![Lock::service(&service, None)],
+    match params.get("nodes").and_then(|wanted| node_selector::resolve_node_subset(state, wanted)) {
+        Some(nodes) => nodes.iter().map(|node| Lock::for_service(&service, Some(*node))).collect(),
+        None => vec![Lock::for_service(&service, None)],
     }
 }
 
 /// Builds a request for a built-in command, which is not subject to `exec.allow`.
-pub(crate) fn command_request(run: &Run, key: String, node: u32, argv: &[&str]) -> CommandRequest {
+pub(crate) fn builtin_command_request(
+    run: &Run,
+    key: String,
+    node: u32,
+    argv: &[&str],
+) -> CommandRequest {
     let timeout_s = run.int_param("timeout_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(60);
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
     CommandRequest { key, node, argv, timeout_s, own: true, ..CommandRequest::default() }
@@ -125,20 +130,21 @@ pub(crate) fn command_request(run: &Run, key: String, node: u32, argv: &[&str]) 
 pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Value, JobError> {
     let nodes = node_selector::select_active_nodes(&run, "nodes")?;
     let service = run.str_param("service").and_then(parse_unit_name).unwrap_or_default();
-    check_locked(&run, &service, &nodes)?;
+    check_nodes_locked(&run, &service, &nodes)?;
     let each = |node: u32| {
         let (run, service) = (run.clone(), service.clone());
-        Box::pin(async move { control_on_node(&run, node, &service, verb).await }) as _
+        Box::pin(async move { control_service_on_node(&run, node, &service, verb).await }) as _
     };
     run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }
 
 /// Declines a deferred job whose selector matches a node that it has not locked. Its locks were
 /// computed at submission, and labels may have changed since.
-fn check_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
+fn check_nodes_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
     let state = run.world().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
-    let has = |node| deferred.is_none_or(|job| job.locks.contains(&Lock::service(service, node)));
+    let has =
+        |node| deferred.is_none_or(|job| job.locks.contains(&Lock::for_service(service, node)));
     match nodes.iter().find(|node| !has(None) && !has(Some(**node))) {
         Some(node) => Err(JobError::Declined(format!(
             "node {node} was not among `nodes` at the call; call again"
@@ -147,19 +153,24 @@ fn check_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError>
     }
 }
 
-async fn control_on_node(run: &Run, node: u32, service: &str, verb: &str) -> NodeResult {
+async fn control_service_on_node(run: &Run, node: u32, service: &str, verb: &str) -> NodeResult {
     let argv = ["systemctl", verb, "--", service];
-    let acted = run.command(command_request(run, format!("{verb}-n{node}"), node, &argv)).await;
+    let acted =
+        run.run_command(builtin_command_request(run, format!("{verb}-n{node}"), node, &argv)).await;
     let end = NodeResult::from_result(&acted);
     if !acted.is_ok_and(|record| ["ok", "failed"].contains(&record.result.as_str())) {
         return end;
     }
-    let after = query_unit(run, "state", node, service).await;
+    let after = query_unit_state(run, "state", node, service).await;
     if end.outcome == Outcome::Ok {
-        return if verb == "stop" { after } else { verify_start(run, node, service, after).await };
+        return if verb == "stop" {
+            after
+        } else {
+            verify_service_started(run, node, service, after).await
+        };
     }
     if is_unknown_unit(&after.output) {
-        return no_such_service(after, service);
+        return unknown_service_failure(after, service);
     }
     let mut output = after.output;
     output["result"] = json!("failed");
@@ -170,8 +181,13 @@ async fn control_on_node(run: &Run, node: u32, service: &str, verb: &str) -> Nod
 
 /// Waits `settle_s` and checks that the started service has not failed. A service that exited
 /// successfully, such as a oneshot, counts as started.
-async fn verify_start(run: &Run, node: u32, service: &str, begun: NodeResult) -> NodeResult {
-    let begun = check_still_up(begun, service);
+async fn verify_service_started(
+    run: &Run,
+    node: u32,
+    service: &str,
+    begun: NodeResult,
+) -> NodeResult {
+    let begun = fail_if_service_failed(begun, service);
     let settle_s =
         run.int_param("settle_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(SETTLE_S);
     if begun.outcome != Outcome::Ok || begun.output["active"] == "inactive" || settle_s == 0 {
@@ -179,7 +195,8 @@ async fn verify_start(run: &Run, node: u32, service: &str, begun: NodeResult) ->
     }
     run.clock().sleep(settle_s.saturating_mul(1_000)).await;
     let restarts = |end: &NodeResult| end.output["restarts"].as_i64();
-    let mut after = check_still_up(query_unit(run, "settled", node, service).await, service);
+    let mut after =
+        fail_if_service_failed(query_unit_state(run, "settled", node, service).await, service);
     if after.outcome == Outcome::Ok && restarts(&after) > restarts(&begun) {
         after.output["result"] = json!("failed");
         return after
@@ -190,7 +207,7 @@ async fn verify_start(run: &Run, node: u32, service: &str, begun: NodeResult) ->
 
 /// Marks the result as failed if the service has failed. That includes a service that is waiting
 /// for an automatic restart, which systemd does not report as `failed`.
-fn check_still_up(mut after: NodeResult, service: &str) -> NodeResult {
+fn fail_if_service_failed(mut after: NodeResult, service: &str) -> NodeResult {
     let sub = after.output["sub"].as_str().unwrap_or_default();
     if after.output["active"] != "failed" && !sub.starts_with("auto-restart") {
         return after;
@@ -214,24 +231,25 @@ fn is_unknown_unit(state: &Value) -> bool {
     state["load"] == "not-found" && state["active"] == "inactive"
 }
 
-fn no_such_service(mut after: NodeResult, service: &str) -> NodeResult {
+fn unknown_service_failure(mut after: NodeResult, service: &str) -> NodeResult {
     after.output["result"] = json!("failed");
     after.into_failure(format!("there is no service {service}"))
 }
 
 /// The state of the service on a node; a unit that systemd does not know is a failure.
-pub(crate) async fn state_on_node(run: &Run, node: u32, service: &str) -> NodeResult {
-    let state = query_unit(run, "state", node, service).await;
-    if is_unknown_unit(&state.output) { no_such_service(state, service) } else { state }
+pub(crate) async fn service_state_on_node(run: &Run, node: u32, service: &str) -> NodeResult {
+    let state = query_unit_state(run, "state", node, service).await;
+    if is_unknown_unit(&state.output) { unknown_service_failure(state, service) } else { state }
 }
 
 /// Queries systemd for the service on a node. `key_prefix` starts the command's key within the job.
-async fn query_unit(run: &Run, key_prefix: &str, node: u32, service: &str) -> NodeResult {
+async fn query_unit_state(run: &Run, key_prefix: &str, node: u32, service: &str) -> NodeResult {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
     let argv = ["systemctl", "show", "--no-pager", &properties, "--", service];
-    let shown =
-        run.command(command_request(run, format!("{key_prefix}-n{node}"), node, &argv)).await;
+    let shown = run
+        .run_command(builtin_command_request(run, format!("{key_prefix}-n{node}"), node, &argv))
+        .await;
     let end = NodeResult::from_result(&shown);
     let Some(record) = shown.ok().filter(|record| record.result == "ok") else { return end };
     let mut output = parse_unit_state(&record.output);

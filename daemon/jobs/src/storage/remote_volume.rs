@@ -1,16 +1,16 @@
 //! The four ConfD-compatible jobs on remote volumes, which are file stores outside the cluster.
 
-use crate::devices::params;
-use crate::error::check_range;
+use crate::devices::shared_params;
+use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy, no_locks};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::tree::merge_patch;
-use tiebeam_core::{State, level};
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy, no_locks};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
-use tiebeam_devices::firmware::image_requests::RemoteVolume;
+use tiebeam_devices::firmware::image_store_protocol::RemoteVolume;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Kind, RpcError};
 
@@ -21,7 +21,7 @@ const ID: &str = "remote_volume_id";
 const FIRST_ID: u32 = 10_000;
 
 const MODIFY: Declaration =
-    Declaration { group: "storage", since_level: level::FIRMWARE, ..Declaration::MODIFY };
+    Declaration { group: "storage", since_level: feature_level::FIRMWARE, ..Declaration::MODIFY };
 
 const SINGLE_VOLUME: Declaration = Declaration {
     params: &[
@@ -56,7 +56,7 @@ pub(crate) static ADD: Job = Job {
             ),
             Param::optional("username", ParamType::Line, "the access key, for a new credential"),
             Param::optional("password", ParamType::Line, "the secret key, for a new credential")
-                .secret(Secrecy::Password),
+                .with_secrecy(Secrecy::Password),
             Param::optional(
                 "region",
                 ParamType::Line,
@@ -70,7 +70,7 @@ pub(crate) static ADD: Job = Job {
             ),
         ],
         examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
-        precheck: |params| check_range(params, ID, FIRST_ID.into()..=i32::MAX.into()),
+        precheck: |params| check_param_range(params, ID, FIRST_ID.into()..=i32::MAX.into()),
         state_check: |state, _, params| volume_from_params(state, params).map(drop),
         ..SINGLE_VOLUME
     },
@@ -120,7 +120,7 @@ pub(crate) static REMOVE: Job = Job {
     run: |run| {
         Box::pin(async move {
             let (name, _) = find_volume(&run.state(), run.params())?;
-            run.remove(&path(&[SECTION, &name]))?;
+            run.remove_config(&path(&[SECTION, &name]))?;
             Ok(Value::Null)
         })
     },
@@ -128,7 +128,7 @@ pub(crate) static REMOVE: Job = Job {
 
 fn find_volume(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
     let volumes = DeviceRegistry::from_config(&state.config).volumes;
-    let name = params::text(params, NAME);
+    let name = shared_params::str_param(params, NAME);
     let Some(id) = params.get(ID) else {
         return Ok((name.to_owned(), find_entry(&volumes, (NAME, "remote volume"), name)?.clone()));
     };
@@ -136,7 +136,7 @@ fn find_volume(state: &State, params: &Params) -> Result<(String, RemoteVolume),
     found.ok_or_else(|| RpcError::invalid(ID, "no remote volume has this number"))
 }
 
-fn is_valid_url(kind: &str, url: &str) -> bool {
+fn is_valid_volume_url(kind: &str, url: &str) -> bool {
     match (kind, url.split_once("://")) {
         ("file", Some(("file", folder))) => folder.starts_with('/'),
         ("s3", Some(("http" | "https", rest))) => {
@@ -155,8 +155,8 @@ fn volume_from_params(state: &State, params: &Params) -> Result<(String, RemoteV
     let next = volumes.values().map(|volume| volume.id + 1).max().unwrap_or(FIRST_ID);
     let id = params.get(ID).and_then(|id| id.as_u64()?.try_into().ok()).unwrap_or(next);
     let name = text(NAME).unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
-    let kind = params::text(params, "vol_type").to_owned();
-    let url = params::text(params, "url").to_owned();
+    let kind = shared_params::str_param(params, "vol_type").to_owned();
+    let url = shared_params::str_param(params, "url").to_owned();
     let new_credential = has("username").then(|| format!("volume-{name:.56}"));
     check_name(NAME, &name)?;
     text("credential")
@@ -165,7 +165,7 @@ fn volume_from_params(state: &State, params: &Params) -> Result<(String, RemoteV
     let rules = [
         (["s3", "file"].contains(&kind.as_str()), "vol_type", "this version knows s3 and file"),
         (
-            is_valid_url(&kind, &url),
+            is_valid_volume_url(&kind, &url),
             "url",
             "give https://HOST/BUCKET without credentials, or file:///…",
         ),
@@ -201,9 +201,9 @@ async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
     let (name, volume) = volume_from_params(&run.state(), run.params())?;
     if let Some((own, secret)) = volume.credential.as_ref().zip(run.param("password")) {
         let at = path(&["credentials", own]);
-        run.set(&at, json!({"user": run.str_param("username"), "ipmi": false}))?;
+        run.set_config(&at, json!({"user": run.str_param("username"), "ipmi": false}))?;
         run.set_secret(&at.child("secret"), secret)?;
     }
-    run.set(&path(&[SECTION, &name]), merge_patch(None, &json!(volume)))?;
+    run.set_config(&path(&[SECTION, &name]), merge_patch(None, &json!(volume)))?;
     Ok(json!({"name": name, "id": volume.id}))
 }

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use tiebeam_core::genesis::Genesis;
-use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::validate_call::check_params;
+use tiebeam_core::initial_state::Genesis;
+use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
 use tiebeam_core::{ApplyResult, Path, State, Tree};
 use tiebeam_proto::record::{Change, CommandRecord, JobRecord, RequestFacts, Stages};
 use tiebeam_proto::{Outcome, RpcError, time::Time};
@@ -97,7 +97,7 @@ impl Cluster {
             admin_hash: "$argon2id$admin".to_owned(),
             wall: Time(1_700_000_000_000_000),
         };
-        let mut state = State::genesis(&genesis).unwrap();
+        let mut state = State::from_genesis(&genesis).unwrap();
         for (id, rack) in [(11, "a"), (12, "a"), (13, "b")] {
             let entry = json!({"id": id, "name": format!("n{id}"), "role": "voter",
                 "address": format!("127.0.0.{id}:20003"), "labels": {"rack": rack},
@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     fn store_revision(&self, record: Option<Arc<JobRecord>>) {
-        let shown = self.state.config.root().to_value();
+        let shown = self.state.config.root().to_redacted_value();
         let tree = Tree::new().set(&Path::root(), &shown, self.state.revision).unwrap();
         self.world.history.lock().unwrap().insert(self.state.revision, (record, tree));
     }
@@ -211,7 +211,7 @@ impl Cluster {
     }
 
     pub fn value(&self, path: &str) -> Option<Value> {
-        self.state.config.value(&parse_path(path))
+        self.state.config.redacted_value(&parse_path(path))
     }
 }
 

@@ -3,9 +3,9 @@
 use super::cluster::{Cluster, command_record, parse_path};
 use crate::error::JobError;
 use serde_json::{Value, json};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::state::InDoubtLocks;
-use tiebeam_core::validate_call::check_params;
+use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::replicated_state::InDoubtLocks;
 use tiebeam_proto::Outcome::{Cancelled, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;

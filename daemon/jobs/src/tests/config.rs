@@ -2,8 +2,8 @@
 
 use super::cluster::{Cluster, parse_path};
 use serde_json::{Value, json};
-use tiebeam_core::tree::{sealed_digest, sealed_text};
-use tiebeam_core::validate_call::check_params;
+use tiebeam_core::config_tree::{sealed_ciphertext, sealed_digest};
+use tiebeam_core::job_call_validation::check_params;
 use tiebeam_proto::Outcome::{Conflict, Declined, Failed, Timeout};
 
 fn schema() -> Value {
@@ -31,7 +31,7 @@ fn a_secret_is_sealed_concealed_and_preserved_by_other_writes() {
     let mut cluster = with_secret();
     let secret_path = "app/web/db/password";
     let first = sealed_value(&cluster, secret_path);
-    assert!(sealed_text(&first).is_some());
+    assert!(sealed_ciphertext(&first).is_some());
     assert!(!serde_json::to_string(&cluster.state).unwrap().contains("canary"));
     let shown = cluster.exec("admin", "config_get", json!({"path": "app/web"})).assert_ok().output;
     assert_eq!(shown["db"]["password"], json!({"secret": sealed_digest(&first).unwrap()}));
@@ -107,7 +107,7 @@ fn nothing_is_set_below_a_secret() {
     }
     let whole = json!({"path": "app/web/db", "value": {"password": "x"}});
     cluster.exec("admin", "config_set", whole).assert_ok();
-    assert!(sealed_text(&sealed_value(&cluster, "app/web/db")).is_some());
+    assert!(sealed_ciphertext(&sealed_value(&cluster, "app/web/db")).is_some());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_merge_cannot_bypass_name_rules_or_limits() {
     for job in ["config_set", "config_merge", "config_delete", "config_schema_set"] {
         let mut params = json!({"path": "users/alice", "value": {}, "schema": {}});
         let d = &crate::find_job(job).unwrap().declaration;
-        params.as_object_mut().unwrap().retain(|name, _| d.param(name).is_some());
+        params.as_object_mut().unwrap().retain(|name, _| d.find_param(name).is_some());
         let error = cluster.admission_error(job, params);
         assert_eq!(error.code, tiebeam_proto::ErrorCode::Forbidden);
         assert!(error.hint.unwrap().contains("user_modify"));

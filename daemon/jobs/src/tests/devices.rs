@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, command_record};
 use crate::{CommandRequest, JobError};
 use serde_json::{Value, json};
-use tiebeam_core::{Job, act, fixture, level};
-use tiebeam_devices::check::Check;
+use tiebeam_core::{Job, device_action, feature_level, fixture};
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::CheckFailureKind;
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
@@ -86,7 +86,7 @@ fn devices_are_not_rolled_back_and_need_their_feature_level() {
         cluster_with_devices().exec("root", "config_rollback", json!({"revision": 1})).assert_ok();
     assert!(ended.change.is_empty() && ended.warnings.concat().contains("devices: is not rolled"));
     let mut cluster = Cluster::new();
-    cluster.state.feature_level = level::DEVICES - 1;
+    cluster.state.feature_level = feature_level::DEVICES - 1;
     cluster
         .exec("root", "device_set", json!({"devices": "d1"}))
         .assert_outcome(Declined, "no section");
@@ -94,9 +94,9 @@ fn devices_are_not_rolled_back_and_need_their_feature_level() {
 
 fn power_report(power: &str) -> DeviceReport {
     if power == "silent" {
-        return DeviceReport::all_failed(
+        return DeviceReport::with_all_checks_failed(
             &[Check::Power],
-            &CheckFailureKind::Silent.with_reason("no answer"),
+            &CheckFailureKind::Silent.into_failure("no answer"),
         );
     }
     let systems = vec![BmcSystem { power: Some(power.into()), ..BmcSystem::default() }];
@@ -125,8 +125,12 @@ fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
         ("on on", lost(), Indeterminate, 1),
     ] {
         let cluster = cluster_with_devices();
-        let job = Job::submitted(&fixture::submission(&cluster.state), 1, 0);
-        let job = Job { locks: [act::lock("d1")].into(), deadline_us: u64::MAX, ..job };
+        let job = Job::from_submission(&fixture::config_set_submission(&cluster.state), 1, 0);
+        let job = Job {
+            locks: [device_action::device_action_lock("d1")].into(),
+            deadline_us: u64::MAX,
+            ..job
+        };
         *cluster.world.own_job.lock().unwrap() = Some(job.into());
         *cluster.world.newest.lock().unwrap() = cluster.state.clone().into();
         *cluster.world.findings.lock().unwrap() = readings.split(' ').map(power_report).collect();

@@ -4,9 +4,9 @@ use super::cluster::{AppliedJobResult, Cluster};
 use crate::{NODE_JOIN, find_job};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
-use tiebeam_core::member::MemberChange;
-use tiebeam_core::proposal::Plan;
-use tiebeam_core::state::Member;
+use tiebeam_core::membership::MemberChange;
+use tiebeam_core::raft_proposal::Plan;
+use tiebeam_core::replicated_state::Member;
 use tiebeam_proto::Outcome::{self, Declined, Failed, Ok as Well, Timeout};
 
 /// Creates a cluster of three online voters.
@@ -78,10 +78,10 @@ fn apply_member_change(cluster: &mut Cluster, plan: &Plan) {
         let mut config = cluster.state.config.clone();
         for write in &plan.writes {
             config = match write {
-                tiebeam_core::proposal::Write::Set { path, value } => {
+                tiebeam_core::raft_proposal::Write::Set { path, value } => {
                     config.set(&super::cluster::parse_path(path), value, 99).unwrap()
                 }
-                tiebeam_core::proposal::Write::Remove { path } => {
+                tiebeam_core::raft_proposal::Write::Remove { path } => {
                     config.remove(&super::cluster::parse_path(path), 99).unwrap()
                 }
                 _ => config,
@@ -100,7 +100,7 @@ fn a_token_is_shown_to_its_issuer_alone_and_lets_one_node_in() {
     assert_eq!(made.revision, None, "a token is no configuration");
     let id = made.output["id"].as_str().unwrap();
     let derived = cluster.state.derived.values().next_back().unwrap().1.clone();
-    let shown: Vec<String> = derived.iter().map(|secret| secret.render("SECRET")).collect();
+    let shown: Vec<String> = derived.iter().map(|secret| secret.render_secret("SECRET")).collect();
     let text = format!("tbj1.{id}.SECRET.{}", &super::world::sha256_hex("authority")[..32]);
     assert_eq!(shown[0], text);
     assert!(shown[1].starts_with(&format!("echo {text} | tiebeamd join ")), "{}", shown[1]);
@@ -226,8 +226,10 @@ fn several_nodes_are_removed_by_a_job_each_and_the_master_last() {
     let state = cluster.state.clone();
     let locks = |params: Value| {
         let declaration = &find_job("node_remove").unwrap().declaration;
-        let params =
-            tiebeam_core::validate_call::check_params(declaration, params.as_object().unwrap());
+        let params = tiebeam_core::job_call_validation::check_params(
+            declaration,
+            params.as_object().unwrap(),
+        );
         (declaration.locks)(&state, &params.unwrap()).len()
     };
     assert_eq!(locks(json!({"nid": "n12"})), 1);
@@ -320,7 +322,7 @@ fn the_master_transfers_leadership_before_its_removal_or_demotion() {
         cluster.world.master.store(12, Relaxed);
         let there = plan(&cluster, job, json!({"nid": 11}));
         assert_plan_outcome(&there, Well, "");
-        assert_eq!(there.member.unwrap().role().0, 11 << 16 | 1);
+        assert_eq!(there.member.unwrap().raft_id_and_role().0, 11 << 16 | 1);
         cluster.world.master.store(11, Relaxed);
     }
 }

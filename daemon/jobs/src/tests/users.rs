@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::world::sha256_hex;
 use crate::{USER_INIT, find_job};
 use serde_json::json;
-use tiebeam_core::proposal::RequiredRights;
+use tiebeam_core::raft_proposal::RequiredRights;
 use tiebeam_proto::Outcome::{Declined, Failed, Ok as Well};
 
 /// Alice's one-time secret, whose hash the fake world derives.

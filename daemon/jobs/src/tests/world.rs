@@ -6,20 +6,20 @@ use crate::reader::{
     ChangeQuery, FoundRecord, HistoryReadFn, HistoryReader, RecordQuery, RecordVisitor,
     ScanCoverage,
 };
-use crate::world::stub;
-use crate::world::{
+use crate::world_traits::stub;
+use crate::world_traits::{
     CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
     SealedSecret,
 };
-use crate::world::{Clock, Cluster, Devices, History, Secrets};
+use crate::world_traits::{Clock, Cluster, Devices, History, Secrets};
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use tiebeam_core::expiry::Now;
-use tiebeam_core::member::NodeState;
+use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::membership::NodeState;
 use tiebeam_core::{Path, State, Tree};
 use tiebeam_devices::check_result::CheckFailureKind;
 use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
@@ -98,11 +98,15 @@ fn success_record(request: &CommandRequest) -> CommandRecord {
 }
 
 impl HistoryReader for FakeWorld {
-    fn records(&self, _: &RecordQuery, _: RecordVisitor<'_>) -> Result<ScanCoverage, JobError> {
+    fn scan_records(
+        &self,
+        _: &RecordQuery,
+        _: RecordVisitor<'_>,
+    ) -> Result<ScanCoverage, JobError> {
         Ok(ScanCoverage::Complete)
     }
 
-    fn changes(
+    fn scan_config_changes(
         &self,
         query: &ChangeQuery,
         visit: RecordVisitor<'_>,
@@ -124,7 +128,7 @@ impl HistoryReader for FakeWorld {
         Ok(ScanCoverage::Complete)
     }
 
-    fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError> {
+    fn clock_step_events(&self) -> Result<&[(u64, Seen)], JobError> {
         Ok(&[])
     }
 }
@@ -154,7 +158,7 @@ impl stub::StubWorld for FakeWorld {
         self.own_job.lock().unwrap().clone()
     }
 
-    fn command(
+    fn run_command(
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
@@ -164,16 +168,16 @@ impl stub::StubWorld for FakeWorld {
         Box::pin(ready(end))
     }
 
-    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         let known = self.requests.lock().unwrap();
         known.iter().map(|request| &request.key).find(|key| !asked.contains(*key)).cloned()
     }
 
-    fn recorded(&self, key: &str) -> Option<Value> {
+    fn recorded_value(&self, key: &str) -> Option<Value> {
         self.recorded.lock().unwrap().get(key).cloned()
     }
 
-    fn record(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
+    fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
         let mut recorded = self.recorded.lock().unwrap();
         let first = recorded.entry(key.to_owned()).or_insert(value).clone();
         Box::pin(ready(Ok(first)))
@@ -195,11 +199,11 @@ impl stub::StubWorld for FakeWorld {
         self.newest.lock().unwrap().clone()
     }
 
-    fn submitted_to(&self) -> u32 {
+    fn master_at_submission(&self) -> u32 {
         11
     }
 
-    fn progress(&self, percent: u8, _: &str) {
+    fn report_progress(&self, percent: u8, _: &str) {
         assert!(percent <= 100);
     }
 }
@@ -214,11 +218,11 @@ impl stub::StubClock for FakeWorld {
         Now { clock_us, wall: stub::StubClock::now(self) }
     }
 
-    fn clock_us(&self) -> u64 {
+    fn cluster_time_us(&self) -> u64 {
         u64::from(self.clock_s.load(Relaxed)) * 1_000_000
     }
 
-    fn clock_off_us(&self) -> Option<i64> {
+    fn suspect_offset_us(&self) -> Option<i64> {
         *self.clock_off_us.lock().unwrap()
     }
 
@@ -234,7 +238,7 @@ impl stub::StubSecrets for FakeWorld {
         Box::pin(ready(Ok(format!("$argon2id${}", sha256_hex(&password)))))
     }
 
-    fn check_ready_hash(&self, hash: &str) -> Result<(), JobError> {
+    fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
         let known = ["$argon2id$", "$5$", "$6$"].iter().any(|prefix| hash.starts_with(prefix));
         if known { Ok(()) } else { Err(JobError::failed("this is no password hash")) }
     }
@@ -268,12 +272,12 @@ impl stub::StubSecrets for FakeWorld {
 }
 
 impl stub::StubHistory for FakeWorld {
-    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+    fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         let history = self.history.lock().unwrap();
         Ok(history.get(&revision).and_then(|(record, _)| record.clone()))
     }
 
-    fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
         let history = self.history.lock().unwrap();
         let stored = history.get(&revision).map(|(_, tree)| tree.clone());
         stored.ok_or_else(|| JobError::failed("the revision is not kept"))
@@ -283,7 +287,7 @@ impl stub::StubHistory for FakeWorld {
         Box::pin(ready(reading(self)))
     }
 
-    fn job(&self, _: &str) -> Result<Option<Seen>, JobError> {
+    fn find_job_by_id(&self, _: &str) -> Result<Option<Seen>, JobError> {
         Ok(None)
     }
 
@@ -297,7 +301,7 @@ impl stub::StubHistory for FakeWorld {
 }
 
 impl stub::StubCluster for FakeWorld {
-    fn master(&self) -> (u32, u64) {
+    fn master_and_term(&self) -> (u32, u64) {
         (self.master.load(Relaxed).max(11), 7)
     }
 
@@ -311,7 +315,7 @@ impl stub::StubCluster for FakeWorld {
         if away { NodeState::Offline } else { NodeState::Online }
     }
 
-    fn node_booted(&self, node: u32) -> Option<String> {
+    fn node_boot_time(&self, node: u32) -> Option<String> {
         (node == 11).then(|| "2026-11-20T04:05:06.000000Z".to_owned())
     }
 
@@ -323,7 +327,7 @@ impl stub::StubCluster for FakeWorld {
         Box::pin(ready(!self.silent.lock().unwrap().contains(&node)))
     }
 
-    fn caught_up(&self, node: u32) -> bool {
+    fn is_caught_up(&self, node: u32) -> bool {
         !self.silent.lock().unwrap().contains(&node)
     }
 
@@ -345,7 +349,7 @@ impl stub::StubCluster for FakeWorld {
 }
 
 impl stub::StubDevices for FakeWorld {
-    fn survey(&self, _: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult> {
+    fn send_probe_request(&self, _: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult> {
         self.clock_s.fetch_add(1, Relaxed);
         if survey.question == SurveyKind::Machine {
             return Box::pin(ready(Ok(BTreeMap::new())));
@@ -353,7 +357,7 @@ impl stub::StubDevices for FakeWorld {
         let next = self.findings.lock().unwrap().pop_front();
         let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
         Box::pin(ready(
-            found.ok_or_else(|| CheckFailureKind::Failed.with_reason("nothing is scripted")),
+            found.ok_or_else(|| CheckFailureKind::Failed.into_failure("nothing is scripted")),
         ))
     }
 }

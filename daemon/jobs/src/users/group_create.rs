@@ -1,12 +1,12 @@
 //! `group_create`: creates a group.
 
-use crate::error::check_range;
+use crate::error::check_param_range;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path_lock::Lock;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
             let name = params.get("groupname").and_then(Value::as_str).unwrap_or_default();
             vec![Lock::write(format!("groups/{name}"))]
         },
-        precheck: |params| check_range(params, "groupid", 0..=users::ID_MAX),
+        precheck: |params| check_param_range(params, "groupid", 0..=users::ID_MAX),
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(group_create(run)),
@@ -38,13 +38,13 @@ async fn group_create(run: Run) -> Result<Value, JobError> {
     let name = run.str_param("groupname").unwrap_or_default();
     let id = run.int_param("groupid").unwrap_or_default();
     let at = path(&["groups", name]);
-    if run.has_path(&at) {
+    if run.has_config_path(&at) {
         return Err(JobError::Failed(format!("the group {name} exists already")));
     }
-    let groups = users::section_entries(&run.state(), "groups");
+    let groups = users::config_section_entries(&run.state(), "groups");
     if let Some((other, _)) = groups.iter().find(|(_, group)| group["id"] == id) {
         return Err(JobError::Failed(format!("the group id {id} belongs to {other}")));
     }
-    run.set(&at, json!({"id": id}))?;
+    run.set_config(&at, json!({"id": id}))?;
     Ok(Value::Null)
 }

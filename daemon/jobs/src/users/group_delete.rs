@@ -3,10 +3,10 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::schema::BUILT_IN_GROUPS;
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_validation::BUILT_IN_GROUPS;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::path_lock::Lock;
 
 /// Maximum number of users that the error message lists.
 const NAMED_MAX: usize = 5;
@@ -39,7 +39,7 @@ async fn group_delete(run: Run) -> Result<Value, JobError> {
         let text = format!("the group {name} is built in and cannot be deleted");
         return Err(JobError::Failed(text));
     }
-    let members = users::members_of(&run.state(), &name);
+    let members = users::users_in_group(&run.state(), &name);
     if !members.is_empty() {
         let named: Vec<&str> = members.iter().take(NAMED_MAX).map(String::as_str).collect();
         let more = members.len().saturating_sub(NAMED_MAX);
@@ -47,6 +47,6 @@ async fn group_delete(run: Run) -> Result<Value, JobError> {
         let text = format!("the group {name} is in use by {}{more}", named.join(", "));
         return Err(JobError::Failed(text));
     }
-    run.remove(&path(&["groups", &name]))?;
+    run.remove_config(&path(&["groups", &name]))?;
     Ok(Value::Null)
 }

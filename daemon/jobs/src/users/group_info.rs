@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -25,6 +25,6 @@ pub(crate) static JOB: Job = Job {
 
 async fn group_info(run: Run) -> Result<Value, JobError> {
     let (name, group) = users::find_group(&run)?;
-    let users = users::members_of(&run.state(), &name);
+    let users = users::users_in_group(&run.state(), &name);
     Ok(json!({"name": name, "id": group["id"], "users": users}))
 }

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::Declaration;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -20,5 +20,5 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn group_list(run: Run) -> Result<Value, JobError> {
-    Ok(Value::Object(users::section_entries(&run.state(), "groups")))
+    Ok(Value::Object(users::config_section_entries(&run.state(), "groups")))
 }

@@ -16,13 +16,13 @@ pub mod user_list;
 pub mod user_modify;
 pub mod user_passwd;
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::Params;
-use tiebeam_core::lock::Lock;
-use tiebeam_core::path::path;
-use tiebeam_core::proposal::Write;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::raft_proposal::Write;
 use tiebeam_core::{Path, State};
 use tiebeam_proto::RpcError;
 
@@ -38,14 +38,14 @@ pub(crate) fn user_path(name: &str) -> Path {
 }
 
 /// The write lock of a job that changes one user.
-pub(crate) fn write_lock(_: &State, params: &Params) -> Vec<Lock> {
+pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<Lock> {
     let name = params.get("username").and_then(Value::as_str).unwrap_or_default();
     vec![Lock::write(format!("users/{name}"))]
 }
 
 /// The entries of a section, by name.
-pub(crate) fn section_entries(state: &State, section: &str) -> Map<String, Value> {
-    match state.config.value(&path(&[section])) {
+pub(crate) fn config_section_entries(state: &State, section: &str) -> Map<String, Value> {
+    match state.config.redacted_value(&path(&[section])) {
         Some(Value::Object(entries)) => entries,
         _ => Map::new(),
     }
@@ -56,14 +56,14 @@ pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
     let name = match (run.str_param("username"), run.int_param("userid")) {
         (Some(name), _) => name.to_owned(),
         (None, Some(id)) => {
-            let users = section_entries(&run.state(), "users");
+            let users = config_section_entries(&run.state(), "users");
             let found = users.into_iter().find(|(_, user)| user["id"] == id);
             let missing = || JobError::Failed(format!("there is no user with the id {id}"));
             found.ok_or_else(missing)?.0
         }
         (None, None) => return Err(JobError::failed("give username or userid")),
     };
-    match run.get(&user_path(&name)) {
+    match run.get_config(&user_path(&name)) {
         Some(user) => Ok((name, user)),
         None => {
             Err(JobError::Failed(format!("there is no user {name}; user_list shows all users")))
@@ -72,8 +72,8 @@ pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
 }
 
 /// Resolves a group's name or id to its name.
-pub(crate) fn group_name(run: &Run, text: &str) -> Result<String, JobError> {
-    let groups = section_entries(&run.state(), "groups");
+pub(crate) fn resolve_group_name(run: &Run, text: &str) -> Result<String, JobError> {
+    let groups = config_section_entries(&run.state(), "groups");
     if groups.contains_key(text) {
         return Ok(text.to_owned());
     }
@@ -87,11 +87,11 @@ pub(crate) fn group_name(run: &Run, text: &str) -> Result<String, JobError> {
 
 /// Resolves the groups in a list parameter. One string may name several groups, separated by
 /// commas.
-pub(crate) fn group_names(run: &Run, param: &str) -> Result<Vec<String>, JobError> {
+pub(crate) fn resolve_group_list(run: &Run, param: &str) -> Result<Vec<String>, JobError> {
     let mut names: Vec<String> = Vec::new();
     let given = run.list_param(param);
     for text in given.iter().flat_map(|text| text.split(',')).map(str::trim) {
-        let name = group_name(run, text)?;
+        let name = resolve_group_name(run, text)?;
         if !names.contains(&name) {
             names.push(name);
         }
@@ -104,17 +104,17 @@ pub(crate) fn find_group(run: &Run) -> Result<(String, Value), JobError> {
     let id = run.int_param("groupid").map(|id| id.to_string());
     let name = match run.str_param("groupname") {
         Some(name) => name.to_owned(),
-        None => group_name(run, &id.unwrap_or_default())?,
+        None => resolve_group_name(run, &id.unwrap_or_default())?,
     };
-    match run.get(&path(&["groups", &name])) {
+    match run.get_config(&path(&["groups", &name])) {
         Some(group) => Ok((name, group)),
         None => Err(JobError::Failed(format!("there is no group {name}; group_list shows them"))),
     }
 }
 
 /// Users in a group, by name.
-pub(crate) fn members_of(state: &State, group: &str) -> Vec<String> {
-    let users = section_entries(state, "users");
+pub(crate) fn users_in_group(state: &State, group: &str) -> Vec<String> {
+    let users = config_section_entries(state, "users");
     users.into_iter().map(|(name, _)| name).filter(|u| state.is_in_any_group(u, &[group])).collect()
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn root_guard_error(
     job: &str,
     params: &Params,
 ) -> Option<&'static str> {
-    let root_id = state.config.value(&user_path("root").child("id"));
+    let root_id = state.config.redacted_value(&user_path("root").child("id"));
     let by_id = params.get("userid").is_some_and(|id| Some(id) == root_id.as_ref());
     let by_name = params.get("username").is_some_and(|name| name == "root");
     let guarded = GUARDED_JOBS.contains(&job) && caller != "root" && (by_name || by_id);
@@ -158,11 +158,11 @@ pub(crate) fn root_guard_error(
 }
 
 /// Refuses a password that is empty or too long.
-pub(crate) fn check_password(params: &Params, name: &str) -> Result<(), RpcError> {
+pub(crate) fn check_password_length(params: &Params, name: &str) -> Result<(), RpcError> {
     let length = params.get(name).and_then(Value::as_str).map(str::len);
     if length.is_some_and(|length| length == 0 || length > PASSWORD_BYTES_MAX) {
         let text = format!("`{name}` must have 1 to {PASSWORD_BYTES_MAX} bytes");
-        return Err(invalid(name, text));
+        return Err(invalid_param(name, text));
     }
     Ok(())
 }
@@ -177,14 +177,15 @@ fn is_locked_hash(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
-/// Like [`check_password`], but also rejects the values that mean "no password" elsewhere.
+/// Like [`check_password_length`], but also rejects the values that mean "no password" elsewhere.
 /// Otherwise an attempt to lock a user out would set a one-character password.
 pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
-    check_password(params, "password")?;
+    check_password_length(params, "password")?;
     let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);
     let password = params.get("password").and_then(Value::as_str);
     if password.is_some_and(|text| text == "*" || is_locked_hash(text, encode)) {
-        let error = invalid("password", "`*`, or a hash that begins with `!`, is no password");
+        let error =
+            invalid_param("password", "`*`, or a hash that begins with `!`, is no password");
         return Err(error.hint("user_modify with login_enabled: false locks a user out"));
     }
     Ok(())
@@ -195,8 +196,11 @@ const ADVISED_CHARS: u64 = 12;
 
 /// Checks the length of a new password and hashes it.
 async fn hash_new_password(run: &Run, password: String) -> Result<String, JobError> {
-    let least =
-        tiebeam_core::settings::integer_setting(&run.state().config, "login", "password_chars_min");
+    let least = tiebeam_core::general_settings::integer_setting(
+        &run.state().config,
+        "login",
+        "password_chars_min",
+    );
     match password.chars().count() as u64 {
         chars if chars < least => {
             return Err(JobError::Failed(format!(
@@ -213,20 +217,24 @@ async fn hash_new_password(run: &Run, password: String) -> Result<String, JobErr
 
 /// Hashes the parameter `password`. With `encode_passwd: false`, it is already a hash and is only
 /// validated.
-pub(crate) async fn password_hash(run: &Run) -> Result<String, JobError> {
+pub(crate) async fn hash_password_param(run: &Run) -> Result<String, JobError> {
     let password = run.str_param("password").unwrap_or_default().to_owned();
     if run.bool_param("encode_passwd", true) {
         return hash_new_password(run, password).await;
     }
-    run.secrets().check_ready_hash(&password)?;
+    run.secrets().check_precomputed_hash(&password)?;
     Ok(password)
 }
 
 /// Replaces the user's password hash and increments the credential counter.
-pub(crate) fn set_password(run: &Run, user: &str, hash: String) -> Result<(), JobError> {
+pub(crate) fn set_password_hash(run: &Run, user: &str, hash: String) -> Result<(), JobError> {
     let at = user_path(user).child("credential");
-    let count = run.get(&at).and_then(|count| count.as_i64()).unwrap_or(0);
-    run.set(&at, json!(count.saturating_add(1)))?;
-    run.write(Write::Credential { user: user.to_owned(), hash: Some(hash), one_time: None });
+    let count = run.get_config(&at).and_then(|count| count.as_i64()).unwrap_or(0);
+    run.set_config(&at, json!(count.saturating_add(1)))?;
+    run.add_state_write(Write::Credential {
+        user: user.to_owned(),
+        hash: Some(hash),
+        one_time: None,
+    });
     Ok(())
 }

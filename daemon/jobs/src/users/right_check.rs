@@ -1,10 +1,10 @@
 //! `right_check`: reports whether a user may run a job, and by which rule.
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal, Secrecy};
-use tiebeam_core::validate_call::check_params;
+use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal, Secrecy};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -21,23 +21,25 @@ pub(crate) static JOB: Job = Job {
             Param::optional("username", ParamType::Name, "the user to check (default: the caller)"),
             // The parameters may contain a password.
             Param::optional("params", ParamType::Dict, "the job's parameters")
-                .secret(Secrecy::Secret),
+                .with_secrecy(Secrecy::Secret),
         ],
         everyone: true,
         examples: &[
             r#"{"job": "config_set"}"#,
             r#"{"job": "user_passwd", "username": "alice", "params": {"username": "alice"}}"#,
         ],
-        precheck: check,
+        precheck: check_job_exists,
         ..Declaration::READ
     },
     run: |run| Box::pin(right_check(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_job_exists(params: &Params) -> Result<(), RpcError> {
     let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
     if crate::find_job(name).is_none() {
-        return Err(invalid("job", "there is no job of that name").hint("job_list lists them"));
+        return Err(
+            invalid_param("job", "there is no job of that name").hint("job_list lists them")
+        );
     }
     Ok(())
 }
@@ -60,7 +62,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     // Normalise the parameters as admission does, because permits are matched against that form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
     let principal = Principal { user, ..run.principal() };
-    let needs = crate::scoped_rights(&state, principal, &job.declaration, &admitted);
+    let needs = crate::rights_with_permit_scope(&state, principal, &job.declaration, &admitted);
     Ok(match (state.authorize(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),
         (Ok(rule), None) => json!({"allowed": true, "rule": rule.to_string()}),

@@ -1,12 +1,12 @@
 //! `user_create`: creates a user.
 
-use crate::error::check_range;
+use crate::error::check_param_range;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::proposal::Write;
-use tiebeam_core::tree::Node;
+use tiebeam_core::config_tree::Node;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::raft_proposal::Write;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the password, or its hash with encode_passwd: false",
             )
-            .secret(Secrecy::Password),
+            .with_secrecy(Secrecy::Password),
             Param::optional(
                 "login_enabled",
                 ParamType::Bool,
@@ -69,26 +69,26 @@ pub(crate) static JOB: Job = Job {
             r#"{"username": "user_1", "userid": 1002, "group": 500, "password": "your-password",
                 "login_enabled": true, "additional_groups": ["monitor"]}"#,
         ],
-        locks: users::write_lock,
-        precheck: check,
+        locks: users::user_write_lock,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_create(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
-    check_range(params, "userid", 0..=users::ID_MAX)?;
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    check_param_range(params, "userid", 0..=users::ID_MAX)?;
     if params.get("password").is_some_and(|password| password == "") {
         return Ok(());
     }
-    users::check_password(params, "password")
+    users::check_password_length(params, "password")
 }
 
 async fn user_create(run: Run) -> Result<Value, JobError> {
     let name = run.str_param("username").unwrap_or_default();
     let id = run.int_param("userid").unwrap_or_default();
     let at = users::user_path(name);
-    if run.has_path(&at) {
+    if run.has_config_path(&at) {
         let text = format!("the user {name} exists already; user_modify changes it");
         return Err(JobError::Failed(text));
     }
@@ -97,18 +97,18 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
     }
     let entry = json!({
         "id": id,
-        "group": users::group_name(&run, run.str_param("group").unwrap_or_default())?,
-        "additional_groups": users::group_names(&run, "additional_groups")?,
+        "group": users::resolve_group_name(&run, run.str_param("group").unwrap_or_default())?,
+        "additional_groups": users::resolve_group_list(&run, "additional_groups")?,
         "login_enabled": run.bool_param("login_enabled", true),
         "authorized_keys": run.list_param("authorized_keys"),
     });
-    run.set(&at, entry)?;
+    run.set_config(&at, entry)?;
     match run.str_param("password") {
         None => Ok(issue_one_time_secret(&run, name)),
         Some(text) if users::disables_password(&run, text) => Ok(Value::Null),
         Some(_) => {
-            let hash = users::password_hash(&run).await?;
-            users::set_password(&run, name, hash)?;
+            let hash = users::hash_password_param(&run).await?;
+            users::set_password_hash(&run, name, hash)?;
             Ok(Value::Null)
         }
     }
@@ -116,15 +116,15 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
 
 fn user_with_id(run: &Run, id: i64) -> Option<String> {
     let state = run.state();
-    let mut users = state.config.at(&["users"])?.as_map()?.iter();
-    let has_id = |user: &Node| user.field("id").and_then(Value::as_i64) == Some(id);
+    let mut users = state.config.get_by_segments(&["users"])?.as_map()?.iter();
+    let has_id = |user: &Node| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
     users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
 }
 
 fn issue_one_time_secret(run: &Run, name: &str) -> Value {
-    let hash = run.derived_secret("one_time_secret", "user_init", name);
+    let hash = run.derive_output_secret("one_time_secret", "user_init", name);
     let one_time = Some((hash, ONE_TIME_US));
-    run.write(Write::Credential { user: name.to_owned(), hash: None, one_time });
+    run.add_state_write(Write::Credential { user: name.to_owned(), hash: None, one_time });
     let lasts = i64::try_from(ONE_TIME_US).unwrap_or(i64::MAX);
     let expires = Time(run.clock().now().0.saturating_add(lasts));
     json!({"one_time_secret": {"secret": "withheld"}, "expires": expires})

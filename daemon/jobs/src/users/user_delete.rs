@@ -3,8 +3,8 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
-use tiebeam_core::proposal::Write;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::raft_proposal::Write;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
             false`.",
         params: &[Param::mandatory("username", ParamType::Name, "the name of the user")],
         examples: &[r#"{"username": "alice"}"#],
-        locks: users::write_lock,
+        locks: users::user_write_lock,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_delete(run)),
@@ -29,7 +29,7 @@ async fn user_delete(run: Run) -> Result<Value, JobError> {
     if name == "root" {
         return Err(JobError::Declined("root is built in and cannot be deleted".to_owned()));
     }
-    run.remove(&users::user_path(&name))?;
-    run.write(Write::CredentialRemove { user: name });
+    run.remove_config(&users::user_path(&name))?;
+    run.add_state_write(Write::CredentialRemove { user: name });
     Ok(Value::Null)
 }

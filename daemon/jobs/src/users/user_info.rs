@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {

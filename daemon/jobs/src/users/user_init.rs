@@ -8,8 +8,8 @@ use crate::{Job, JobError, Run};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tiebeam_core::State;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::lock::Lock;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::path_lock::Lock;
 
 /// The job behind the method `user_init`.
 pub static USER_INIT: Job = Job {
@@ -26,9 +26,9 @@ pub static USER_INIT: Job = Job {
                 ParamType::Line,
                 "the secret that user_create returned",
             )
-            .secret(Secrecy::Password),
+            .with_secrecy(Secrecy::Password),
             Param::mandatory("password", ParamType::Line, "the new password")
-                .secret(Secrecy::Password),
+                .with_secrecy(Secrecy::Password),
         ],
         users: &[],
         groups: &[],
@@ -36,14 +36,14 @@ pub static USER_INIT: Job = Job {
         examples: &[
             r#"{"name": "alice", "one_time_secret": "Zm9y-once", "password": "your-password"}"#,
         ],
-        locks: write_lock,
+        locks: user_write_lock,
         precheck: users::check_new_password,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_init(run)),
 };
 
-fn write_lock(_: &State, params: &Params) -> Vec<Lock> {
+fn user_write_lock(_: &State, params: &Params) -> Vec<Lock> {
     let name = params.get("name").and_then(Value::as_str).unwrap_or_default();
     vec![Lock::write(format!("users/{name}"))]
 }
@@ -63,7 +63,7 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
     }
     let password = run.str_param("password").unwrap_or_default().to_owned();
     let hash = super::hash_new_password(&run, password).await?;
-    users::set_password(&run, name, hash)?;
+    users::set_password_hash(&run, name, hash)?;
     Ok(Value::Null)
 }
 

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::Declaration;
+use tiebeam_core::job_declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -19,7 +19,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn user_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let all = users::section_entries(&state, "users").into_iter();
+    let all = users::config_section_entries(&state, "users").into_iter();
     Ok(Value::Object(
         all.map(|(name, user)| (name.clone(), users::public_user_entry(&state, &name, user)))
             .collect(),

@@ -1,10 +1,10 @@
 //! `user_modify`: changes a user's groups, keys or login.
 
-use crate::error::invalid;
+use crate::error::invalid_param;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -44,18 +44,18 @@ pub(crate) static JOB: Job = Job {
             r#"{"username": "alice", "login_enabled": false}"#,
             r#"{"username": "alice", "group": "exaadm", "additional_groups": ["monitor"]}"#,
         ],
-        locks: users::write_lock,
-        precheck: check,
+        locks: users::user_write_lock,
+        precheck: check_has_changes,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_modify(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_has_changes(params: &Params) -> Result<(), RpcError> {
     if params.len() > 1 {
         return Ok(());
     }
-    let error = invalid("params", "there is nothing to change");
+    let error = invalid_param("params", "there is nothing to change");
     Err(error.hint("give group, login_enabled, additional_groups or authorized_keys"))
 }
 
@@ -64,17 +64,17 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
     users::guard_root(&run, &name)?;
     let at = users::user_path(&name);
     if let Some(group) = run.str_param("group") {
-        run.set(&at.child("group"), json!(users::group_name(&run, group)?))?;
+        run.set_config(&at.child("group"), json!(users::resolve_group_name(&run, group)?))?;
     }
     if let Some(enabled) = run.param("login_enabled") {
-        run.set(&at.child("login_enabled"), enabled.clone())?;
+        run.set_config(&at.child("login_enabled"), enabled.clone())?;
     }
     if run.param("additional_groups").is_some() {
-        let groups = users::group_names(&run, "additional_groups")?;
-        run.set(&at.child("additional_groups"), json!(groups))?;
+        let groups = users::resolve_group_list(&run, "additional_groups")?;
+        run.set_config(&at.child("additional_groups"), json!(groups))?;
     }
     if run.param("authorized_keys").is_some() {
-        run.set(&at.child("authorized_keys"), json!(run.list_param("authorized_keys")))?;
+        run.set_config(&at.child("authorized_keys"), json!(run.list_param("authorized_keys")))?;
     }
-    Ok(json!(run.changes()))
+    Ok(json!(run.config_changes()))
 }

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::declaration::{Declaration, Param, ParamType, Secrecy};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Secrecy};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -19,7 +19,7 @@ pub(crate) static JOB: Job = Job {
         params: &[
             Param::mandatory("username", ParamType::Name, "the name of the user"),
             Param::mandatory("password", ParamType::Line, "the new password")
-                .secret(Secrecy::Password),
+                .with_secrecy(Secrecy::Password),
             Param::optional(
                 "encode_passwd",
                 ParamType::Bool,
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
         ],
         self_param: Some("username"),
         examples: &[r#"{"username": "alice", "password": "your-password"}"#],
-        locks: users::write_lock,
+        locks: users::user_write_lock,
         precheck: users::check_new_password,
         ..Declaration::MODIFY
     },
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
 async fn user_passwd(run: Run) -> Result<Value, JobError> {
     let (name, _) = users::find_user(&run)?;
     users::guard_root(&run, &name)?;
-    let hash = users::password_hash(&run).await?;
-    users::set_password(&run, &name, hash)?;
+    let hash = users::hash_password_param(&run).await?;
+    users::set_password_hash(&run, &name, hash)?;
     Ok(Value::Null)
 }

@@ -4,12 +4,12 @@
 //! the latter. So an unauthenticated request checks first that the BMC responds.
 
 use super::{BmcContext, BmcOperation, BmcReport};
-use crate::limits::with_socket;
+use crate::concurrency_limits::with_socket_permit;
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
-use crate::{deadline, net};
+use crate::{action_deadline, net};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::act::PowerRequest;
+use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind};
 use tiebeam_devices::device_config::{MachineIdentity, Pins};
 use tiebeam_devices::probe_protocol::BmcSystem;
@@ -26,13 +26,13 @@ const EXCHANGES: u32 = 4;
 
 /// Checks that a BMC responds at `address`.
 pub async fn check_presence(address: SocketAddr) -> Result<(), CheckFailure> {
-    with_socket(async {
+    with_socket_permit(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(any).await.map_err(|error| net::send_failure(&error))?;
+        let socket = UdpSocket::bind(any).await.map_err(|error| net::local_send_failure(&error))?;
         let is_rmcp = |packet: &[u8]| packet.starts_with(&PRESENCE_REQUEST[..2]);
-        match net::probe_datagram(&socket, (address, &PRESENCE_REQUEST), is_rmcp).await? {
+        match net::has_datagram_reply(&socket, (address, &PRESENCE_REQUEST), is_rmcp).await? {
             true => Ok(()),
-            false => Err(CheckFailureKind::Silent.with_reason("the BMC does not answer IPMI")),
+            false => Err(CheckFailureKind::Silent.into_failure("the BMC does not answer IPMI")),
         }
     })
     .await
@@ -42,12 +42,13 @@ pub async fn check_presence(address: SocketAddr) -> Result<(), CheckFailure> {
 pub async fn run_operation(mut conversation: BmcContext<'_>) -> Result<BmcReport, CheckFailure> {
     if !conversation.login.ipmi {
         return Err(
-            CheckFailureKind::Failed.with_reason("the credential does not say `ipmi: true`")
+            CheckFailureKind::Failed.into_failure("the credential does not say `ipmi: true`")
         );
     }
     check_presence(conversation.address).await?;
-    let (cipher, power) = read_power(&mut conversation).await?;
-    let mut system = BmcSystem { power: Some(power.as_str().to_owned()), ..BmcSystem::default() };
+    let (cipher, power) = read_power_state(&mut conversation).await?;
+    let mut system =
+        BmcSystem { power: Some(power.resulting_power_state().to_owned()), ..BmcSystem::default() };
     if conversation.operation != BmcOperation::ReadStatus {
         system.is = read_identity(&conversation, cipher).await?;
         conversation.check_identity(&system)?;
@@ -57,12 +58,12 @@ pub async fn run_operation(mut conversation: BmcContext<'_>) -> Result<BmcReport
         let word = match to {
             PowerRequest::SoftOff => "soft",
             PowerRequest::Reset => "reset",
-            PowerRequest::On | PowerRequest::Off => to.as_str(),
+            PowerRequest::On | PowerRequest::Off => to.resulting_power_state(),
         };
-        deadline::ensure_time_left(needed_s)?;
-        let ended = ipmitool(&conversation, cipher, &["chassis", "power", word]).await?;
+        action_deadline::ensure_time_left(needed_s)?;
+        let ended = run_ipmitool(&conversation, cipher, &["chassis", "power", word]).await?;
         if ended.errors.contains("Insufficient privilege") {
-            return Err(CheckFailureKind::Refused.with_reason(ended.last_error_line()));
+            return Err(CheckFailureKind::Refused.into_failure(ended.last_error_line()));
         }
         sent =
             check_result::sanitize_line(&format!("power {word}: {}{}", ended.output, ended.errors));
@@ -75,7 +76,7 @@ pub async fn run_operation(mut conversation: BmcContext<'_>) -> Result<BmcReport
     })
 }
 
-async fn ipmitool(
+async fn run_ipmitool(
     conversation: &BmcContext<'_>,
     cipher: u8,
     args: &[&str],
@@ -83,7 +84,7 @@ async fn ipmitool(
     let BmcContext { address, login, operation: purpose, .. } = conversation;
     // Request the lowest privilege level that suffices, so that a read-only account can still poll.
     let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
-    let mut command = subprocess::command("ipmitool");
+    let mut command = subprocess::new_command("ipmitool");
     command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-L", level]);
     let wait_s = conversation.bmc.answer_s.unwrap_or(1).max(1);
     command.args(["-N", &wait_s.to_string(), "-R", "2"]);
@@ -92,11 +93,13 @@ async fn ipmitool(
     command.args(["-U", &login.user, "-E"]).env("IPMI_PASSWORD", &login.secret).args(args);
     // A login and one command are several exchanges, each of which may be slow.
     let limit = conversation.response_timeout().max(EXCHANGES * Duration::from_secs(wait_s.into()));
-    subprocess::run(command, limit, OUTPUT_BYTES_MAX).await
+    subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await
 }
 
 /// Reads the power state. Also returns the cipher suite with which the login succeeded.
-async fn read_power(conversation: &mut BmcContext<'_>) -> Result<(u8, PowerRequest), CheckFailure> {
+async fn read_power_state(
+    conversation: &mut BmcContext<'_>,
+) -> Result<(u8, PowerRequest), CheckFailure> {
     conversation.check_login_allowed("")?;
     let pinned =
         conversation.target.pins.cipher.filter(|_| conversation.operation != BmcOperation::Trust);
@@ -104,7 +107,7 @@ async fn read_power(conversation: &mut BmcContext<'_>) -> Result<(u8, PowerReque
     let mut ended = SubprocessOutput::default();
     for cipher in pinned.into_iter().chain(others) {
         // Only with -v does ipmitool say at which step a login failed.
-        ended = ipmitool(conversation, cipher, &["-v", "chassis", "power", "status"]).await?;
+        ended = run_ipmitool(conversation, cipher, &["-v", "chassis", "power", "status"]).await?;
         let mut lines = ended.output.lines();
         let word = lines.find_map(|line| line.trim().strip_prefix("Chassis Power is "));
         if let Some(power) = word.and_then(PowerRequest::from_name) {
@@ -122,17 +125,17 @@ async fn read_power(conversation: &mut BmcContext<'_>) -> Result<(u8, PowerReque
     Err(match LoginFailure::from_stderr(&ended.errors) {
         Some(LoginFailure::Denied) => conversation.state.logins.record_denied(login, "", ""),
         Some(LoginFailure::BmcKey) => CheckFailureKind::Refused
-            .with_reason("the BMC wants a BMC key (Kg); remove that key, or use `kind: redfish`"),
+            .into_failure("the BMC wants a BMC key (Kg); remove that key, or use `kind: redfish`"),
         Some(LoginFailure::Suite) if ended.errors.contains("Error in open session") => {
             CheckFailureKind::Failed
-                .with_reason("the BMC opens no session with the cipher suites 17 and 3")
+                .into_failure("the BMC opens no session with the cipher suites 17 and 3")
         }
         Some(LoginFailure::Suite | LoginFailure::NoResponse) => CheckFailureKind::Silent
-            .with_reason("the BMC did not answer the login in time; see bmc.answer_s"),
+            .into_failure("the BMC did not answer the login in time; see bmc.answer_s"),
         None if ended.timed_out => {
-            CheckFailureKind::Silent.with_reason("the BMC did not answer ipmitool in time")
+            CheckFailureKind::Silent.into_failure("the BMC did not answer ipmitool in time")
         }
-        None => CheckFailureKind::Failed.with_reason(format!("ipmitool: {}", ended.errors.trim())),
+        None => CheckFailureKind::Failed.into_failure(format!("ipmitool: {}", ended.errors.trim())),
     })
 }
 
@@ -174,11 +177,11 @@ async fn read_identity(
     conversation: &BmcContext<'_>,
     cipher: u8,
 ) -> Result<MachineIdentity, CheckFailure> {
-    let guid = ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
-    let inventory = ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
+    let guid = run_ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
+    let inventory = run_ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
     if guid.timed_out || guid.errors.contains("Unable to establish") {
         return Err(
-            CheckFailureKind::Silent.with_reason("the BMC did not say which machine it manages")
+            CheckFailureKind::Silent.into_failure("the BMC did not say which machine it manages")
         );
     }
     let field = |name: &str| {

@@ -27,7 +27,7 @@ struct LoginHistory {
 }
 
 impl LoginHistory {
-    fn pause(&self) -> Duration {
+    fn pause_after_denial(&self) -> Duration {
         let short = SHORT_PAUSES.get(self.denials_in_a_row.saturating_sub(1));
         short.filter(|_| self.has_worked).copied().unwrap_or(PAUSE_AFTER_DENIAL)
     }
@@ -48,7 +48,7 @@ pub struct LoginPacer {
 }
 
 impl LoginPacer {
-    fn history(&mut self, login: &DeviceCredential, key: &str) -> &mut LoginHistory {
+    fn login_history_mut(&mut self, login: &DeviceCredential, key: &str) -> &mut LoginHistory {
         let has_worked = self.is_first_proven && self.histories.is_empty()
             || self.accepted == Some(fingerprint(login, key));
         let new = || LoginHistory { has_worked, ..LoginHistory::default() };
@@ -62,9 +62,11 @@ impl LoginPacer {
         key: &str,
         pause_max: Duration,
     ) -> Result<(), CheckFailure> {
-        let history = self.history(login, key);
+        let history = self.login_history_mut(login, key);
         match &history.last_denial {
-            Some((when, failure)) if when.elapsed() < history.pause().min(pause_max) => {
+            Some((when, failure))
+                if when.elapsed() < history.pause_after_denial().min(pause_max) =>
+            {
                 Err(failure.clone())
             }
             _ => Ok(()),
@@ -72,7 +74,8 @@ impl LoginPacer {
     }
 
     pub fn record_accepted(&mut self, login: &DeviceCredential, key: &str) {
-        *self.history(login, key) = LoginHistory { has_worked: true, ..LoginHistory::default() };
+        *self.login_history_mut(login, key) =
+            LoginHistory { has_worked: true, ..LoginHistory::default() };
         self.accepted = Some(fingerprint(login, key));
     }
 
@@ -84,15 +87,15 @@ impl LoginPacer {
         key: &str,
         detail: &str,
     ) -> CheckFailure {
-        let history = self.history(login, key);
+        let history = self.login_history_mut(login, key);
         history.denials_in_a_row += 1;
-        let pause = history.pause();
+        let pause = history.pause_after_denial();
         let remedy = match pause {
             PAUSE_AFTER_DENIAL => "credential_set ends the pause of 10 minutes".to_owned(),
             _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
         };
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
-        let failure = CheckFailureKind::Refused.with_reason(format!("{DENIED}{detail}; {remedy}"));
+        let failure = CheckFailureKind::Refused.into_failure(format!("{DENIED}{detail}; {remedy}"));
         history.last_denial = Some((Instant::now(), failure.clone()));
         self.accepted.take_if(|_| pause == PAUSE_AFTER_DENIAL);
         self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);
@@ -101,7 +104,7 @@ impl LoginPacer {
 
     /// Takes the retry delay, if the last denial was probably spurious and should be hidden from
     /// callers.
-    pub fn take_retry(&mut self) -> Option<Duration> {
+    pub fn take_retry_delay(&mut self) -> Option<Duration> {
         self.retry_after.take()
     }
 }
@@ -113,10 +116,10 @@ mod tests {
     fn pauses_s(pacer: &mut LoginPacer, revision: u64) -> Vec<u64> {
         let login = DeviceCredential { revision, ..DeviceCredential::default() };
         let deny = |_| {
-            assert!(pacer.record_denied(&login, "key", "").is_denial());
+            assert!(pacer.record_denied(&login, "key", "").is_login_denied());
             assert!(pacer.check_not_paused(&login, "key", PAUSE_AFTER_DENIAL).is_err());
             assert!(pacer.check_not_paused(&login, "key", Duration::ZERO).is_ok());
-            pacer.history(&login, "key").pause().as_secs()
+            pacer.login_history_mut(&login, "key").pause_after_denial().as_secs()
         };
         (0..5).map(deny).collect()
     }

@@ -1,30 +1,30 @@
 //! Sessions with BMCs. Each BMC has one session at a time, and a denied login is not retried
 //! immediately.
 
-mod https;
-mod inventory;
+mod firmware_inventory;
+mod firmware_requests;
+mod image_upload;
 mod ipmi;
 mod login_pacer;
 mod redfish;
-mod tasks;
+mod redfish_client;
+mod redfish_tasks;
 pub mod tls;
-mod update;
 mod update_service;
-mod upload;
 
-use crate::cache::lock;
-use crate::limits::with_socket;
-use crate::{credential, net};
+use crate::concurrency_limits::with_socket_permit;
+use crate::result_cache::lock_ignoring_poison;
+use crate::{credential_lookup, net};
 use login_pacer::LoginPacer;
 pub use login_pacer::PAUSE_AFTER_DENIAL;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tiebeam_devices::act::{PowerRequest, UpdateRequest, UpdateResponse};
+use tiebeam_devices::action_request::{PowerRequest, UpdateRequest, UpdateResponse};
 use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
 use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, Pins, ProbeTarget};
-use tiebeam_devices::firmware::inventory::{Inventory, PollDepth};
+use tiebeam_devices::firmware::bmc_inventory::{Inventory, PollDepth};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCredential, DeviceCredentials};
 
 /// The maximum pause after a denied login when a machine has to be powered on.
@@ -105,16 +105,20 @@ impl BmcContext<'_> {
     /// Fails if the system is not the expected machine. BMC addresses get reassigned, and a report
     /// on the wrong machine would be misleading.
     fn check_identity(&self, system: &BmcSystem) -> Result<(), CheckFailure> {
-        let other = self.target.is.mismatch(&system.is);
+        let other = self.target.is.describe_mismatch(&system.is);
         other.map_or(Ok(()), |why| {
-            Err(CheckFailureKind::Changed.with_reason(format!("{why}; see device_trust")))
+            Err(CheckFailureKind::Changed.into_failure(format!("{why}; see device_trust")))
         })
     }
 }
 
 /// Resolves the BMC's socket address.
 pub async fn resolve_address(bmc: &BmcConnection) -> Result<SocketAddr, CheckFailure> {
-    net::resolve(&bmc.address.host, bmc.address.port.unwrap_or(bmc.kind.default_port())).await
+    net::resolve_first_address(
+        &bmc.address.host,
+        bmc.address.port.unwrap_or(bmc.kind.default_port()),
+    )
+    .await
 }
 
 /// Checks that the BMC responds. No password is sent.
@@ -123,9 +127,9 @@ pub async fn check_reachable(bmc: &BmcConnection) -> Cell {
     let limit = Duration::from_secs(bmc.answer_s.unwrap_or(ANSWER_S).into());
     match bmc.kind {
         BmcProtocol::Ipmi => ipmi::check_presence(address).await?,
-        BmcProtocol::Redfish => drop(with_socket(tls::connect(bmc, address, limit)).await?),
+        BmcProtocol::Redfish => drop(with_socket_permit(tls::connect(bmc, address, limit)).await?),
     }
-    check_result::ok()
+    check_result::ok_cell()
 }
 
 /// Performs one operation on a device's BMC. An error means that nothing was sent that could change
@@ -138,10 +142,10 @@ pub async fn run_operation(
     let bmc = target
         .bmc
         .as_ref()
-        .ok_or_else(|| CheckFailureKind::Failed.with_reason("the device has no BMC"))?;
-    let login = credential::find_credential(logins, bmc.credential.as_ref())?;
+        .ok_or_else(|| CheckFailureKind::Failed.into_failure("the device has no BMC"))?;
+    let login = credential_lookup::find_credential(logins, bmc.credential.as_ref())?;
     let address = resolve_address(bmc).await?;
-    let memory = lock(&BMC_STATES).entry(address).or_default().clone();
+    let memory = lock_ignoring_poison(&BMC_STATES).entry(address).or_default().clone();
     let requested_at = Instant::now();
     let memory = &mut *memory.lock().await;
     if let Some((_, failure)) =
@@ -159,12 +163,12 @@ pub async fn run_operation(
         let conversation = BmcContext { target, bmc, address, login, state: memory, operation };
         let report = match bmc.kind {
             BmcProtocol::Redfish => {
-                with_socket(Box::pin(redfish::run_operation(conversation))).await
+                with_socket_permit(Box::pin(redfish::run_operation(conversation))).await
             }
             BmcProtocol::Ipmi => Box::pin(ipmi::run_operation(conversation)).await,
         };
         // An error means that nothing was sent, so the entire operation can be retried.
-        match memory.logins.take_retry().filter(|_| report.is_err() && !has_retried) {
+        match memory.logins.take_retry_delay().filter(|_| report.is_err() && !has_retried) {
             Some(pause) => tokio::time::sleep(pause).await,
             None => break report,
         }

@@ -1,19 +1,21 @@
 //! The Redfish resources that describe a computer and control its power. Every path except the root
 //! comes from the BMC's own links, because vendors name their systems differently.
 
-use super::https::RedfishClient;
+use super::redfish_client::RedfishClient;
 use super::update_service::UpdateService;
-use super::{BmcContext, BmcOperation, BmcReport, inventory, tasks, update};
-use crate::deadline;
+use super::{
+    BmcContext, BmcOperation, BmcReport, firmware_inventory, firmware_requests, redfish_tasks,
+};
+use crate::action_deadline;
 use serde_json::{Value, json};
-use tiebeam_devices::act::PowerRequest;
+use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind, sanitized_string};
 use tiebeam_devices::device_config::{MachineIdentity, Pins};
-use tiebeam_devices::firmware::inventory::resource_id;
-use tiebeam_devices::firmware::makers::{self, RedfishResources};
-use tiebeam_devices::firmware::update_task::TaskPhase;
+use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::firmware::bmc_inventory::resource_id;
+use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_devices::firmware::vendor_profiles::{self, RedfishResources};
 use tiebeam_devices::probe_protocol::BmcSystem;
-use tiebeam_devices::select::string_items;
 
 /// The one path that is the same on every BMC.
 pub const ROOT: &str = "/redfish/v1/";
@@ -31,7 +33,7 @@ pub async fn run_operation(conversation: BmcContext<'_>) -> Result<BmcReport, Ch
         BmcOperation::Discover => discover_systems(&mut client).await,
         _ => operate_on_system(&mut client).await,
     };
-    let bmc = Some(client.key());
+    let bmc = Some(client.key_pin());
     client.close().await;
     report.map(|report| BmcReport { pins: Pins { bmc, ..report.pins }, ..report })
 }
@@ -40,7 +42,7 @@ async fn discover_systems(client: &mut RedfishClient<'_>) -> Result<BmcReport, C
     let mut report = BmcReport::default();
     for path in list_systems(client).await? {
         let resource = read_system(client, &path).await?;
-        let reset_types = reset_types(client, &resource).await?;
+        let reset_types = allowed_reset_types(client, &resource).await?;
         report.systems.push(BmcSystem { reset_types, ..parse_system(&path, &resource) });
     }
     Ok(report)
@@ -63,7 +65,7 @@ async fn operate_on_system(client: &mut RedfishClient<'_>) -> Result<BmcReport, 
             manager: none,
             enclosure: none,
         };
-        let step = step.or(makers::detect_profile(resources).self_test_step(&resource));
+        let step = step.or(vendor_profiles::detect_profile(resources).current_post_step(&resource));
         system.starting = step.filter(|_| system.power.as_deref() != Some("off"));
     }
     if client.conversation.operation == BmcOperation::Identify {
@@ -73,14 +75,16 @@ async fn operate_on_system(client: &mut RedfishClient<'_>) -> Result<BmcReport, 
     let mut report = BmcReport::default();
     match client.conversation.operation {
         BmcOperation::Switch { to, needed_s } => {
-            report.sent = send_reset(client, &resource, to, needed_s).await?
+            report.sent = send_power_request(client, &resource, to, needed_s).await?
         }
         BmcOperation::Inventory(depth) => {
-            let read = inventory::read_inventory(client, (&path, &resource), &mut system, depth);
+            let read =
+                firmware_inventory::read_inventory(client, (&path, &resource), &mut system, depth);
             report.firmware = Some(Box::pin(read).await?)
         }
         BmcOperation::Update(step) => {
-            report.receipt = Box::pin(update::send_update(client, &resource, step)).await?
+            report.receipt =
+                Box::pin(firmware_requests::send_update_request(client, &resource, step)).await?
         }
         _ => {}
     }
@@ -93,15 +97,15 @@ async fn running_update_task(
     client: &mut RedfishClient<'_>,
     system: &Value,
 ) -> Result<Option<String>, CheckFailure> {
-    let bmc = UpdateService::read(client, system).await?;
-    for (task, resource) in tasks::list_update_tasks(client, &bmc).await? {
+    let bmc = UpdateService::fetch_from_bmc(client, system).await?;
+    for (task, resource) in redfish_tasks::list_update_tasks(client, &bmc).await? {
         let state = resource["TaskState"].as_str().unwrap_or_default();
         let has_handed_over = state == "Completed" && task.phase == TaskPhase::Running;
         if has_handed_over || ["Starting", "Running"].contains(&state) {
             return Ok(Some(sanitized_string(&resource["Name"]).unwrap_or(task.path)));
         }
     }
-    let own = bmc.profile().service_task(&bmc.service);
+    let own = bmc.vendor_profile().update_service_status(&bmc.service);
     Ok(own.filter(|task| task.phase == TaskPhase::Running).map(|task| task.said))
 }
 
@@ -118,7 +122,7 @@ async fn find_system(client: &mut RedfishClient<'_>) -> Result<(String, Value), 
     let [path] = paths.iter().filter(is_selected).collect::<Vec<_>>()[..] else {
         let ids: Vec<&str> = paths.iter().map(|path| resource_id(path)).collect();
         return Err(CheckFailureKind::Failed
-            .with_reason(format!("set bmc.system to one of {}", ids.join(", "))));
+            .into_failure(format!("set bmc.system to one of {}", ids.join(", "))));
     };
     Ok((path.clone(), read_system(client, path).await?))
 }
@@ -126,7 +130,7 @@ async fn find_system(client: &mut RedfishClient<'_>) -> Result<(String, Value), 
 async fn read_system(client: &mut RedfishClient<'_>, path: &str) -> Result<Value, CheckFailure> {
     let resource = Some(client.get(path).await?).filter(Value::is_object);
     resource.ok_or_else(|| {
-        CheckFailureKind::Failed.with_reason(format!("the BMC lists {path} and lacks it"))
+        CheckFailureKind::Failed.into_failure(format!("the BMC lists {path} and lacks it"))
     })
 }
 
@@ -134,29 +138,29 @@ async fn read_system(client: &mut RedfishClient<'_>, path: &str) -> Result<Value
 async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, CheckFailure> {
     // Read the root without a login first, so that a web server that is not a BMC never sees a
     // password.
-    let answer = client.get_public(ROOT).await?;
+    let answer = client.get_unauthenticated(ROOT).await?;
     if matches!(answer.status().as_u16(), 401 | 403 | 429 | 500..) {
         let why = format!("the service root answers {}", client.describe_response(&answer));
-        return Err(CheckFailureKind::Failed.with_reason(why));
+        return Err(CheckFailureKind::Failed.into_failure(why));
     }
     let root = answer.into_body();
     if !root["RedfishVersion"].is_string() {
-        return Err(CheckFailureKind::Failed.with_reason("no Redfish service answers there"));
+        return Err(CheckFailureKind::Failed.into_failure("no Redfish service answers there"));
     }
-    let systems = member_paths(client, &root["Systems"]).await?;
+    let systems = collection_member_paths(client, &root["Systems"]).await?;
     if !systems.is_empty() {
         return Ok(systems);
     }
-    for path in member_paths(client, &root["Chassis"]).await? {
+    for path in collection_member_paths(client, &root["Chassis"]).await? {
         if client.get(&path).await?["ChassisType"] == "Enclosure" {
             return Ok(vec![path]);
         }
     }
-    Err(CheckFailureKind::Failed.with_reason("the BMC lists neither a system nor an enclosure"))
+    Err(CheckFailureKind::Failed.into_failure("the BMC lists neither a system nor an enclosure"))
 }
 
 /// Reads the resource that a link points to. Returns null if the link or the resource is missing.
-pub async fn get_linked(
+pub async fn get_linked_resource(
     client: &mut RedfishClient<'_>,
     link: &Value,
 ) -> Result<Value, CheckFailure> {
@@ -165,7 +169,7 @@ pub async fn get_linked(
 }
 
 /// The paths of the members of a linked collection.
-pub async fn member_paths(
+pub async fn collection_member_paths(
     client: &mut RedfishClient<'_>,
     link: &Value,
 ) -> Result<Vec<String>, CheckFailure> {
@@ -174,7 +178,7 @@ pub async fn member_paths(
         Vec::from_iter(entries.iter().filter_map(|entry| sanitized_string(&entry["@odata.id"])));
     if paths.len() > MEMBERS_MAX {
         return Err(CheckFailureKind::Failed
-            .with_reason(format!("the BMC lists more than {MEMBERS_MAX} members")));
+            .into_failure(format!("the BMC lists more than {MEMBERS_MAX} members")));
     }
     Ok(paths)
 }
@@ -190,7 +194,7 @@ pub async fn read_collection(
     while let Some(path) = next.filter(|path| !pages.contains(path)) {
         if pages.len() == PAGES_MAX {
             let why = format!("{} has more than {PAGES_MAX} pages", pages[0]);
-            return Err(CheckFailureKind::Failed.with_reason(why));
+            return Err(CheckFailureKind::Failed.into_failure(why));
         }
         let mut page = client.get(&path).await?;
         next = sanitized_string(&page["Members@odata.nextLink"])
@@ -211,7 +215,8 @@ fn parse_system(path: &str, resource: &Value) -> BmcSystem {
     // Some BMCs show a UUID of zeros until the host has started once.
     let uuid = field("UUID").filter(|uuid| uuid.contains(|c| !"0-".contains(c)));
     let known = |word: String| {
-        PowerRequest::from_name(&word.to_lowercase()).map_or(word, |to| to.as_str().into())
+        PowerRequest::from_name(&word.to_lowercase())
+            .map_or(word, |to| to.resulting_power_state().into())
     };
     BmcSystem {
         system: resource["ChassisType"].is_null().then(|| resource_id(path).to_owned()),
@@ -240,16 +245,16 @@ fn reset_action(system: &Value) -> &Value {
     &system["Actions"]["#ComputerSystem.Reset"]
 }
 
-async fn reset_types(
+async fn allowed_reset_types(
     client: &mut RedfishClient<'_>,
     system: &Value,
 ) -> Result<Vec<String>, CheckFailure> {
-    allowed_values(client, reset_action(system), "ResetType").await
+    allowed_parameter_values(client, reset_action(system), "ResetType").await
 }
 
 /// The allowed values of an action's parameter. Some vendors list them in the action, and others in
 /// a linked ActionInfo resource.
-pub async fn allowed_values(
+pub async fn allowed_parameter_values(
     client: &mut RedfishClient<'_>,
     action: &Value,
     name: &str,
@@ -261,11 +266,11 @@ pub async fn allowed_values(
         let found = parameters.find(|parameter| parameter["Name"] == name);
         allowed = found.map(|found| found["AllowableValues"].clone()).unwrap_or_default();
     }
-    Ok(string_items(&allowed).map(check_result::sanitize_line).take(MEMBERS_MAX).collect())
+    Ok(json_array_strings(&allowed).map(check_result::sanitize_line).take(MEMBERS_MAX).collect())
 }
 
 /// Sends a power request, using a reset type and a target URL that the BMC advertises.
-async fn send_reset(
+async fn send_power_request(
     client: &mut RedfishClient<'_>,
     system: &Value,
     to: PowerRequest,
@@ -279,9 +284,9 @@ async fn send_reset(
             }
             None => "the BMC offers no power action",
         };
-        return Err(CheckFailureKind::Refused.with_reason(reason));
+        return Err(CheckFailureKind::Refused.into_failure(reason));
     };
-    let listed = reset_types(client, system).await?;
+    let listed = allowed_reset_types(client, system).await?;
     let fitting: &[&str] = match to {
         PowerRequest::On => &["On", "ForceOn"],
         PowerRequest::Off => &["ForceOff"],
@@ -292,9 +297,9 @@ async fn send_reset(
     let is_listed = |kind: &&&str| listed.is_empty() || listed.iter().any(|one| one == **kind);
     let Some(kind) = fitting.iter().find(is_listed) else {
         return Err(CheckFailureKind::Refused
-            .with_reason(format!("the BMC offers only {}", listed.join(", "))));
+            .into_failure(format!("the BMC offers only {}", listed.join(", "))));
     };
-    deadline::ensure_time_left(needed_s)?;
+    action_deadline::ensure_time_left(needed_s)?;
     let answer = match client
         .post(target_url, &json!({"ResetType": kind}), system["@odata.etag"].as_str())
         .await
@@ -308,7 +313,7 @@ async fn send_reset(
         return Err(client.record_denial(&message));
     }
     if FINAL_STATUSES.contains(&answer.status().as_u16()) {
-        return Err(CheckFailureKind::Refused.with_reason(message));
+        return Err(CheckFailureKind::Refused.into_failure(message));
     }
     Ok(message)
 }

@@ -56,7 +56,7 @@ impl ServerCertVerifier for KeyProofVerifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls12_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
-            .or_else(|error| verify_by_key(message, leaf, signed, error))
+            .or_else(|error| verify_with_raw_key(message, leaf, signed, error))
     }
 
     fn verify_tls13_signature(
@@ -66,7 +66,7 @@ impl ServerCertVerifier for KeyProofVerifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls13_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
-            .or_else(|error| verify_by_key(message, leaf, signed, error))
+            .or_else(|error| verify_with_raw_key(message, leaf, signed, error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -77,7 +77,7 @@ impl ServerCertVerifier for KeyProofVerifier {
 /// Verifies a handshake signature for a certificate that rustls cannot parse, such as an X.509 v1
 /// one. That is enough, because a pin covers only the key. For any other certificate, returns
 /// `error`.
-fn verify_by_key(
+fn verify_with_raw_key(
     message: &[u8],
     leaf: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
@@ -123,15 +123,15 @@ pub async fn connect(
     let mut config = builder.with_no_client_auth();
     config.resumption = Resumption::disabled();
     let name = ServerName::try_from(bmc.address.host.clone()).unwrap_or(address.ip().into());
-    let tcp = net::connect(address).await?;
+    let tcp = net::connect_tcp(address).await?;
     let handshake = TlsConnector::from(Arc::new(config)).connect(name.clone(), tcp);
     let silent =
-        |_| CheckFailureKind::Silent.with_reason("the BMC accepts connections and says nothing");
+        |_| CheckFailureKind::Silent.into_failure("the BMC accepts connections and says nothing");
     let stream =
         tokio::time::timeout(limit, handshake).await.map_err(silent)?.map_err(|error| {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
             inner.map_or_else(
-                || CheckFailureKind::Failed.with_reason(format!("no TLS: {error}")),
+                || CheckFailureKind::Failed.into_failure(format!("no TLS: {error}")),
                 tls_failure,
             )
         })?;
@@ -155,7 +155,7 @@ fn ca_verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
 fn tls_failure(error: &Error) -> CheckFailure {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     const KEYS: &str = "an RSA key of 2,048 bits or more, P-256 or P-384, but not P-521";
-    CheckFailureKind::Failed.with_reason(match error {
+    CheckFailureKind::Failed.into_failure(match error {
         Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
         }

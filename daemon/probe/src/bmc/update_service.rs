@@ -1,11 +1,11 @@
 //! A BMC's update service, its related resources, and the vendor profile that matches them.
 
-use super::https::RedfishClient;
-use super::redfish::{ROOT, get_linked, member_paths};
+use super::redfish::{ROOT, collection_member_paths, get_linked_resource};
+use super::redfish_client::RedfishClient;
 use serde_json::Value;
 use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
-use tiebeam_devices::firmware::inventory::resource_id;
-use tiebeam_devices::firmware::makers::{self, RedfishResources, VendorProfile};
+use tiebeam_devices::firmware::bmc_inventory::resource_id;
+use tiebeam_devices::firmware::vendor_profiles::{self, RedfishResources, VendorProfile};
 
 /// A BMC's update service and related resources. `manager` and `enclosure` are null until they are
 /// read.
@@ -18,12 +18,12 @@ pub struct UpdateService<'a> {
 }
 
 impl<'a> UpdateService<'a> {
-    pub async fn read(
+    pub async fn fetch_from_bmc(
         client: &mut RedfishClient<'_>,
         system: &'a Value,
     ) -> Result<Self, CheckFailure> {
         let root = client.get(ROOT).await?;
-        let service = get_linked(client, &root["UpdateService"]).await?;
+        let service = get_linked_resource(client, &root["UpdateService"]).await?;
         Ok(UpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
     }
 
@@ -35,10 +35,11 @@ impl<'a> UpdateService<'a> {
     ) -> Result<(), CheckFailure> {
         let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
         if self.manager.is_null() {
-            self.manager = get_linked(client, &self.system["Links"]["ManagedBy"][0]).await?;
+            self.manager =
+                get_linked_resource(client, &self.system["Links"]["ManagedBy"][0]).await?;
         }
         if !can_restart(&self.manager) {
-            for path in member_paths(client, &self.root["Managers"]).await? {
+            for path in collection_member_paths(client, &self.root["Managers"]).await? {
                 self.manager = client.get(&path).await?;
                 if can_restart(&self.manager) {
                     break;
@@ -53,7 +54,7 @@ impl<'a> UpdateService<'a> {
         &mut self,
         client: &mut RedfishClient<'_>,
     ) -> Result<Vec<String>, CheckFailure> {
-        let paths = member_paths(client, &self.root["Chassis"]).await?;
+        let paths = collection_member_paths(client, &self.root["Chassis"]).await?;
         if let Some(path) = paths.iter().find(|path| resource_id(path) == "Enclosure") {
             self.enclosure = client.get(path).await?;
         }
@@ -65,17 +66,17 @@ impl<'a> UpdateService<'a> {
         RedfishResources { root, system, service, manager, enclosure }
     }
 
-    pub fn profile(&self) -> &'static dyn VendorProfile {
-        makers::detect_profile(self.resources())
+    pub fn vendor_profile(&self) -> &'static dyn VendorProfile {
+        vendor_profiles::detect_profile(self.resources())
     }
 
     /// The action that makes the BMC fetch an image.
-    pub fn simple_update(&self) -> &Value {
+    pub fn simple_update_action(&self) -> &Value {
         &self.service["Actions"]["#UpdateService.SimpleUpdate"]
     }
 
     /// The target path of the SimpleUpdate action.
     pub fn simple_update_path(&self) -> Option<String> {
-        sanitized_string(&self.simple_update()["target"])
+        sanitized_string(&self.simple_update_action()["target"])
     }
 }

@@ -1,24 +1,24 @@
 //! The probe process that imports images. Untrusted archives are unpacked here, outside the daemon.
 //!
 //! Every file is spooled into the working directory and named by its SHA-256. A name from a
-//! `source` or a `package` is never used as a path on this machine.
+//! `image_source` or a `unpack_archive` is never used as a path on this machine.
 
-mod catalog;
-mod fwpkg;
-mod package;
-mod source;
-mod spool;
-mod xml;
+mod catalog_xml;
+mod dell_catalog_import;
+mod hpe_fwpkg;
+mod image_source;
+mod spool_writer;
+mod unpack_archive;
 
-use catalog::DellCatalog;
+use dell_catalog_import::DellCatalog;
+use image_source::ImageSource;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::json;
-use source::ImageSource;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_requests::{ImportRequest, ImportResult};
-use tiebeam_devices::firmware::metadata::{self, ImageDescription};
+use tiebeam_devices::firmware::image_metadata::{self, ImageDescription};
+use tiebeam_devices::firmware::image_store_protocol::{ImportRequest, ImportResult};
 
 /// Memory limit of this process. An archive declares its own dictionary size, which could be huge.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
@@ -33,10 +33,10 @@ pub async fn main() -> ExitCode {
     let _ = setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit });
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
     let loaded = match serde_json::from_str(&input) {
-        Ok(request) => import(&request).await,
+        Ok(request) => import_images(&request).await,
         Err(_) => Err("this version cannot read the order".to_owned()),
     };
-    crate::report::print_line(json!(loaded));
+    crate::action_output::print_progress(json!(loaded));
     ExitCode::SUCCESS
 }
 
@@ -49,23 +49,23 @@ fn extension(name: &str) -> String {
     name.rsplit_once('.').map(|(_, ending)| ending.to_lowercase()).unwrap_or_default()
 }
 
-async fn import(request: &ImportRequest) -> Result<ImportResult, String> {
+async fn import_images(request: &ImportRequest) -> Result<ImportResult, String> {
     let source = ImageSource::from_request(request)?;
     let mut loaded = ImportResult::default();
     let is_folder = split_path(&request.from).1.is_empty();
     let names = if is_folder {
-        packages_in(&source, &request.from).await?
+        list_package_files(&source, &request.from).await?
     } else {
         vec![request.from.clone()]
     };
     if request.bare.is_none()
         && request.selection.is_none()
-        && names.iter().any(|n| catalog::is_xml(n))
+        && names.iter().any(|n| dell_catalog_import::has_xml_extension(n))
     {
         return Ok(ImportResult { needs_selection: true, ..loaded });
     }
     for name in &names {
-        let read = match open_file(request, &source, name).await {
+        let read = match fetch_file_or_repository(request, &source, name).await {
             Err(why) if !is_folder => return Err(why),
             Err(why) => Err(why),
             Ok(opened) => import_file(request, &source, name, opened, &mut loaded).await,
@@ -79,17 +79,19 @@ async fn import(request: &ImportRequest) -> Result<ImportResult, String> {
 }
 
 /// Lists the files in a directory that describe images, except the sidecars of fwpkg packages.
-async fn packages_in(source: &ImageSource, folder: &str) -> Result<Vec<String>, String> {
-    let mut names = source.list(folder).await?;
+async fn list_package_files(source: &ImageSource, folder: &str) -> Result<Vec<String>, String> {
+    let mut names = source.list_directory(folder).await?;
     let packages = names.iter().filter(|name| extension(name) == "fwpkg");
-    let sidecars = Vec::from_iter(packages.map(|name| fwpkg::sidecar_name(name)));
+    let sidecars = Vec::from_iter(packages.map(|name| hpe_fwpkg::sidecar_name(name)));
     names.retain(|name| {
         let is_package = ["fwpkg", "json", "rpm", "zip"].contains(&extension(name).as_str());
-        catalog::is_catalog_name(name) || is_package && !sidecars.contains(name)
+        dell_catalog_import::is_catalog_name(name) || is_package && !sidecars.contains(name)
     });
     names.sort();
     // A folder often has one catalog twice, plain and compressed.
-    names.dedup_by(|later, first| catalog::is_xml(first) && later.trim_end_matches(".gz") == first);
+    names.dedup_by(|later, first| {
+        dell_catalog_import::has_xml_extension(first) && later.trim_end_matches(".gz") == first
+    });
     Ok(names)
 }
 
@@ -99,15 +101,16 @@ enum OpenedFile {
     Repository(ImageSource, String),
 }
 
-async fn open_file(
+async fn fetch_file_or_repository(
     request: &ImportRequest,
     source: &ImageSource,
     name: &str,
 ) -> Result<OpenedFile, String> {
     let repository = |path: PathBuf| {
-        let (zip, names) = ImageSource::zip(&path)
+        let (zip, names) = ImageSource::open_zip(&path)
             .filter(|_| request.bare.is_none() && extension(name) == "zip")?;
-        let catalog = names.into_iter().filter(|name| catalog::is_catalog_name(name)).min()?;
+        let catalog =
+            names.into_iter().filter(|name| dell_catalog_import::is_catalog_name(name)).min()?;
         Some(OpenedFile::Repository(zip, catalog))
     };
     // Read a local repository export in place, because it may exceed the size limit of a spooled
@@ -117,7 +120,7 @@ async fn open_file(
     {
         return Ok(opened);
     }
-    let file = source.fetch(name).await?;
+    let file = source.fetch_file(name).await?;
     if request.sha256.as_ref().is_some_and(|wanted| !wanted.eq_ignore_ascii_case(&file.sha256)) {
         return Err(format!(
             "{} has the checksum {}, not that of `sha256`",
@@ -137,40 +140,40 @@ async fn import_file(
     let file = match opened {
         OpenedFile::File(file) => file,
         OpenedFile::Repository(zip, inner) => {
-            let file = zip.fetch(&inner).await?;
+            let file = zip.fetch_file(&inner).await?;
             let catalog = DellCatalog {
                 source: &zip,
                 name: &inner,
                 path: Path::new(&file.sha256),
                 origin: name,
             };
-            return read_catalog(request, &catalog, loaded).await;
+            return import_catalog(request, &catalog, loaded).await;
         }
     };
     if let Some((image, fields)) = request.bare.clone() {
         return add_image(loaded, image, fields, &file);
     }
-    if catalog::is_xml(name) {
+    if dell_catalog_import::has_xml_extension(name) {
         let catalog = DellCatalog { source, name, path: Path::new(&file.sha256), origin: name };
-        return read_catalog(request, &catalog, loaded).await;
+        return import_catalog(request, &catalog, loaded).await;
     }
     // Over plain HTTP only the file with the known checksum can be trusted.
     let nearby = if name.starts_with("http://") { &ImageSource::Empty } else { source };
     match extension(name).as_str() {
         "json" => import_described_files(nearby, name, &file, loaded).await,
-        "fwpkg" => fwpkg::import_fwpkg(nearby, name, &file, loaded).await,
+        "fwpkg" => hpe_fwpkg::import_fwpkg(nearby, name, &file, loaded).await,
         "exe" => import_dell_package(request, source, name, &file, loaded).await,
-        _ => read_package(&file, loaded),
+        _ => import_archive(&file, loaded),
     }
 }
 
-async fn read_catalog(
+async fn import_catalog(
     request: &ImportRequest,
     catalog: &DellCatalog<'_>,
     loaded: &mut ImportResult,
 ) -> Result<(), String> {
     match &request.selection {
-        Some(selection) => catalog.load(selection, loaded).await,
+        Some(selection) => catalog.import_selected_packages(selection, loaded).await,
         None => {
             loaded.needs_selection = true;
             Ok(())
@@ -190,24 +193,26 @@ async fn import_dell_package(
     let mut catalogs = request.known_catalogs.clone();
     let folders = name.rmatch_indices('/').map(|(at, _)| &name[..=at]).chain([""]);
     for folder in folders {
-        let names = source.list(folder).await.unwrap_or_default();
-        catalogs.extend(names.into_iter().filter(|name| catalog::is_catalog_name(name)));
+        let names = source.list_directory(folder).await.unwrap_or_default();
+        catalogs
+            .extend(names.into_iter().filter(|name| dell_catalog_import::is_catalog_name(name)));
     }
     for name in &catalogs {
-        let web = name.contains("://").then(|| ImageSource::web(name).ok()).flatten();
+        let web = name.contains("://").then(|| ImageSource::for_web_server(name).ok()).flatten();
         let source = web.as_ref().unwrap_or(source);
         // A catalog may have been removed since its load.
-        let spooled = match open_file(&ImportRequest::default(), source, name).await {
+        let spooled = match fetch_file_or_repository(&ImportRequest::default(), source, name).await
+        {
             Ok(OpenedFile::File(spooled)) => spooled,
-            Ok(OpenedFile::Repository(zip, inner)) => zip.fetch(&inner).await?,
+            Ok(OpenedFile::Repository(zip, inner)) => zip.fetch_file(&inner).await?,
             Err(_) => continue,
         };
         let catalog = DellCatalog { source, name, path: Path::new(&spooled.sha256), origin: name };
-        if catalog.add_if_listed(file, loaded)? {
+        if catalog.import_file_if_listed(file, loaded)? {
             return Ok(());
         }
     }
-    read_package(file, loaded)
+    import_archive(file, loaded)
 }
 
 fn add_image(
@@ -224,7 +229,7 @@ fn add_image(
     Ok(())
 }
 
-fn read_description(file: &ImageFile) -> Result<Vec<u8>, String> {
+fn read_description_file(file: &ImageFile) -> Result<Vec<u8>, String> {
     if file.bytes > DESCRIPTION_BYTES_MAX {
         return Err("a description has at most 1 MiB".to_owned());
     }
@@ -232,19 +237,19 @@ fn read_description(file: &ImageFile) -> Result<Vec<u8>, String> {
 }
 
 /// Derives a name from the file name for image `nth` of `count`, if the description gives none.
-fn image_name(file: &ImageFile, nth: usize, count: usize) -> String {
+fn default_image_name(file: &ImageFile, nth: usize, count: usize) -> String {
     let stem = file.name.rsplit_once('.').map_or("", |(stem, _)| stem);
     let stem = stem.replace(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c), "-");
     if count == 1 { format!("{stem:.63}") } else { format!("{stem:.58}-{nth}") }
 }
 
 /// The descriptions in a file, each with the name of its image.
-fn descriptions(file: &ImageFile) -> Result<Vec<(String, ImageDescription)>, String> {
-    let all = metadata::parse_descriptions(&read_description(file)?)?;
-    all.iter().try_for_each(|one| package::check_relative_path(&one.file))?;
+fn parse_named_descriptions(file: &ImageFile) -> Result<Vec<(String, ImageDescription)>, String> {
+    let all = image_metadata::parse_image_descriptions(&read_description_file(file)?)?;
+    all.iter().try_for_each(|one| unpack_archive::check_relative_path(&one.file))?;
     let count = all.len();
     let named = |(nth, one): (usize, ImageDescription)| {
-        (one.name.clone().unwrap_or_else(|| image_name(file, nth, count)), one)
+        (one.name.clone().unwrap_or_else(|| default_image_name(file, nth, count)), one)
     };
     Ok((1..).zip(all).map(named).collect())
 }
@@ -255,19 +260,19 @@ async fn import_described_files(
     file: &ImageFile,
     loaded: &mut ImportResult,
 ) -> Result<(), String> {
-    for (image, ImageDescription { file, fields, .. }) in descriptions(file)? {
+    for (image, ImageDescription { file, fields, .. }) in parse_named_descriptions(file)? {
         add_image(
             loaded,
             image,
             fields,
-            &source.fetch(&format!("{}{file}", split_path(name).0)).await?,
+            &source.fetch_file(&format!("{}{file}", split_path(name).0)).await?,
         )?;
     }
     Ok(())
 }
 
-fn read_package(file: &ImageFile, loaded: &mut ImportResult) -> Result<(), String> {
-    let entries = package::unpack(file)?;
+fn import_archive(file: &ImageFile, loaded: &mut ImportResult) -> Result<(), String> {
+    let entries = unpack_archive::unpack_package(file)?;
     // Skip hidden files, because macOS adds a hidden copy of each file to an archive.
     let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');
     for (name, entry) in entries.iter().filter(|(name, entry)| describes(name) || entry.is_err()) {
@@ -277,13 +282,14 @@ fn read_package(file: &ImageFile, loaded: &mut ImportResult) -> Result<(), Strin
             let found = found.ok_or_else(|| format!("the package lacks {file}"))?;
             add_image(loaded, image, fields, found.as_ref()?)
         };
-        let read =
-            entry.clone().and_then(|file| descriptions(&file)?.into_iter().try_for_each(add_one));
+        let read = entry
+            .clone()
+            .and_then(|file| parse_named_descriptions(&file)?.into_iter().try_for_each(add_one));
         loaded.refused.extend(read.err().map(|why| (name.clone(), why)));
     }
     entries
         .keys()
         .any(|name| describes(name))
         .then_some(())
-        .ok_or_else(|| package::NO_DESCRIPTION.to_owned())
+        .ok_or_else(|| unpack_archive::NO_DESCRIPTION.to_owned())
 }

@@ -3,11 +3,11 @@
 use super::{LOGIN_TIMEOUT, shell_quote};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_devices::check::Check;
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
-use tiebeam_devices::program::parse_number;
+use tiebeam_devices::site_program::parse_number;
 
 const PRELUDE: &str = "set -f; export LC_ALL=C;";
 /// Sets `$t` to a `timeout` command, so that checks of a dead file server do not pile up on the
@@ -27,11 +27,11 @@ const KILLED: &str = "137";
 pub type SshFacts = Result<BTreeMap<Check, Cell>, CheckFailure>;
 
 /// The shell command whose output is the value of `check`.
-fn fact_command(target: &ProbeTarget, check: &Check) -> Option<String> {
+fn shell_command_for_check(target: &ProbeTarget, check: &Check) -> Option<String> {
     let boot_id = target.ssh.as_ref().map_or(&[][..], |config| &config.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
-        Check::Boot if !boot_id.is_empty() => super::command_line(boot_id),
+        Check::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
         Check::Boot => first_word("sys/kernel/random/boot_id"),
         Check::Uptime => first_word("uptime"),
         Check::Load => first_word("loadavg"),
@@ -60,7 +60,10 @@ pub async fn collect_facts(
     checks: &[&Check],
 ) -> SshFacts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
-        Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", fact_command(target, check)?))
+        Some(format!(
+            " (o=$(exec 2>&1; {}); echo fact {at} $? $o) &",
+            shell_command_for_check(target, check)?
+        ))
     });
     let facts: String = facts.collect();
     let find_timeout = if facts.contains("$t ") { FIND_TIMEOUT } else { "" };
@@ -78,27 +81,27 @@ pub async fn collect_facts(
 fn parse_fact(check: &Check, line: &str) -> Cell {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
-        (Check::Ssh, _) | (Check::Mount(_), "0") => return check_result::ok(),
+        (Check::Ssh, _) | (Check::Mount(_), "0") => return check_result::ok_cell(),
         (_, KILLED) => {
             return Err(
-                CheckFailureKind::Silent.with_reason(format!("the device hangs at {check}"))
+                CheckFailureKind::Silent.into_failure(format!("the device hangs at {check}"))
             );
         }
         (Check::Df(_) | Check::Mount(_), "1" | "32") => {
-            return Err(CheckFailureKind::Bad.with_reason(text));
+            return Err(CheckFailureKind::Bad.into_failure(text));
         }
         (Check::Boot, "0") => Some(json!(check_result::sanitize_line(text))),
         (Check::Uptime, "0") => text.split('.').next().and_then(parse_number),
-        (Check::Df(_), "0") => free_gib(text).map(|free| json!(free)),
+        (Check::Df(_), "0") => parse_df_free_gib(text).map(|free| json!(free)),
         (_, "0") => parse_number(text),
         _ => None,
     };
-    value.ok_or_else(|| CheckFailureKind::Failed.with_reason(format!("the device says: {text}")))
+    value.ok_or_else(|| CheckFailureKind::Failed.into_failure(format!("the device says: {text}")))
 }
 
 /// Parses the free space from `df`. Uses the column before the percentage, because file system
 /// names and mount points may contain spaces.
-fn free_gib(table: &str) -> Option<f64> {
+fn parse_df_free_gib(table: &str) -> Option<f64> {
     let words: Vec<&str> = table.split(' ').collect();
     let before_percent = words.windows(2).filter(|pair| pair[1].ends_with('%'));
     let kib: f64 = before_percent.filter_map(|pair| pair[0].parse().ok()).next()?;

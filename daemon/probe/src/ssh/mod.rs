@@ -3,7 +3,7 @@
 
 pub mod facts;
 
-use crate::cache::{Freshness, ResultCache};
+use crate::result_cache::{Freshness, ResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
@@ -81,13 +81,13 @@ impl ScratchFile {
         match std::fs::write(&file.0, content) {
             Ok(()) => Ok(file),
             Err(error) => {
-                Err(CheckFailureKind::Failed.with_reason(format!("cannot write for ssh: {error}")))
+                Err(CheckFailureKind::Failed.into_failure(format!("cannot write for ssh: {error}")))
             }
         }
     }
 
     /// Makes this file the only known-hosts file of `command`.
-    fn as_known_hosts(&self, command: &mut Command) {
+    fn use_as_known_hosts(&self, command: &mut Command) {
         command
             .arg(format!("-oUserKnownHostsFile={}", self.0))
             .arg(format!("-oHostKeyAlias={ALIAS}"));
@@ -113,15 +113,16 @@ pub fn shell_quote(word: &str) -> String {
 }
 
 /// Quotes and joins `argv` into a command line for the device's shell.
-pub fn command_line(argv: &[String]) -> String {
+pub fn quote_command_line(argv: &[String]) -> String {
     Vec::from_iter(argv.iter().map(|word| shell_quote(word))).join(" ")
 }
 
 /// The option that puts the cheap key exchange first among those that the site allows for a host.
-async fn kex_option(host: &str) -> Option<String> {
-    let mut ssh = subprocess::command("ssh");
+async fn cheap_key_exchange_option(host: &str) -> Option<String> {
+    let mut ssh = subprocess::new_command("ssh");
     ssh.args(["-G", "--", host]);
-    let options = subprocess::run(ssh, LOGIN_TIMEOUT, OUTPUT_BYTES_MAX).await.ok()?.output;
+    let options =
+        subprocess::run_with_limits(ssh, LOGIN_TIMEOUT, OUTPUT_BYTES_MAX).await.ok()?.output;
     let allowed = options.lines().find_map(|line| line.strip_prefix("kexalgorithms "))?;
     let mut allowed: Vec<&str> = allowed.split(',').collect();
     allowed.sort_by_key(|name| *name != CHEAP_EXCHANGE);
@@ -135,26 +136,34 @@ async fn invoke_ssh(
     limit: Duration,
 ) -> Result<SubprocessOutput, CheckFailure> {
     let fresh = Freshness { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
-    ssh.args(EXCHANGES.get(&target.address.host, fresh, kex_option(&target.address.host)).await);
+    ssh.args(
+        EXCHANGES
+            .get_or_compute(
+                &target.address.host,
+                fresh,
+                cheap_key_exchange_option(&target.address.host),
+            )
+            .await,
+    );
     ssh.args(["-n", "-T"]).args(OPTIONS.map(|option| format!("-o{option}")));
     ssh.args(target.address.port.map(|port| format!("-p{port}")));
     ssh.args(["--", &target.address.host, line]);
-    subprocess::run(ssh, limit, OUTPUT_BYTES_MAX).await
+    subprocess::run_with_limits(ssh, limit, OUTPUT_BYTES_MAX).await
 }
 
 /// Classifies a failed login. ssh's messages include the server's banner, which may contain
 /// anything, so they are only matched if ssh itself has failed.
-fn login_failure(ended: &SubprocessOutput) -> CheckFailure {
+fn classify_login_failure(ended: &SubprocessOutput) -> CheckFailure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
         let message = if printed.is_empty() { ended.last_error_line() } else { printed };
         return CheckFailureKind::Refused
-            .with_reason(format!("the ssh account cannot run `sh`: {message}"));
+            .into_failure(format!("the ssh account cannot run `sh`: {message}"));
     }
     match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
-        Some((_, fault, why)) => fault.with_reason(why),
-        None if ended.timed_out => CheckFailureKind::Silent.with_reason("no answer to ssh"),
-        None => CheckFailureKind::Failed.with_reason(ended.last_error_line()),
+        Some((_, fault, why)) => fault.into_failure(why),
+        None if ended.timed_out => CheckFailureKind::Silent.into_failure("no answer to ssh"),
+        None => CheckFailureKind::Failed.into_failure(ended.last_error_line()),
     }
 }
 
@@ -168,21 +177,23 @@ pub async fn run_script(
     let config = target
         .ssh
         .as_ref()
-        .ok_or_else(|| CheckFailureKind::Skipped.with_reason("the device has no ssh"))?;
-    let mut ssh = subprocess::command("ssh");
+        .ok_or_else(|| CheckFailureKind::Skipped.into_failure("the device has no ssh"))?;
+    let mut ssh = subprocess::new_command("ssh");
     ssh.arg("-oStrictHostKeyChecking=yes");
     let pin = target.pins.ssh.as_ref().map(|key| ScratchFile::new(&format!("{ALIAS} {key}\n")));
     let pin = pin.transpose()?;
-    pin.iter().for_each(|file| file.as_known_hosts(&mut ssh));
+    pin.iter().for_each(|file| file.use_as_known_hosts(&mut ssh));
     let mut user = config.user.as_ref();
     if config.credential.is_some() {
-        let login = crate::credential::find_credential(logins, config.credential.as_ref())?;
+        let login = crate::credential_lookup::find_credential(logins, config.credential.as_ref())?;
         user = user.or(Some(&login.user));
         // Pass the key on standard input, because ssh closes every other inherited file. ssh
         // reopens the file and reads it from the start. Seek to the end, so that the key is not
         // forwarded to the device as input.
-        let mut key =
-            subprocess::memory_file(&format!("{}\n", login.secret.trim().replace('\r', "")))?;
+        let mut key = subprocess::create_memory_file(&format!(
+            "{}\n",
+            login.secret.trim().replace('\r', "")
+        ))?;
         let _ = key.seek(SeekFrom::End(0));
         ssh.stdin(key).args(["-oIdentitiesOnly=yes", "-i/dev/stdin"]);
     }
@@ -193,20 +204,20 @@ pub async fn run_script(
     let ended = invoke_ssh(ssh, target, &line, limit).await?;
     match ended.output.split_once(GREETING) {
         Some((_, output)) => Ok(SubprocessOutput { output: output.to_owned(), ..ended.clone() }),
-        None => Err(login_failure(&ended)),
+        None => Err(classify_login_failure(&ended)),
     }
 }
 
 /// Fetches the host key without logging in. A key that differs from the pin is an error.
-pub async fn host_key(target: &ProbeTarget) -> Result<String, CheckFailure> {
+pub async fn fetch_host_key(target: &ProbeTarget) -> Result<String, CheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = ScratchFile::new(&pinned.unwrap_or_default())?;
-    let mut ssh = subprocess::command("ssh");
+    let mut ssh = subprocess::new_command("ssh");
     ssh.args(["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"]);
-    known.as_known_hosts(&mut ssh);
+    known.use_as_known_hosts(&mut ssh);
     let ended = invoke_ssh(ssh, target, "true", LOGIN_TIMEOUT).await?;
     let has_passed = ended.status == Some(0) || ended.errors.contains("Permission denied (");
     let keys = std::fs::read_to_string(&known.0).unwrap_or_default();
     let key = keys.lines().find_map(|line| line.strip_prefix(ALIAS)).filter(|_| has_passed);
-    key.map(|key| key.trim().to_owned()).ok_or_else(|| login_failure(&ended))
+    key.map(|key| key.trim().to_owned()).ok_or_else(|| classify_login_failure(&ended))
 }

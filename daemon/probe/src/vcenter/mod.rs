@@ -1,10 +1,10 @@
 //! vCenter's hosts and their maintenance mode.
 
-mod soap;
+mod soap_session;
 
-use crate::deadline;
-use crate::report::{ActCompletion, print_line};
-use soap::{VcenterSession, Xml, reference};
+use crate::action_deadline;
+use crate::action_output::{ActCompletion, print_progress};
+use soap_session::{VcenterSession, Xml, object_reference_xml};
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::device_config::{MachineIdentity, Pins, ProbeTarget};
 use tiebeam_devices::probe_protocol::{DeviceCredentials, DeviceReport};
@@ -20,13 +20,13 @@ pub async fn query_hosts(
     logins: &DeviceCredentials,
     name: Option<&str>,
 ) -> Result<DeviceReport, CheckFailure> {
-    let mut session = VcenterSession::open(target, logins, name.is_none()).await?;
+    let mut session = VcenterSession::log_in(target, logins, name.is_none()).await?;
     let hosts = match name {
-        Some(name) => host_details(&mut session, name).await.map(|one| vec![one]),
+        Some(name) => fetch_host_details(&mut session, name).await.map(|one| vec![one]),
         None => list_hosts(&mut session).await,
     };
     let pins = Pins { bmc: Some(session.key.clone()), ..Pins::default() };
-    session.close().await;
+    session.log_out().await;
     Ok(DeviceReport {
         hosts: hosts?.into_iter().map(|(_, host)| host).collect(),
         pins,
@@ -41,9 +41,9 @@ pub async fn set_maintenance_mode(
     name: &str,
     enters: bool,
 ) -> ActCompletion {
-    let mut session = VcenterSession::open(target, logins, false).await?;
+    let mut session = VcenterSession::log_in(target, logins, false).await?;
     let done = async {
-        let (id, host) = host_details(&mut session, name).await?;
+        let (id, host) = fetch_host_details(&mut session, name).await?;
         let unlimited = "<timeout>0</timeout>";
         let (method, object, arguments) = match (enters, host.is_in_maintenance, &host.entering) {
             (true, false, None) => ("EnterMaintenanceMode_Task", (HOST, &*id), unlimited),
@@ -51,9 +51,9 @@ pub async fn set_maintenance_mode(
             (false, false, Some(task)) => ("CancelTask", ("Task", task.as_str()), ""),
             _ => return Ok(true),
         };
-        deadline::ensure_time_left(soap::RESPONSE_TIMEOUT.as_secs())?;
-        let answer = session.call(method, object, arguments).await;
-        print_line(
+        action_deadline::ensure_time_left(soap_session::RESPONSE_TIMEOUT.as_secs())?;
+        let answer = session.call_method(method, object, arguments).await;
+        print_progress(
             answer
                 .as_ref()
                 .map_or_else(|failure| failure.why.clone(), |_| format!("sent {method}")),
@@ -61,7 +61,7 @@ pub async fn set_maintenance_mode(
         Ok(answer.is_ok())
     };
     let done = done.await;
-    session.close().await;
+    session.log_out().await;
     done
 }
 
@@ -79,24 +79,26 @@ async fn retrieve_properties(
         "<specSet><propSet><type>{kind}</type>{paths}</propSet><objectSet>{}<skip>true</skip>\
          <selectSet xsi:type=\"TraversalSpec\"><type>{}</type><path>{list}</path><skip>false</skip>\
          </selectSet></objectSet></specSet>",
-        reference("obj", start),
+        object_reference_xml("obj", start),
         start.0,
     );
     let collector = session.service_object_id("propertyCollector");
-    session.call("RetrieveProperties", ("PropertyCollector", &collector), &wanted).await
+    session.call_method("RetrieveProperties", ("PropertyCollector", &collector), &wanted).await
 }
 
 /// Lists all hosts with their ids. vCenter destroys the container view when the session ends.
 async fn list_hosts(
     session: &mut VcenterSession,
 ) -> Result<Vec<(String, VcenterHost)>, CheckFailure> {
-    let root = reference("container", ("Folder", &session.service_object_id("rootFolder")));
+    let root =
+        object_reference_xml("container", ("Folder", &session.service_object_id("rootFolder")));
     let (manager, wanted) = (
         session.service_object_id("viewManager"),
         format!("{root}<type>{HOST}</type><recursive>true</recursive>"),
     );
-    let view = session.call("CreateContainerView", ("ViewManager", &manager), &wanted).await?;
-    let view = Xml(&view).first("returnval").text();
+    let view =
+        session.call_method("CreateContainerView", ("ViewManager", &manager), &wanted).await?;
+    let view = Xml(&view).find_first("returnval").sanitized_text();
     let answer =
         retrieve_properties(session, (("ContainerView", &view), "view"), HOST, &HOST_PROPERTIES)
             .await?;
@@ -104,18 +106,22 @@ async fn list_hosts(
 }
 
 fn parse_host(object: Xml<'_>) -> (String, VcenterHost) {
-    let [name, system, connection, maintenance] = HOST_PROPERTIES.map(|fact| object.property(fact));
-    let non_empty = |part: Xml<'_>| Some(part.text()).filter(|text| !text.is_empty());
+    let [name, system, connection, maintenance] =
+        HOST_PROPERTIES.map(|fact| object.property_value(fact));
+    let non_empty = |part: Xml<'_>| Some(part.sanitized_text()).filter(|text| !text.is_empty());
     let tags = system.find_all("otherIdentifyingInfo");
     let tag = |key: &str| {
-        non_empty(tags.iter().find(|tag| tag.first("key").0 == key)?.first("identifierValue"))
+        non_empty(
+            tags.iter().find(|tag| tag.find_first("key").0 == key)?.find_first("identifierValue"),
+        )
     };
-    let serial =
-        non_empty(system.first("serialNumber")).or(tag("SerialNumberTag")).or(tag("ServiceTag"));
+    let serial = non_empty(system.find_first("serialNumber"))
+        .or(tag("SerialNumberTag"))
+        .or(tag("ServiceTag"));
     let host = VcenterHost {
-        name: name.text(),
+        name: name.sanitized_text(),
         is: MachineIdentity {
-            uuid: non_empty(system.first("uuid")),
+            uuid: non_empty(system.find_first("uuid")),
             serial,
             ..MachineIdentity::default()
         },
@@ -123,16 +129,16 @@ fn parse_host(object: Xml<'_>) -> (String, VcenterHost) {
         is_in_maintenance: maintenance.0 == "true",
         ..VcenterHost::default()
     };
-    (object.first("obj").text(), host)
+    (object.find_first("obj").sanitized_text(), host)
 }
 
-async fn host_details(
+async fn fetch_host_details(
     session: &mut VcenterSession,
     name: &str,
 ) -> Result<(String, VcenterHost), CheckFailure> {
     let found = list_hosts(session).await?.into_iter().find(|(_, host)| host.name == name);
     let (id, mut host) = found.ok_or_else(|| {
-        CheckFailureKind::Refused.with_reason(format!("vCenter has no host {name}"))
+        CheckFailureKind::Refused.into_failure(format!("vCenter has no host {name}"))
     })?;
     let facts = ["name", "runtime.powerState"];
     let guests =
@@ -140,23 +146,24 @@ async fn host_details(
     let running = Xml(&guests)
         .find_all("returnval")
         .into_iter()
-        .filter(|vm| vm.property(facts[1]).0 == "poweredOn");
-    host.guests = running.map(|vm| vm.property("name").text()).collect();
+        .filter(|vm| vm.property_value(facts[1]).0 == "poweredOn");
+    host.guests = running.map(|vm| vm.property_value("name").sanitized_text()).collect();
     let tasks =
         retrieve_properties(session, ((HOST, &id), "recentTask"), "Task", &["info"]).await?;
-    let is_kind =
-        |task: &Xml<'_>, word: &str| task.first("descriptionId").0.to_lowercase().contains(word);
+    let is_kind = |task: &Xml<'_>, word: &str| {
+        task.find_first("descriptionId").0.to_lowercase().contains(word)
+    };
     let tasks = Xml(&tasks)
         .find_all("returnval")
         .into_iter()
         .filter(|task| is_kind(task, "maintenancemode"));
-    let newest = tasks.max_by_key(|task| task.first("queueTime").0).unwrap_or_default();
-    match newest.first("state").0 {
+    let newest = tasks.max_by_key(|task| task.find_first("queueTime").0).unwrap_or_default();
+    match newest.find_first("state").0 {
         "queued" | "running" if is_kind(&newest, "entermaintenancemode") => {
-            host.entering = Some(newest.first("obj").text());
-            host.progress = newest.first("progress").0.parse().ok();
+            host.entering = Some(newest.find_first("obj").sanitized_text());
+            host.progress = newest.find_first("progress").0.parse().ok();
         }
-        "error" => host.failure = Some(newest.first("localizedMessage").text()),
+        "error" => host.failure = Some(newest.find_first("localizedMessage").sanitized_text()),
         _ => {}
     }
     Ok((id, host))

@@ -1,4 +1,4 @@
-//! TLS certificates. `serving` activates them, and `renewal` replaces them before they expire.
+//! TLS certificates. `served_certificate` activates them, and `renewal` replaces them before they expire.
 
 pub mod renewal;
-pub mod serving;
+pub mod served_certificate;

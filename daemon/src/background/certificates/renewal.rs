@@ -6,16 +6,16 @@
 //! a sole voter renews its own certificate. This module writes and serves only the local node's
 //! certificate.
 
-use crate::background::certificates::serving;
+use crate::background::certificates::served_certificate;
 use crate::cluster::Cluster;
-use crate::cluster::address_of;
+use crate::cluster::member_address;
 use crate::cluster::peer::PeerTlsError;
-use crate::cluster::rpc::{self, RemoteError};
+use crate::cluster::peer_rpc::{self, RemoteError};
 use crate::engine::Engine;
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::certificate::{CertHolder, CertSummary, summaries_from_pem};
-use crate::local::clock::wall_now;
-use crate::local::identity::{self, Identity};
+use crate::local::node_identity::{self, Identity};
+use crate::local::wall_clock::wall_now;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::member::RaftId;
+use tiebeam_core::membership::RaftId;
 use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 
@@ -81,7 +81,7 @@ pub enum RenewalError {
 
 /// Renews this node's certificate whenever it is due, and warns about any certificate that expires
 /// soon.
-pub async fn run(engine: Arc<Engine>) {
+pub async fn run_renewal_loop(engine: Arc<Engine>) {
     let (mut polls, mut failures) = (0_u32, 0_u32);
     loop {
         let pause = match renew_if_due(&engine).await {
@@ -112,23 +112,23 @@ pub async fn run(engine: Arc<Engine>) {
 
 fn log_warnings_daily(engine: &Engine, polls: u32) {
     if polls.is_multiple_of(WARN_EVERY) {
-        for warning in serving::warnings(engine) {
+        for warning in served_certificate::certificate_warnings(engine) {
             tracing::warn!("{warning}");
         }
     }
 }
 
-fn first_certificate(pem: &str, which: &'static str) -> Result<CertSummary, RenewalError> {
+fn parse_first_certificate(pem: &str, which: &'static str) -> Result<CertSummary, RenewalError> {
     let all = summaries_from_pem(pem).map_err(|_| RenewalError::Foreign(which))?;
     all.into_iter().next().ok_or(RenewalError::Foreign(which))
 }
 
 /// The hosts at which this node is reachable, according to its node settings and the cluster
 /// configuration.
-fn own_hosts(engine: &Engine) -> Vec<String> {
-    let mut hosts = engine.settings.load().hosts();
-    let address = address_of(&engine.applied.state(), engine.identity.raft_id());
-    let host = address.as_deref().and_then(crate::local::settings::host_and_port);
+fn own_host_names(engine: &Engine) -> Vec<String> {
+    let mut hosts = engine.settings.load().certificate_hosts();
+    let address = member_address(&engine.applied.state(), engine.identity.raft_id());
+    let host = address.as_deref().and_then(crate::local::settings::split_host_port);
     hosts.extend(host.map(|(host, _)| host.to_owned()));
     hosts
 }
@@ -148,23 +148,23 @@ fn lacks_host(certificate: &CertSummary, hosts: &[String]) -> bool {
 
 async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
     let read = |name| ca::read_certificate(&engine.data, name).map_err(RenewalError::Certificate);
-    let old = first_certificate(&read(ca::NODE_CERTIFICATE)?, "present")?;
-    let hosts = own_hosts(engine);
+    let old = parse_first_certificate(&read(ca::NODE_CERTIFICATE)?, "present")?;
+    let hosts = own_host_names(engine);
     if !ca::is_renewal_due(&old, wall_now()) && !lacks_host(&old, &hosts) {
         return Ok(());
     }
-    check_clock(engine)?;
+    ensure_clock_trusted(engine)?;
     let key = &engine.keys.node_key;
     let request =
         RenewalRequest { request: ca::create_csr(key).map_err(RenewalError::Certificate)?, hosts };
     let pem = match engine.is_master() {
-        true => issue(engine, engine.identity.raft_id(), &request)?,
+        true => issue_member_certificate(engine, engine.identity.raft_id(), &request)?,
         false => {
             let response = request_certificate(&engine.cluster, &request).await;
             String::from_utf8_lossy(&response.map_err(RenewalError::Remote)?).into_owned()
         }
     };
-    let new = first_certificate(&pem, "new")?;
+    let new = parse_first_certificate(&pem, "new")?;
     let Identity { cluster_id, node_id, incarnation, .. } = &engine.identity;
     let own = CertHolder::Node { node_id: *node_id, incarnation: *incarnation };
     if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
@@ -174,12 +174,12 @@ async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
     engine.peer_tls.replace(&pem, key, &authority).map_err(RenewalError::Peers)?;
     ca::write_certificate(&engine.data, ca::NODE_CERTIFICATE, &pem)
         .map_err(RenewalError::Certificate)?;
-    serving::reload_certificates(engine);
+    served_certificate::reload_certificates(engine);
     tracing::info!(until = %new.not_after, before = %old.not_after, "certificate renewed");
     Ok(())
 }
 
-fn check_clock(engine: &Engine) -> Result<(), RenewalError> {
+fn ensure_clock_trusted(engine: &Engine) -> Result<(), RenewalError> {
     match engine.cluster.clocks.is_suspect(&engine.applied.state()) {
         true => Err(RenewalError::ClockSuspect),
         false => Ok(()),
@@ -189,7 +189,7 @@ fn check_clock(engine: &Engine) -> Result<(), RenewalError> {
 /// Fails if `now` is before the CA certificate's validity. The clock is then behind, as after a
 /// boot without an RTC battery, and a new certificate could be expired as soon as the clock is
 /// corrected.
-fn check_ca_started(authority: &CertSummary, now: Time) -> Result<(), RenewalError> {
+fn check_ca_not_before(authority: &CertSummary, now: Time) -> Result<(), RenewalError> {
     match now < authority.not_before {
         true => Err(RenewalError::ClockBehind(authority.not_before)),
         false => Ok(()),
@@ -201,12 +201,12 @@ fn check_ca_started(authority: &CertSummary, now: Time) -> Result<(), RenewalErr
 ///
 /// # Errors
 /// [`RenewalError`]: this node cannot sign, or the key is not the one that State knows.
-pub fn issue(
+pub fn issue_member_certificate(
     engine: &Engine,
     raft_id: u64,
     request: &RenewalRequest,
 ) -> Result<String, RenewalError> {
-    check_clock(engine)?;
+    ensure_clock_trusted(engine)?;
     let (public_key, key_hash) =
         ca::public_key_from_csr(&request.request).map_err(RenewalError::Certificate)?;
     let state = engine.applied.state();
@@ -214,10 +214,10 @@ pub fn issue(
         .member_by_raft_id(raft_id)
         .filter(|(_, member)| is_same_key(&member.key_hash, &key_hash))
         .ok_or(RenewalError::NotAMember)?;
-    let entry = state.config.value(&State::node_path(node)).unwrap_or_default();
+    let entry = state.config.redacted_value(&State::node_path(node)).unwrap_or_default();
     let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
     let node = Identity {
-        format: identity::FORMAT,
+        format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
         node_id: node,
         incarnation: u32::from(RaftId(raft_id).incarnation()),
@@ -225,13 +225,16 @@ pub fn issue(
     };
     let mut hosts: Vec<String> = request.hosts.iter().take(HOSTS_MAX).cloned().collect();
     let address = text("address");
-    hosts.extend(crate::local::settings::host_and_port(&address).map(|(host, _)| host.to_owned()));
+    hosts
+        .extend(crate::local::settings::split_host_port(&address).map(|(host, _)| host.to_owned()));
     let key = engine.keys.ca_private_key().ok_or(RenewalError::NoAuthority)?;
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
     let (ca, now) = (ca.map_err(RenewalError::Certificate)?, wall_now());
-    check_ca_started(&first_certificate(&ca, "authority's")?, now)?;
+    check_ca_not_before(&parse_first_certificate(&ca, "authority's")?, now)?;
     let authority = CertificateAuthority::new(&ca, key).map_err(RenewalError::Certificate)?;
-    authority.issue_node(&public_key, &node, &hosts, now).map_err(RenewalError::Certificate)
+    authority
+        .issue_node_certificate(&public_key, &node, &hosts, now)
+        .map_err(RenewalError::Certificate)
 }
 
 /// Compares two key hashes, which may be stored with or without the `sha256:` prefix.
@@ -242,8 +245,8 @@ fn is_same_key(one: &str, other: &str) -> bool {
 
 /// The name and the expiry of each certificate, in Unix seconds, for `/metrics`. The expiry of a
 /// missing certificate is 0.
-pub fn expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
-    let facts = serving::describe_certificates(engine);
+pub fn certificate_expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
+    let facts = served_certificate::describe_certificates(engine);
     let end = |name: &str| {
         let text = facts[name]["not_after"].clone();
         let time = match text {
@@ -262,8 +265,8 @@ async fn request_certificate(
 ) -> Result<Bytes, RemoteError> {
     let master = cluster.remote_master().ok_or(RemoteError::NoPeers)?;
     let body = serde_json::to_vec(request).unwrap_or_default();
-    let post = rpc::post("/certificate".to_owned(), body);
-    cluster.request_peer(master, post, rpc::RESPONSE_TIMEOUT).await
+    let post = peer_rpc::post_request("/certificate".to_owned(), body);
+    cluster.request_peer(master, post, peer_rpc::RESPONSE_TIMEOUT).await
 }
 
 #[cfg(test)]
@@ -275,9 +278,9 @@ mod tests {
     /// corrected.
     #[test]
     fn a_clock_from_before_the_authority_signs_nothing() {
-        let authority = first_certificate(&Pki::new().ca, "authority's").expect("it is read");
-        assert!(check_ca_started(&authority, NOW).is_ok());
-        let found = check_ca_started(&authority, Time(authority.not_before.0 - 1_000_000));
+        let authority = parse_first_certificate(&Pki::new().ca, "authority's").expect("it is read");
+        assert!(check_ca_not_before(&authority, NOW).is_ok());
+        let found = check_ca_not_before(&authority, Time(authority.not_before.0 - 1_000_000));
         assert!(
             matches!(found, Err(RenewalError::ClockBehind(begin)) if begin == authority.not_before)
         );
@@ -286,7 +289,7 @@ mod tests {
     #[test]
     fn a_node_that_moved_needs_a_certificate_for_its_new_address() {
         let certificate =
-            first_certificate(&Pki::new().node_certificate(), "present").expect("it is read");
+            parse_first_certificate(&Pki::new().node_certificate(), "present").expect("it is read");
         let lacks = |hosts: [&str; 3]| lacks_host(&certificate, &hosts.map(str::to_owned));
         assert!(!lacks(["0.0.0.0", "0:0::1", "N11.example"]) && !lacks(["127.0.0.11"; 3]));
         assert!(lacks(["127.0.0.11", "10.0.0.12", "::1"]) && lacks(["n12.example"; 3]));

@@ -1,14 +1,15 @@
 //! Detects addresses on which a node's settings and the cluster configuration disagree.
 
-use crate::local::settings::{Settings, host_and_port};
+use crate::local::settings::{Settings, split_host_port};
 use std::net::IpAddr;
 use tiebeam_core::State;
 
 /// Describes each address in the configuration that contradicts the `settings` of `node`.
 pub fn address_problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
-    let configured =
-        |node: u32| state.config.at(&["nodes", &node.to_string()])?.string_field("address");
-    let own = configured(node).filter(|address| has_moved(address, settings));
+    let configured = |node: u32| {
+        state.config.get_by_segments(&["nodes", &node.to_string()])?.string_field("address")
+    };
+    let own = configured(node).filter(|address| is_address_outdated(address, settings));
     let own = own.map(|address| {
         let new = settings.advertised_address();
         format!(
@@ -29,10 +30,10 @@ pub fn address_problems(state: &State, node: u32, settings: &Settings) -> Vec<St
 
 /// Whether the configured address matches neither `advertise` nor `listen`. For a host name only
 /// the port is compared, because the name may resolve to any address of the node.
-fn has_moved(configured: &str, settings: &Settings) -> bool {
-    let Some((host, port)) = host_and_port(configured) else { return false };
+fn is_address_outdated(configured: &str, settings: &Settings) -> bool {
+    let Some((host, port)) = split_host_port(configured) else { return false };
     let matches_own = |own: &str| {
-        host_and_port(own).is_some_and(|(own_host, own_port)| {
+        split_host_port(own).is_some_and(|(own_host, own_port)| {
             let is_same = match (host.parse::<IpAddr>(), own_host.parse::<IpAddr>()) {
                 (Ok(host), Ok(own_host)) => host == own_host,
                 _ => true,
@@ -52,7 +53,7 @@ mod tests {
         let moved = |configured, listen: &str, advertise: Option<&str>| {
             let advertise = advertise.map(str::to_owned);
             let listen = listen.parse().unwrap();
-            has_moved(configured, &Settings { listen, advertise, ..Settings::default() })
+            is_address_outdated(configured, &Settings { listen, advertise, ..Settings::default() })
         };
         assert!(!moved("10.0.0.1:7", "10.0.0.1:7", None));
         assert!(moved("10.0.0.1:7", "10.0.0.2:7", None));

@@ -1,17 +1,17 @@
 //! The health of this node: its facts and problems, for methods and job functions.
 
 mod address_mismatch;
-pub mod metrics;
+pub mod prometheus_metrics;
 pub mod support_archive;
 
-use crate::cluster::succession;
+use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::state::metrics::CompactionBacklog;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tiebeam_core::state::{HistoryChain, Member, ProofChain};
-use tiebeam_core::{State, size_limit};
+use tiebeam_core::replicated_state::{HistoryChain, Member, ProofChain};
+use tiebeam_core::{State, config_size_limit};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
@@ -38,7 +38,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
     }
     let state = engine.applied.state();
     let (free, total) = engine.space.free_and_total();
-    let (lag_records, lag_bytes) = engine.history_thread.lag();
+    let (lag_records, lag_bytes) = engine.history_thread.unwritten_size();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: Vec<f64> = load.split(' ').take(3).filter_map(|text| text.parse().ok()).collect();
     json!({
@@ -49,36 +49,37 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
         "published_revision": engine.published.revision(),
         "uptime_s": engine.started.elapsed().as_secs(),
         "booted": boot_time(),
-        "wall_us": crate::local::clock::wall_now().0,
+        "wall_us": crate::local::wall_clock::wall_now().0,
         "load": load,
-        "machine": crate::local::machine_id::machine_facts(),
+        "machine": crate::local::machine_id::machine_uuid_and_addresses(),
         "disk": {"free_bytes": free, "bytes": total, "enough": engine.space.has_enough_space(),
                  "reserve_bytes": engine.space.reserve_bytes()},
         "history": {
-            "oldest": engine.history.oldest(),
-            "newest": engine.history.newest(),
+            "oldest": engine.history.oldest_index(),
+            "newest": engine.history.newest_index(),
             "whole_from": engine.history.contiguous_from(),
             "missing": engine.history.missing_record_count(),
             "durable": engine.history_thread.metrics().durable.load(Relaxed),
             "lag_records": lag_records,
             "lag_bytes": lag_bytes,
-            "bytes": engine.history.bytes(),
-            "bytes_max": crate::background::retention::history_limit(engine),
+            "bytes": engine.history.disk_bytes(),
+            "bytes_max": crate::background::history_retention::history_size_limit(engine),
         },
         "job_files": {
             "lag_records": engine.job_files.lag.load(Relaxed),
             "skipped": engine.job_files.skipped.load(Relaxed),
         },
         "problems": Vec::from_iter(local_problems(engine).into_iter().map(|one| one.text)),
-        "waiting_calls": engine.wait_limits.count(),
-        "certificates": crate::background::certificates::serving::describe_certificates(engine),
+        "waiting_calls": engine.wait_limits.waiting_call_count(),
+        "certificates": crate::background::certificates::served_certificate::describe_certificates(engine),
     })
 }
 
 /// Describes the problem if this node was removed, or if its peers reject it as a non-member.
-fn removal_problem(engine: &Engine) -> Option<String> {
+fn removed_from_cluster_problem(engine: &Engine) -> Option<String> {
     let is_member = engine.applied.state().members.contains_key(&engine.identity.node_id);
-    let deniers = engine.cluster.peers().map(|peers| peers.denying_nodes()).unwrap_or_default();
+    let deniers =
+        engine.cluster.peers().map(|peers| peers.nodes_denying_membership()).unwrap_or_default();
     let remedy = "`tiebeamd join` with an empty data directory and a new token brings it back";
     match (is_member, deniers.as_slice()) {
         (false, _) => Some(format!("this node was removed from the cluster: {remedy}")),
@@ -105,15 +106,15 @@ pub fn health_report(engine: &Engine) -> Value {
     let mut texts: Vec<String> = Vec::new();
     if no_master {
         texts.push("no master is known here".to_owned());
-        texts.extend(removal_problem(engine));
+        texts.extend(removed_from_cluster_problem(engine));
     }
-    texts.extend(problems(engine).into_iter().map(|problem| problem.text));
+    texts.extend(collect_health_problems(engine).into_iter().map(|problem| problem.text));
     texts.extend(engine.cluster.clocks.warnings(&engine.applied.state()));
     json!({"ok": texts.is_empty(), "problems": texts})
 }
 
 /// This node's problems, except a missing master and wrong clocks.
-pub fn problems(engine: &Engine) -> Vec<Problem> {
+pub fn collect_health_problems(engine: &Engine) -> Vec<Problem> {
     let (state, mut problems) = (engine.applied.state(), local_problems(engine));
     let mut add = |key, text| problems.push(Problem { key, text, is_cluster_wide: true });
     if engine.is_master() {
@@ -123,22 +124,23 @@ pub fn problems(engine: &Engine) -> Vec<Problem> {
             .into_iter()
             .for_each(|text| add("disk_of_a_member", text));
     }
-    let held = engine.retry_errors.by_kind("held");
+    let held = engine.retry_errors.errors_of_kind("held");
     if let Some((first, why)) = held.first_key_value() {
-        let names = tiebeam_devices::hostlist::fold(held.keys().map(String::as_str));
+        let names = tiebeam_devices::hostlist::compress_names(held.keys().map(String::as_str));
         add("held", format!("not back in service after an update: {names:.500}. {first}: {why}"));
     }
-    for (feed, why) in engine.retry_errors.by_kind("feed_stuck") {
+    for (feed, why) in engine.retry_errors.errors_of_kind("feed_stuck") {
         add("feed", format!("delivery of the feed {feed} has failed for an hour: {why}"));
     }
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
         add("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
     }
-    let retention = crate::background::retention::size_warning(engine);
+    let retention = crate::background::history_retention::size_warning(engine);
     retention.into_iter().for_each(|text| add("history_size", text));
     config_size_problem(&state).into_iter().for_each(|text| add("configuration_size", text));
-    let certificates = crate::background::certificates::serving::warnings(engine);
+    let certificates =
+        crate::background::certificates::served_certificate::certificate_warnings(engine);
     certificates.into_iter().for_each(|text| add("certificate", text));
     problems
 }
@@ -170,7 +172,7 @@ fn local_problems(engine: &Engine) -> Vec<Problem> {
         let text = "no snapshot can be written: the log here does not get shorter";
         add("snapshot", text.to_owned());
     }
-    if crate::local::restart::is_binary_replaced() {
+    if crate::local::self_restart::is_binary_replaced() {
         add(
             "outdated",
             "another tiebeamd is installed than the one that runs: see node_restart".to_owned(),
@@ -187,21 +189,21 @@ fn local_problems(engine: &Engine) -> Vec<Problem> {
     address_mismatch::address_problems(&state, node, &settings)
         .into_iter()
         .for_each(|text| add("address", text));
-    if succession::is_only_voter(&state, node) {
+    if master_succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
-            add("history_gap", format!("history: {}", describe_gap(from, to, true)));
+            add("history_gap", format!("history: {}", describe_history_gap(from, to, true)));
         }
     }
     problems
 }
 
 fn config_size_problem(state: &State) -> Option<String> {
-    let percent = state.config.bytes() * 100 / CONFIG_LIMITS.1;
-    (percent >= size_limit::WARN_PERCENT).then(|| {
+    let percent = state.config.size_bytes() * 100 / CONFIG_LIMITS.1;
+    (percent >= config_size_limit::WARN_PERCENT).then(|| {
         let mib = CONFIG_LIMITS.1 >> 20;
         format!(
             "the configuration has {percent} % of its {mib} MiB: {}",
-            size_limit::FULL_CONFIG_HINT
+            config_size_limit::FULL_CONFIG_HINT
         )
     })
 }
@@ -223,7 +225,7 @@ fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Op
 fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
     let own = engine.identity.node_id;
     let hangs = |(node, member): &(&u32, &Member)| {
-        let report = engine.cluster.newest_report(member.raft_id);
+        let report = engine.cluster.current_term_report(member.raft_id);
         **node != own && report.is_some_and(|report| report.log_stalls)
     };
     let text = |(node, _)| format!("the disk under the log of node {node} does not answer");
@@ -233,7 +235,7 @@ fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
 /// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.
 fn compaction_problem(held_back: &CompactionBacklog) -> Option<String> {
     let waited = held_back.wait_time().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
-    let (entries, seconds) = (held_back.entries(), waited.as_secs());
+    let (entries, seconds) = (held_back.blocked_entries(), waited.as_secs());
     Some(format!(
         "the log keeps {entries} entries, for {seconds} s already: no majority of voters has their \
          records in its history"
@@ -241,7 +243,7 @@ fn compaction_problem(held_back: &CompactionBacklog) -> Option<String> {
 }
 
 /// Describes a gap in the history. Other members can fill it, unless this node is the only voter.
-pub fn describe_gap(from: u64, to: u64, only_voter: bool) -> String {
+pub fn describe_history_gap(from: u64, to: u64, only_voter: bool) -> String {
     match only_voter {
         true => format!("records {from} to {to} are missing, and there is no other voter to ask"),
         false => format!(
@@ -260,7 +262,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     // Sync the history up to State's head, so that the last link of the second chain can be
     // checked.
     let _ = engine.history_thread.sync_to(chain.index);
-    let mut report = engine.history.verify(expected_proof(&chain)).map_err(|error| {
+    let mut report = engine.history.verify(expected_digest_chain(&chain)).map_err(|error| {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");
         JobError::failed("the history cannot be read; the daemon's log has the reason")
     })?;
@@ -273,13 +275,13 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
         .iter()
         .map(|problem| json!({"file": problem.path.display().to_string(), "what": problem.what}))
         .collect();
-    let begins = is_floor_linked(engine, &chain);
+    let begins = is_oldest_record_chained(engine, &chain);
     if !begins {
         let what = format!("record {} does not follow what was cut", chain.floor_index);
         problems.push(json!({"file": engine.history.folder().display().to_string(), "what": what}));
     }
-    let alone = succession::is_only_voter(&engine.applied.state(), engine.identity.node_id);
-    let gap = |(from, to): &(u64, u64)| describe_gap(*from, *to, alone);
+    let alone = master_succession::is_only_voter(&engine.applied.state(), engine.identity.node_id);
+    let gap = |(from, to): &(u64, u64)| describe_history_gap(*from, *to, alone);
     Ok(json!({
         "ok": report.problem_count == 0 && (report.gaps.is_empty() || !alone) && begins,
         "complete": report.gaps.is_empty(),
@@ -300,14 +302,14 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
 }
 
 /// The expected head of the second chain, from State.
-pub fn expected_proof(chain: &HistoryChain) -> SecondChainBounds {
+pub fn expected_digest_chain(chain: &HistoryChain) -> SecondChainBounds {
     let ProofChain { first, begin, head } = chain.proof;
     SecondChainBounds { first, begin, last: chain.index, head }
 }
 
 /// Whether the record at the floor links to the hash that State saved when older records were
 /// pruned.
-fn is_floor_linked(engine: &Engine, chain: &HistoryChain) -> bool {
+fn is_oldest_record_chained(engine: &Engine, chain: &HistoryChain) -> bool {
     let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1
         || engine.history.record(chain.floor_index).is_ok_and(|found| found.is_none_or(is_linked))

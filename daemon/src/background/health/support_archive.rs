@@ -4,11 +4,11 @@
 //! and the published configuration hold commitments instead of secrets. Keys, State and the command
 //! journal are not included. Each peer sends its files over the peer channel.
 
+use crate::background::cluster_yaml;
 use crate::background::health;
-use crate::background::health::metrics;
-use crate::background::publish;
+use crate::background::health::prometheus_metrics;
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{self, RemoteError};
+use crate::cluster::peer_rpc::{self, RemoteError};
 use crate::engine::Engine;
 use crate::local::{logging, settings};
 use futures_util::future::join_all;
@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::world::{DebugArchive, DebugRequest};
+use tiebeam_jobs::world_traits::{DebugArchive, DebugRequest};
 use tiebeam_proto::time::Time;
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableError};
 use tiebeamd_store::history::{History, IndexFields};
 
 /// Folder of the archives, below the data folder.
@@ -42,7 +42,7 @@ const ZSTD_LEVEL: i32 = 6;
 pub type DebugBundle = BTreeMap<String, String>;
 
 /// Collects this node's files for the support archive.
-pub fn local_bundle(engine: &Engine, from: Time, to: Time) -> DebugBundle {
+pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> DebugBundle {
     let state = engine.applied.state();
     let pretty = |value: Value| format!("{value:#}\n");
     let own = engine.identity.node_id;
@@ -62,7 +62,7 @@ pub fn local_bundle(engine: &Engine, from: Time, to: Time) -> DebugBundle {
             "online": engine.cluster.is_online(member.raft_id),
             "heard_ms": engine.cluster.since_last_contact(member.raft_id)
                 .map(|ago| ago.as_millis()),
-            "report": engine.cluster.report_of(member.raft_id).map(|report| format!("{report:?}")),
+            "report": engine.cluster.last_member_report(member.raft_id).map(|report| format!("{report:?}")),
         })).collect::<Vec<_>>(),
         "running": state.running.iter().collect::<Vec<_>>(),
         "waiting": state.waiting.iter().collect::<Vec<_>>(),
@@ -73,9 +73,9 @@ pub fn local_bundle(engine: &Engine, from: Time, to: Time) -> DebugBundle {
         ("facts.json", pretty(health::node_facts(engine, own))),
         ("health.json", pretty(health::health_report(engine))),
         ("live.json", pretty(live)),
-        ("metrics.txt", metrics::render_metrics(engine)),
+        ("metrics.txt", prometheus_metrics::render_metrics(engine)),
         ("tiebeamd.yaml", std::fs::read_to_string(file).unwrap_or_else(|why| why.to_string())),
-        ("cluster.yaml", publish::render(&state)),
+        ("cluster.yaml", cluster_yaml::render_cluster_yaml(&state)),
         ("log.txt", logging::recent_lines(from, to)),
     ];
     files.into_iter().map(|(name, text)| (name.to_owned(), text)).collect()
@@ -85,9 +85,9 @@ pub fn local_bundle(engine: &Engine, from: Time, to: Time) -> DebugBundle {
 /// unreadable record is replaced by a line with the error.
 fn records_in_period(history: &History, from: Time, to: Time) -> String {
     let mut text = String::new();
-    let oldest = history.oldest().unwrap_or(u64::MAX);
+    let oldest = history.oldest_index().unwrap_or(u64::MAX);
     let mut earlier = 0;
-    for index in (oldest..=history.newest()).rev() {
+    for index in (oldest..=history.newest_index()).rev() {
         let (line, is_near) = match history.record(index) {
             Ok(Some(record)) => {
                 let facts = IndexFields::from_json(&record.canonical);
@@ -123,7 +123,8 @@ pub async fn collect_archive(
     let to = request.to.unwrap_or_else(|| engine.proposer.wall_now());
     let from = request.from.unwrap_or(Time(to.0.saturating_sub(DEFAULT_PERIOD_US)));
     let limit = Duration::from_secs(request.timeout_s);
-    let requests = request.nodes.iter().map(|node| node_bundle(engine, *node, from, to, limit));
+    let requests =
+        request.nodes.iter().map(|node| collect_node_files(engine, *node, from, to, limit));
     let answers = join_all(requests).await;
     let mut failed = Vec::new();
     let mut bundles = Vec::new();
@@ -151,7 +152,7 @@ pub async fn collect_archive(
 }
 
 /// Gets one node's files, locally or from the peer. The error describes why that failed.
-async fn node_bundle(
+async fn collect_node_files(
     engine: &Arc<Engine>,
     node: u32,
     from: Time,
@@ -160,12 +161,13 @@ async fn node_bundle(
 ) -> Result<DebugBundle, String> {
     if node == engine.identity.node_id {
         let engine = engine.clone();
-        let bundle = tokio::task::spawn_blocking(move || local_bundle(&engine, from, to)).await;
+        let bundle =
+            tokio::task::spawn_blocking(move || collect_local_files(&engine, from, to)).await;
         return bundle.map_err(|_| "it failed here".to_owned());
     }
     let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
     let member = member.ok_or("the node is not in the cluster")?;
-    let bundle = fetch_bundle(&engine.cluster, member, (from, to), limit).await;
+    let bundle = fetch_peer_files(&engine.cluster, member, (from, to), limit).await;
     bundle.map_err(|error| tiebeam_proto::report::chain(&error))
 }
 
@@ -184,9 +186,9 @@ fn write_archive(
     created_at: Time,
 ) -> Result<u64, ArchiveError> {
     let folder = path.parent().unwrap_or(Path::new("."));
-    durable::make_folder(folder, 0o700).map_err(ArchiveError::Folder)?;
+    durable_file::ensure_dir(folder, 0o700).map_err(ArchiveError::Folder)?;
     let temporary = path.with_extension("new");
-    let written = pack(&temporary, bundles, records, created_at).and_then(|bytes| {
+    let written = write_tar_zst(&temporary, bundles, records, created_at).and_then(|bytes| {
         std::fs::rename(&temporary, path)?;
         Ok(bytes)
     });
@@ -198,7 +200,7 @@ fn write_archive(
     written.map_err(|error| ArchiveError::Write(temporary, error))
 }
 
-fn pack(
+fn write_tar_zst(
     path: &Path,
     bundles: &[(u32, DebugBundle)],
     records: &str,
@@ -243,14 +245,14 @@ fn prune_archives(folder: &Path, newest: &Path) {
 }
 
 /// Fetches a member's files for the given period.
-async fn fetch_bundle(
+async fn fetch_peer_files(
     cluster: &Cluster,
     member: u64,
     (from, to): (Time, Time),
     limit: Duration,
 ) -> Result<DebugBundle, RemoteError> {
     let body = cluster
-        .request_peer(member, rpc::get(format!("/debug/{}/{}", from.0, to.0)), limit)
+        .request_peer(member, peer_rpc::get_request(format!("/debug/{}/{}", from.0, to.0)), limit)
         .await?;
     serde_json::from_slice(&body).map_err(|_| RemoteError::Status {
         status: 200,
@@ -263,7 +265,7 @@ mod tests {
     use super::*;
     use std::io::Read;
     use tiebeam_testkit::eventually;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[test]
     fn an_archive_holds_a_folder_per_node_and_five_are_kept() {
@@ -323,13 +325,13 @@ mod tests {
 
     #[test]
     fn large_records_and_long_jobs_in_the_period_are_included() {
-        use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator, job_record};
+        use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator, sample_job_record};
         use tiebeamd_store::history::{HistoryOptions, HistoryThread};
         let (data, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
         let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(data.path(), None))
             .expect("a history");
         for index in 1..=60 {
-            let mut record = job_record(index);
+            let mut record = sample_job_record(index);
             record["note"] = json!("x".repeat(40_000));
             if index == 55 {
                 // This job was submitted long before the others.
@@ -340,7 +342,7 @@ mod tests {
                 let stages = record["stages"].as_object_mut().expect("stages");
                 stages.values_mut().for_each(|time| *time = json!(Time(BASE_TIME_US)));
             }
-            thread.handle.archive(maker.link(&record)).expect("taken");
+            thread.handle.archive(maker.chain_record(&record)).expect("taken");
         }
         let at = |second: i64| Time(BASE_TIME_US + second * 1_000_000);
         let text = records_in_period(&thread.history, at(11), at(59));
@@ -362,7 +364,7 @@ mod tests {
         let start =
             HistoryOptions { segment_bytes: 1, ..HistoryOptions::in_data_dir(data.path(), None) };
         let thread = HistoryThread::spawn(&start).expect("a history");
-        for group in RecordGenerator::new().jobs(9).chunks(3) {
+        for group in RecordGenerator::new().next_jobs(9).chunks(3) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).expect("taken"));
             thread.handle.sync_to(group[2].link.index).expect("durable");
         }

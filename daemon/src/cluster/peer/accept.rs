@@ -4,17 +4,17 @@
 //! Peers have their own handshake permits and connection limit, so that a flood of clients cannot
 //! lock a member out. A refused peer sees only a TLS alert or a close. The reason is logged.
 
+use super::cert_verifier::{PeerCertVerifier, PeerRefusal};
+use super::connection_state::Link;
 use super::io_thread::MovableSocket;
-use super::link::Link;
-use super::verify::{PeerCertVerifier, PeerRefusal};
-use super::wire::{self, ConnectionPurpose, Greeting, GreetingError};
-use super::{PeersInner, dial, requests, stream};
+use super::wire_format::{self, ConnectionPurpose, Greeting, GreetingError};
+use super::{PeersInner, dial, frame_stream, request_transport};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::report;
 use tiebeamd_front::connection_limits::{ConnectionLimits, HandshakePermit};
-use tiebeamd_front::handshake::PeerAcceptor;
+use tiebeamd_front::tls_handshake::PeerAcceptor;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
@@ -96,10 +96,10 @@ async fn handle_connection(
     address: SocketAddr,
 ) {
     dial::set_socket_options(&hello.io);
-    let entered = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&shared, hello)).await;
+    let entered = tokio::time::timeout(HANDSHAKE_TIMEOUT, accept_handshake(&shared, hello)).await;
     drop(permit);
     match entered.unwrap_or(Err(PeerAcceptError::Slow)) {
-        Ok(entered) => serve(shared, entered).await,
+        Ok(entered) => serve_peer_connection(shared, entered).await,
         Err(error) => log_refusal(&shared, address, &error),
     }
 }
@@ -108,11 +108,11 @@ fn log_refusal(shared: &PeersInner, address: SocketAddr, error: &PeerAcceptError
     shared.note_refusal(address.ip(), &report::chain(error));
 }
 
-async fn handshake(
+async fn accept_handshake(
     shared: &Arc<PeersInner>,
     hello: StartHandshake<TcpStream>,
 ) -> Result<AcceptedPeer, PeerAcceptError> {
-    let material = shared.tls.current();
+    let material = shared.tls.current_material();
     let verifier = PeerCertVerifier::new(shared, material.clone(), None);
     let config = material.server_config(verifier.clone()).map_err(PeerAcceptError::Config)?;
     let StartHandshake { accepted, io, .. } = hello;
@@ -127,7 +127,7 @@ async fn handshake(
         }
     };
     let node = super::PeerId::from_raft_id(verified.raft_id).node;
-    let link = shared.link(verified.raft_id).ok_or(PeerAcceptError::Gone(node))?;
+    let link = shared.find_or_refresh_link(verified.raft_id).ok_or(PeerAcceptError::Gone(node))?;
     if let Some(found) = &verified.validity_problem {
         shared.warn_cert_validity(&link, found);
     }
@@ -135,24 +135,24 @@ async fn handshake(
     stream.read_exact(&mut greeting).await.map_err(PeerAcceptError::Greet)?;
     let theirs = Greeting::from_bytes(greeting)
         .map_err(|source| PeerAcceptError::Greeting { node, source })?;
-    let mine = Greeting { format: wire::FORMAT, ..theirs };
+    let mine = Greeting { format: wire_format::FORMAT, ..theirs };
     stream.write_all(&mine.to_bytes()).await.map_err(PeerAcceptError::Greet)?;
     stream.flush().await.map_err(PeerAcceptError::Greet)?;
-    link.set_format(theirs.format);
+    link.set_wire_format(theirs.format);
     link.record_contact();
     Ok(AcceptedPeer { stream, link, purpose: theirs.purpose })
 }
 
 /// Serves an accepted connection until its slot is closed.
-async fn serve(shared: Arc<PeersInner>, entered: AcceptedPeer) {
+async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
     let AcceptedPeer { mut stream, link, purpose } = entered;
-    let slot = link.take_slot(purpose);
+    let slot = link.acquire_connection_slot(purpose);
     match purpose {
         ConnectionPurpose::Stream => {
             if !link.outbox.is_open() {
                 link.redial.notify_one();
             }
-            if let Err(error) = stream.get_mut().0.unbind() {
+            if let Err(error) = stream.get_mut().0.detach_from_runtime() {
                 tracing::warn!(%error, "a peer's stream cannot be moved to its thread");
                 return slot.close.cancel();
             }
@@ -170,7 +170,7 @@ async fn serve(shared: Arc<PeersInner>, entered: AcceptedPeer) {
         ConnectionPurpose::Requests => {
             let ended = tokio::select! {
                 () = slot.close.cancelled() => Ok(()),
-                ended = requests::serve(&shared, &link, stream) => ended,
+                ended = request_transport::serve_peer_requests(&shared, &link, stream) => ended,
             };
             slot.close.cancel();
             tracing::debug!(node = link.id.node, ?ended, "a peer's requests ended");
@@ -183,8 +183,8 @@ async fn receive_frames(
     link: &Link,
     mut stream: TlsStream<MovableSocket>,
 ) -> std::io::Error {
-    match stream.get_mut().0.bind() {
-        Ok(()) => stream::receive(shared, link, stream).await,
+    match stream.get_mut().0.attach_to_runtime() {
+        Ok(()) => frame_stream::frame_read_loop(shared, link, stream).await,
         Err(error) => error,
     }
 }

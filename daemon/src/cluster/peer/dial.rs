@@ -4,9 +4,9 @@
 //! worked. `stream` and `requests` each dial and own their connections.
 
 use super::PeersInner;
-use super::link::Link;
-use super::verify::PeerCertVerifier;
-use super::wire::{self, ConnectionPurpose, Greeting, GreetingError};
+use super::cert_verifier::PeerCertVerifier;
+use super::connection_state::Link;
+use super::wire_format::{self, ConnectionPurpose, Greeting, GreetingError};
 use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
 use std::io;
@@ -64,7 +64,7 @@ pub enum DialError {
 
 impl DialError {
     /// Whether the peer sent the TLS alert which means that this node is not a member.
-    fn is_denial(&self) -> bool {
+    fn is_membership_denial(&self) -> bool {
         let DialError::Refused { source, .. } = self else { return false };
         let tls = source.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         matches!(tls, Some(rustls::Error::AlertReceived(AlertDescription::AccessDenied)))
@@ -78,26 +78,26 @@ pub async fn connect(
     purpose: ConnectionPurpose,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let (mut first, mut denied) = (None, false);
-    for address in link.addresses() {
-        match connect_to(shared, link, purpose, &address).await {
+    for address in link.dial_addresses() {
+        match connect_to_address(shared, link, purpose, &address).await {
             Ok(stream) => {
-                link.note_denied(false);
+                link.set_membership_denied(false);
                 link.record_good_address(&address);
                 link.record_contact();
                 return Ok(stream);
             }
             Err(error) => {
-                denied |= error.is_denial();
+                denied |= error.is_membership_denial();
                 first.get_or_insert(error);
             }
         }
     }
     // A denial at any one address counts, regardless of the errors at the others.
-    link.note_denied(denied);
+    link.set_membership_denied(denied);
     Err(first.unwrap_or(DialError::NoAddress))
 }
 
-async fn connect_to(
+async fn connect_to_address(
     shared: &PeersInner,
     link: &Link,
     purpose: ConnectionPurpose,
@@ -126,7 +126,7 @@ async fn tls_handshake(
     tcp: TcpStream,
     address: &str,
 ) -> Result<TlsStream<TcpStream>, DialError> {
-    let material = shared.tls.current();
+    let material = shared.tls.current_material();
     let verifier = PeerCertVerifier::new(shared, material.clone(), Some(link.id.raft_id));
     let failed = |source| DialError::Tls { address: address.to_owned(), source };
     let config = material.client_config(verifier.clone()).map_err(|error| failed(error.into()))?;
@@ -153,21 +153,21 @@ async fn exchange_greetings(
     address: &str,
 ) -> Result<(), DialError> {
     let refused = |source| DialError::Refused { address: address.to_owned(), source };
-    let mine = Greeting { purpose, format: wire::FORMAT };
+    let mine = Greeting { purpose, format: wire_format::FORMAT };
     stream.write_all(&mine.to_bytes()).await.map_err(refused)?;
     stream.flush().await.map_err(refused)?;
     let mut answer = [0; Greeting::BYTES];
     stream.read_exact(&mut answer).await.map_err(refused)?;
     let theirs = Greeting::from_bytes(answer)
         .map_err(|source| DialError::Greeting { address: address.to_owned(), source })?;
-    link.set_format(theirs.format);
+    link.set_wire_format(theirs.format);
     Ok(())
 }
 
 /// Disables Nagle's algorithm, because frames are small and urgent. Also sets a TCP user timeout,
 /// so that unacknowledged data ends the connection.
 pub fn set_socket_options(stream: &TcpStream) {
-    let stalled = u32::try_from(wire::WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
+    let stalled = u32::try_from(wire_format::WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     let set = stream
         .set_nodelay(true)
         .and_then(|()| Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, stalled)?));

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 ///
 /// # Errors
 /// The limit of threads or file descriptors is reached.
-pub fn spawn_thread(stop: CancellationToken) -> io::Result<Handle> {
+pub fn spawn_stream_thread(stop: CancellationToken) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     std::thread::Builder::new().name("peers".to_owned()).spawn(move || {
@@ -41,7 +41,7 @@ pub enum MovableSocket {
 
 impl MovableSocket {
     /// Deregisters the socket from its runtime.
-    pub fn unbind(&mut self) -> io::Result<()> {
+    pub fn detach_from_runtime(&mut self) -> io::Result<()> {
         if let MovableSocket::Bound(tcp) = std::mem::replace(self, MovableSocket::Lost) {
             *self = MovableSocket::Moving(tcp.into_std()?);
         }
@@ -49,14 +49,14 @@ impl MovableSocket {
     }
 
     /// Registers the socket with the caller's runtime.
-    pub fn bind(&mut self) -> io::Result<()> {
+    pub fn attach_to_runtime(&mut self) -> io::Result<()> {
         if let MovableSocket::Moving(tcp) = std::mem::replace(self, MovableSocket::Lost) {
             *self = MovableSocket::Bound(TcpStream::from_std(tcp)?);
         }
         Ok(())
     }
 
-    fn tcp(self: Pin<&mut Self>) -> io::Result<Pin<&mut TcpStream>> {
+    fn pinned_tcp_stream(self: Pin<&mut Self>) -> io::Result<Pin<&mut TcpStream>> {
         match self.get_mut() {
             MovableSocket::Bound(tcp) => Ok(Pin::new(tcp)),
             MovableSocket::Moving(_) | MovableSocket::Lost => {
@@ -72,7 +72,7 @@ impl AsyncRead for MovableSocket {
         waker: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.tcp()?.poll_read(waker, buffer)
+        self.pinned_tcp_stream()?.poll_read(waker, buffer)
     }
 }
 
@@ -82,7 +82,7 @@ impl AsyncWrite for MovableSocket {
         waker: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.tcp()?.poll_write(waker, bytes)
+        self.pinned_tcp_stream()?.poll_write(waker, bytes)
     }
 
     fn poll_write_vectored(
@@ -90,7 +90,7 @@ impl AsyncWrite for MovableSocket {
         waker: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.tcp()?.poll_write_vectored(waker, parts)
+        self.pinned_tcp_stream()?.poll_write_vectored(waker, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -98,10 +98,10 @@ impl AsyncWrite for MovableSocket {
     }
 
     fn poll_flush(self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.tcp()?.poll_flush(waker)
+        self.pinned_tcp_stream()?.poll_flush(waker)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.tcp()?.poll_shutdown(waker)
+        self.pinned_tcp_stream()?.poll_shutdown(waker)
     }
 }

@@ -1,11 +1,11 @@
 //! The node-to-node channel for raft frames and requests. It shares the clients' port (ALPN
 //! `tiebeam-peer/1`).
 //!
-//! Both sides authenticate as members in the TLS handshake (`verify`, `tls`). The dialer's first
-//! byte then selects the connection's purpose (`wire`). `R` is a one-way stream of frames, which
-//! raft uses (`stream`, `outbox`). `H` is HTTP/2 for requests and responses (`requests`). Every
+//! Both sides authenticate as members in the TLS handshake (`cert_verifier`, `tls`). The dialer's first
+//! byte then selects the connection's purpose (`wire_format`). `R` is a one-way stream of frames, which
+//! raft uses (`frame_stream`, `outbox`). `H` is HTTP/2 for requests and responses (`request_transport`). Every
 //! node dials both kinds to every other member (`dial`), so each pair has two streams, ordered
-//! independently. `accept` serves incoming connections, `link` holds the state of one peer, and
+//! independently. `accept` serves incoming connections, `connection_state` holds the state of one peer, and
 //! `log_throttle` keeps repeated refusals from flooding the log. Streams run on a dedicated thread
 //! (`io_thread`), and everything else on the daemon's runtime.
 //!
@@ -14,34 +14,34 @@
 //! it once.
 
 mod accept;
+mod cert_verifier;
+mod connection_state;
 mod dial;
+mod dns_resolver;
+mod frame_stream;
 mod io_thread;
-mod link;
 mod log_throttle;
 mod outbox;
-mod requests;
-mod resolver;
-mod stream;
+mod request_transport;
 mod tls;
-mod verify;
-mod wire;
+mod wire_format;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use accept::Acceptor;
 pub use dial::DialError;
-pub use requests::PeerError;
+pub use request_transport::PeerError;
 pub use tls::{PeerTls, PeerTlsError};
-pub use wire::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
+pub use wire_format::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use connection_state::Link;
 use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
-use link::Link;
 use log_throttle::LogThrottle;
 use outbox::{EnqueueResult, Outbox};
 use std::collections::HashMap;
@@ -50,7 +50,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tiebeam_core::member::RaftId;
+use tiebeam_core::membership::RaftId;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -85,7 +85,7 @@ impl PeerId {
     }
 }
 
-/// The current members, as this node knows them. Handshakes and [`Peers::refresh`] call it, so it
+/// The current members, as this node knows them. Handshakes and [`Peers::refresh_links`] call it, so it
 /// must not block. A peer that it does not list is refused.
 pub trait PeerDirectory: Send + Sync + 'static {
     /// The cluster's id.
@@ -169,7 +169,7 @@ impl Peers {
         stop: CancellationToken,
     ) -> Arc<Peers> {
         let runtime = Handle::current();
-        let streams = io_thread::spawn_thread(stop.clone()).unwrap_or_else(|error| {
+        let streams = io_thread::spawn_stream_thread(stop.clone()).unwrap_or_else(|error| {
             tracing::warn!(%error, "no thread for peers: their frames share the workers");
             runtime.clone()
         });
@@ -206,9 +206,9 @@ impl Peers {
     }
 
     /// Announces that this member will soon be sent a frame.
-    pub fn announce_frame(&self, to: u64) {
+    pub fn announce_upcoming_frame(&self, to: u64) {
         if let Some(link) = self.0.links.load().get(&to) {
-            link.outbox.announce();
+            link.outbox.announce_upcoming_frame();
         }
     }
 
@@ -253,13 +253,13 @@ impl Peers {
         request: http::Request<Full<Bytes>>,
     ) -> Result<http::Response<Incoming>, PeerError> {
         let link = self.0.links.load().get(&to).cloned().ok_or(PeerError::NoMember(to))?;
-        requests::send(&self.0, &link, request).await
+        request_transport::send(&self.0, &link, request).await
     }
 
     /// Applies changes of the directory: dials new members, and closes all connections to and from
     /// removed ones. Cheap if nothing changed.
     pub fn refresh(&self) {
-        self.0.refresh();
+        self.0.refresh_links();
     }
 
     /// The time at which data last arrived from a member.
@@ -268,15 +268,15 @@ impl Peers {
     }
 
     /// Records that a member announced its shutdown. It is not waited for until it reconnects.
-    pub fn note_left(&self, peer: u64) {
+    pub fn record_shutdown_notice(&self, peer: u64) {
         if let Some(link) = self.0.links.load().get(&peer) {
-            link.note_left(true);
+            link.set_shutdown_announced(true);
         }
     }
 
     /// Whether a member announced its shutdown and has not reconnected.
-    pub fn has_left(&self, peer: u64) -> bool {
-        self.0.links.load().get(&peer).is_some_and(|link| link.has_left())
+    pub fn has_announced_shutdown(&self, peer: u64) -> bool {
+        self.0.links.load().get(&peer).is_some_and(|link| link.has_announced_shutdown())
     }
 
     /// Whether the outgoing stream to a member is up.
@@ -285,7 +285,7 @@ impl Peers {
     }
 
     /// The ids of the nodes whose last response was that this node is not a member.
-    pub fn denying_nodes(&self) -> Vec<u32> {
+    pub fn nodes_denying_membership(&self) -> Vec<u32> {
         let links = self.0.links.load();
         let mut deniers: Vec<u32> = links
             .values()
@@ -297,8 +297,8 @@ impl Peers {
     }
 
     /// The wire format from a member's last greeting. See [`FORMAT`].
-    pub fn format(&self, peer: u64) -> Option<u16> {
-        self.0.links.load().get(&peer)?.format()
+    pub fn wire_format(&self, peer: u64) -> Option<u16> {
+        self.0.links.load().get(&peer)?.wire_format()
     }
 
     /// The acceptor to which the front passes connections with the ALPN `tiebeam-peer/1`.
@@ -312,14 +312,14 @@ impl Peers {
 }
 
 impl PeersInner {
-    fn refresh(self: &Arc<Self>) {
+    fn refresh_links(self: &Arc<Self>) {
         let _guard = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.links.load_full();
         let mut links = HashMap::new();
         let mut new = Vec::new();
         for member in self.directory.members() {
             let id = member.raft_id;
-            let link = match before.get(&id).filter(|link| link.belongs_to(&member)) {
+            let link = match before.get(&id).filter(|link| link.matches_member(&member)) {
                 Some(link) => {
                     link.set_address(member.address);
                     Arc::clone(link)
@@ -341,17 +341,17 @@ impl PeersInner {
             }
         }
         for link in new {
-            let task = stream::maintain_stream(Arc::clone(self), link);
-            self.streams.spawn(crate::state::supervisor::stop_on_panic("peer-stream", task));
+            let task = frame_stream::maintain_stream(Arc::clone(self), link);
+            self.streams.spawn(crate::state::task_supervisor::stop_on_panic("peer-stream", task));
         }
     }
 
     /// The link to a verified member; a member that joined a moment ago may have none yet.
-    fn link(self: &Arc<Self>, raft_id: u64) -> Option<Arc<Link>> {
+    fn find_or_refresh_link(self: &Arc<Self>, raft_id: u64) -> Option<Arc<Link>> {
         if let Some(link) = self.links.load().get(&raft_id) {
             return Some(Arc::clone(link));
         }
-        self.refresh();
+        self.refresh_links();
         self.links.load().get(&raft_id).cloned()
     }
 

@@ -5,7 +5,7 @@
 //! queued while the stream is down, because raft's messages would be stale after a reconnect, and
 //! raft resends them.
 
-use super::wire::FRAME_BYTES_MAX;
+use super::wire_format::FRAME_BYTES_MAX;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
@@ -71,7 +71,7 @@ impl Outbox {
     }
 
     /// Announces that a frame will follow soon, so that `put_batched` can wait for it.
-    pub fn announce(&self) {
+    pub fn announce_upcoming_frame(&self) {
         self.lock().announced = true;
     }
 
@@ -122,7 +122,7 @@ impl Outbox {
     }
 
     /// Releases the capacity of frames that have been written.
-    pub fn release(&self, bytes: usize) {
+    pub fn release_capacity(&self, bytes: usize) {
         let mut waiting = self.lock();
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
         if waiting.bytes < BYTES_MAX / 2 {
@@ -169,7 +169,7 @@ mod tests {
             EnqueueResult::Full,
             "taken is not written"
         );
-        outbox.release(taken);
+        outbox.release_capacity(taken);
         assert_eq!(outbox.put(3, vec![0; FRAME_BYTES_MAX]), EnqueueResult::Queued);
         assert_eq!(outbox.close(), 1);
         assert_eq!(outbox.put(4, Vec::new()), EnqueueResult::Down);
@@ -188,7 +188,7 @@ mod tests {
         assert!(is_woken(), "nothing was announced");
         outbox.try_take(&mut batch);
         batch.clear();
-        outbox.announce();
+        outbox.announce_upcoming_frame();
         assert_eq!(outbox.put_batched(2, Vec::new()), EnqueueResult::Queued);
         assert!(!is_woken());
         assert_eq!(outbox.put(3, Vec::new()), EnqueueResult::Queued);
@@ -209,7 +209,7 @@ mod tests {
             let (mut all, mut batch) = (Vec::new(), Vec::new());
             while all.len() < 1_000 {
                 let taken = writer.take(&mut batch).await;
-                writer.release(taken);
+                writer.release_capacity(taken);
                 all.append(&mut batch);
             }
             all

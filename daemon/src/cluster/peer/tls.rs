@@ -5,9 +5,9 @@
 //! disabled, because it skips verification and would let a removed member reconnect. This module
 //! reads no files.
 
-use super::verify::PeerCertVerifier;
+use super::cert_verifier::PeerCertVerifier;
 use crate::local::certificate::{self, CertError};
-use crate::local::secret::Secret;
+use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwap;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -16,7 +16,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
-use tiebeamd_front::tls::ALPN_PEER;
+use tiebeamd_front::tls_config::ALPN_PEER;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PeerTlsError {
@@ -72,7 +72,7 @@ impl PeerTls {
     }
 
     /// The TLS material for the next connection.
-    pub(super) fn current(&self) -> Arc<PeerTlsMaterial> {
+    pub(super) fn current_material(&self) -> Arc<PeerTlsMaterial> {
         self.0.load_full()
     }
 }

@@ -10,7 +10,7 @@
 //! is used twice. The part before the last dot is authenticated too.
 
 use super::{CLUSTER_KEY, KeyError};
-use crate::local::secret::Secret;
+use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwap;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ring::{aead, digest, hkdf, hmac, rand::SecureRandom};
@@ -91,7 +91,7 @@ impl ClusterKeys {
     /// As [`ClusterKeys::rotated`].
     pub fn generate_next(&self, least: u32) -> Result<ClusterKeys, KeyError> {
         ClusterKeys::generate_numbered(
-            self.newest_number().max(least).checked_add(1).ok_or(TOO_MANY)?,
+            self.newest_key_number().max(least).checked_add(1).ok_or(TOO_MANY)?,
         )
     }
 
@@ -112,7 +112,7 @@ impl ClusterKeys {
 
     /// The key with this number and all earlier keys, for a member that lacks it. The member may
     /// have missed several rotations.
-    pub fn up_to(&self, number: u32) -> Option<ClusterKeys> {
+    pub fn keys_up_to(&self, number: u32) -> Option<ClusterKeys> {
         let ring = self.0.load();
         ring.keys.get(&number)?;
         ClusterKeys::from_keys(
@@ -154,7 +154,7 @@ impl ClusterKeys {
         let mut keys = BTreeMap::new();
         for line in lines {
             let (number, root) = line.split_once(' ').ok_or(malformed("a line without a key"))?;
-            let number = parse_number(number).ok_or(malformed("a key without a number"))?;
+            let number = parse_canonical_u32(number).ok_or(malformed("a key without a number"))?;
             let mut bytes = Secret::new([0; KEY_BYTES]);
             let length = BASE64
                 .decode_slice(root, bytes.expose_mut())
@@ -171,13 +171,13 @@ impl ClusterKeys {
 
     /// The number of an earlier key that `open` needed and that is still missing, or 0 if there is
     /// none.
-    pub fn missing_number(&self) -> u32 {
+    pub fn missing_key_number(&self) -> u32 {
         let (missed, ring) = (self.1.load(Relaxed), self.0.load());
         if missed < ring.newest && !ring.keys.contains_key(&missed) { missed } else { 0 }
     }
 
     /// The number of the key that seals new values.
-    pub fn newest_number(&self) -> u32 {
+    pub fn newest_key_number(&self) -> u32 {
         self.0.load().newest
     }
 
@@ -192,7 +192,7 @@ impl ClusterKeys {
         let ring = self.0.load();
         let prefix = format!("sealed1.{}", ring.newest);
         let salt = random_bytes::<KEY_BYTES>()?;
-        let key = ring.key(ring.newest)?.value_key(&salt)?;
+        let key = ring.key(ring.newest)?.derive_value_key(&salt)?;
         // Reserve capacity for the tag, so that no reallocation leaves the plaintext in memory.
         let mut value = Secret::new(Vec::with_capacity(plain.len() + aead::MAX_TAG_LEN));
         value.expose_mut().extend_from_slice(plain);
@@ -204,7 +204,7 @@ impl ClusterKeys {
 
     /// Whether a value was sealed with the newest key.
     pub fn uses_newest_key(&self, sealed: &str) -> bool {
-        sealed.starts_with(&format!("sealed1.{}.", self.newest_number()))
+        sealed.starts_with(&format!("sealed1.{}.", self.newest_key_number()))
     }
 
     /// Decrypts a sealed value.
@@ -214,7 +214,7 @@ impl ClusterKeys {
     pub fn open(&self, sealed: &str) -> Result<Secret<Vec<u8>>, KeyError> {
         let malformed = KeyError::Sealed("it is not of the form sealed1.<number>.<text>");
         let Some((prefix, text)) = sealed.rsplit_once('.') else { return Err(malformed) };
-        let Some(number) = prefix.strip_prefix("sealed1.").and_then(parse_number) else {
+        let Some(number) = prefix.strip_prefix("sealed1.").and_then(parse_canonical_u32) else {
             return Err(malformed);
         };
         let mut bytes = BASE64.decode(text).map_err(|_| malformed)?;
@@ -224,7 +224,7 @@ impl ClusterKeys {
         let ring = self.0.load();
         let key = ring.key(number).inspect_err(|_| self.1.store(number, Relaxed))?;
         let plain = key
-            .value_key(salt)?
+            .derive_value_key(salt)?
             .open_in_place(zero_nonce(), aead::Aad::from(prefix), value)
             .map_err(|_| KeyError::Sealed("it was changed, or sealed by another cluster"))?;
         let opened = Secret::new(plain.to_vec());
@@ -243,22 +243,27 @@ impl ClusterKeys {
         salt.update(job_id.as_bytes());
         salt.update(&[0]);
         salt.update(path.as_bytes());
-        digest_bytes(salt.sign().as_ref())
+        digest_to_array(salt.sign().as_ref())
     }
 
     /// The stand-in for a secret in records: `sha256:<hex>` of salt ‖ canonical JSON.
     ///
     /// # Errors
     /// As [`ClusterKeys::commitment_salt`].
-    pub fn commitment(&self, job: &str, path: &str, value: &[u8]) -> Result<String, KeyError> {
+    pub fn secret_commitment(
+        &self,
+        job: &str,
+        path: &str,
+        value: &[u8],
+    ) -> Result<String, KeyError> {
         let salt = self.commitment_salt(job, path)?;
-        Ok(sha256_text(&[&salt, value]))
+        Ok(prefixed_sha256_hex(&[&salt, value]))
     }
 
     /// A keyed hex digest for comparing secret strings in State. It is keyed because a plain hash
     /// would allow guessing passwords. It uses the oldest key, so that a rotation does not change
     /// it.
-    pub fn digest(&self, plain: &[u8]) -> String {
+    pub fn keyed_digest(&self, plain: &[u8]) -> String {
         let ring = self.0.load();
         let oldest = ring.keys.first_key_value().map(|(_, key)| &key.commit);
         let mac = oldest.map(|key| {
@@ -272,12 +277,12 @@ impl ClusterKeys {
         bytes.map(|bytes| canonical::hex(bytes)).unwrap_or_default()
     }
 
-    /// A nonce for [`ClusterKeys::derive`]: `<key number>.<random>`. It is no secret.
+    /// A nonce for [`ClusterKeys::derive_one_time_secret`]: `<key number>.<random>`. It is no secret.
     ///
     /// # Errors
     /// The system gives no random bytes.
     pub fn fresh_nonce(&self) -> Result<String, KeyError> {
-        Ok(format!("{}.{}", self.newest_number(), BASE64.encode(random_bytes::<16>()?)))
+        Ok(format!("{}.{}", self.newest_key_number(), BASE64.encode(random_bytes::<16>()?)))
     }
 
     /// Derives a one-time secret (join token, first password), which is never stored.
@@ -287,8 +292,13 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The nonce is malformed, or this node lacks its key.
-    pub fn derive(&self, purpose: &str, id: &str, nonce: &str) -> Result<Secret<String>, KeyError> {
-        let number = nonce.split_once('.').and_then(|(number, _)| parse_number(number));
+    pub fn derive_one_time_secret(
+        &self,
+        purpose: &str,
+        id: &str,
+        nonce: &str,
+    ) -> Result<Secret<String>, KeyError> {
+        let number = nonce.split_once('.').and_then(|(number, _)| parse_canonical_u32(number));
         let number = number.ok_or(KeyError::Sealed("its nonce names no key"))?;
         let mut mac = hmac::Context::with_key(&self.0.load().key(number)?.token);
         // Domain separation: a bearer token's MAC input begins with `tb1.`, and this input never
@@ -305,7 +315,7 @@ impl ClusterKeys {
     /// # Errors
     /// This node lacks the key.
     pub fn token_mac(&self, number: u32, text: &str) -> Result<[u8; KEY_BYTES], KeyError> {
-        digest_bytes(hmac::sign(&self.0.load().key(number)?.token, text.as_bytes()).as_ref())
+        digest_to_array(hmac::sign(&self.0.load().key(number)?.token, text.as_bytes()).as_ref())
     }
 
     /// Verifies the MAC of a bearer token's payload, in constant time.
@@ -330,13 +340,13 @@ impl ClusterKey {
             seal: hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, derived("seal")?.expose()),
             commit: hmac::Key::new(hmac::HMAC_SHA256, derived("commit")?.expose()),
             token: hmac::Key::new(hmac::HMAC_SHA256, derived("token")?.expose()),
-            fingerprint: sha256_text(&[derived("fingerprint")?.expose()]),
+            fingerprint: prefixed_sha256_hex(&[derived("fingerprint")?.expose()]),
             root,
         })
     }
 
     /// Derives the encryption key for one sealed value from its salt.
-    fn value_key(&self, salt: &[u8; KEY_BYTES]) -> Result<aead::LessSafeKey, KeyError> {
+    fn derive_value_key(&self, salt: &[u8; KEY_BYTES]) -> Result<aead::LessSafeKey, KeyError> {
         self.seal
             .expand(&[b"sealed value 1", salt], &aead::AES_256_GCM)
             .map(|okm| aead::LessSafeKey::new(aead::UnboundKey::from(okm)))
@@ -346,7 +356,7 @@ impl ClusterKey {
 
 /// The hex SHA-256 of a one-time secret, which State stores and `user_init` compares. The secret
 /// has 256 random bits, so a slow hash would add nothing.
-pub fn one_time_hash(secret: &str) -> String {
+pub fn hash_one_time_secret(secret: &str) -> String {
     tiebeam_proto::canonical::hex(digest::digest(&digest::SHA256, secret.as_bytes()).as_ref())
 }
 
@@ -363,7 +373,7 @@ pub fn random_bytes<const N: usize>() -> Result<[u8; N], KeyError> {
 }
 
 /// `sha256:<hex>` of the concatenated parts.
-pub(crate) fn sha256_text(parts: &[&[u8]]) -> String {
+pub(crate) fn prefixed_sha256_hex(parts: &[&[u8]]) -> String {
     let mut hash = digest::Context::new(&digest::SHA256);
     for part in parts {
         hash.update(part);
@@ -373,11 +383,11 @@ pub(crate) fn sha256_text(parts: &[&[u8]]) -> String {
 }
 
 /// Parses a number in canonical form, without a sign or leading zeros.
-pub(crate) fn parse_number(text: &str) -> Option<u32> {
+pub(crate) fn parse_canonical_u32(text: &str) -> Option<u32> {
     text.parse::<u32>().ok().filter(|number| number.to_string() == text)
 }
 
-fn digest_bytes(digest: &[u8]) -> Result<[u8; KEY_BYTES], KeyError> {
+fn digest_to_array(digest: &[u8]) -> Result<[u8; KEY_BYTES], KeyError> {
     digest.try_into().map_err(|_| KeyError::Crypto("make a digest of 32 bytes"))
 }
 
@@ -402,13 +412,13 @@ mod tests {
     #[test]
     fn digest_survives_rotation_and_depends_on_the_key() {
         let keys = fixed_keys();
-        let digest = keys.digest(b"hunter2");
+        let digest = keys.keyed_digest(b"hunter2");
         assert_eq!(digest.len(), 2 * DIGEST_BYTES);
         let rotated = keys.rotated().unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!(rotated.digest(b"hunter2"), digest);
-        assert_ne!(keys.digest(b"hunter3"), digest);
+        assert_eq!(rotated.keyed_digest(b"hunter2"), digest);
+        assert_ne!(keys.keyed_digest(b"hunter3"), digest);
         let others = ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}"));
-        assert_ne!(others.digest(b"hunter2"), digest);
+        assert_ne!(others.keyed_digest(b"hunter2"), digest);
     }
 
     proptest! {
@@ -465,7 +475,7 @@ mod tests {
         let sealed = old.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
         let nonce = old.fresh_nonce().unwrap_or_else(|e| panic!("{e}"));
         let new = old.rotated().unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!(new.newest_number(), 3);
+        assert_eq!(new.newest_key_number(), 3);
         assert!(new.open(&sealed).is_ok());
         let newer = new.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
         assert!(matches!(old.open(&newer), Err(KeyError::UnknownKey(3))));
@@ -474,8 +484,9 @@ mod tests {
             new.fingerprint(3),
             old.generate_next(0).ok().and_then(|one| one.fingerprint(3))
         );
-        let derive =
-            |keys: &ClusterKeys| keys.derive("join", "12", &nonce).map(|s| s.expose().clone()).ok();
+        let derive = |keys: &ClusterKeys| {
+            keys.derive_one_time_secret("join", "12", &nonce).map(|s| s.expose().clone()).ok()
+        };
         assert!(derive(&old).is_some());
         assert_eq!(derive(&old), derive(&new));
     }
@@ -483,7 +494,7 @@ mod tests {
     #[test]
     fn a_commitment_is_bound_to_job_path_and_value() {
         let keys = fixed_keys();
-        let one = |job, path, value: &str| keys.commitment(job, path, value.as_bytes()).ok();
+        let one = |job, path, value: &str| keys.secret_commitment(job, path, value.as_bytes()).ok();
         let base = one("11.1", "users/a", "\"x\"");
         assert!(base.as_deref().is_some_and(|t| t.starts_with("sha256:") && t.len() == 71));
         assert_eq!(base, one("11.1", "users/a", "\"x\""));
@@ -496,13 +507,13 @@ mod tests {
         }
         // Given the salt, plain SHA-256 is enough to verify this one value.
         let salt = keys.commitment_salt("11.1", "users/a").unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!(base, Some(sha256_text(&[&salt, b"\"x\""])));
+        assert_eq!(base, Some(prefixed_sha256_hex(&[&salt, b"\"x\""])));
     }
 
     #[test]
     fn one_time_secrets_differ_by_purpose_id_and_nonce() {
         let keys = fixed_keys();
-        let get = |p, i, n| keys.derive(p, i, n).map(|s| s.expose().clone()).ok();
+        let get = |p, i, n| keys.derive_one_time_secret(p, i, n).map(|s| s.expose().clone()).ok();
         let all = [
             get("join", "12", "1.a"),
             get("join", "12", "2.a"),
@@ -515,7 +526,7 @@ mod tests {
         assert!(get("join", "12", "7.a").is_none() && get("join", "12", "x").is_none());
         // Plain SHA-256, as the job `user_init` compares it.
         let of_a = "ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb";
-        assert_eq!(one_time_hash("a"), of_a);
+        assert_eq!(hash_one_time_secret("a"), of_a);
     }
 
     #[test]

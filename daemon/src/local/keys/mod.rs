@@ -7,9 +7,9 @@
 
 pub mod cluster_key;
 
-pub use cluster_key::{ClusterKeys, one_time_hash};
+pub use cluster_key::{ClusterKeys, hash_one_time_secret};
 
-use crate::local::secret::Secret;
+use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwapOption;
 use std::{
     fs, io,
@@ -17,8 +17,8 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
-use tiebeam_core::state::SharedKey;
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeam_core::replicated_state::SharedKey;
+use tiebeamd_store::durable_file::{self, DurableError};
 
 /// The folder's name below the data folder.
 pub const FOLDER: &str = "keys";
@@ -109,15 +109,16 @@ impl NodeKeys {
     /// # Errors
     /// A key is there already, or one cannot be made or written.
     pub fn create(data: &Path) -> Result<NodeKeys, KeyError> {
-        NodeKeys::create_with(data, ClusterKeys::generate()?, None)
+        NodeKeys::create_with_cluster_keys(data, ClusterKeys::generate()?, None)
     }
 
-    fn write_new(&self, data: &Path) -> Result<(), KeyError> {
+    fn write_key_files(&self, data: &Path) -> Result<(), KeyError> {
         let folder = data.join(FOLDER);
-        durable::make_folder(&folder, 0o700).map_err(KeyError::Write)?;
+        durable_file::ensure_dir(&folder, 0o700).map_err(KeyError::Write)?;
         let write = |name: &str, text: &Secret<String>| {
             let path = folder.join(name);
-            durable::write_new(&path, text.expose().as_bytes(), 0o600).map_err(KeyError::Write)
+            durable_file::create_new_file(&path, text.expose().as_bytes(), 0o600)
+                .map_err(KeyError::Write)
         };
         write(NODE_KEY, &self.node_key)?;
         write(CLUSTER_KEY, &self.cluster.to_text())?;
@@ -132,7 +133,7 @@ impl NodeKeys {
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
-    pub fn create_with(
+    pub fn create_with_cluster_keys(
         data: &Path,
         cluster: ClusterKeys,
         ca_key: Option<Secret<String>>,
@@ -149,7 +150,7 @@ impl NodeKeys {
             next: ArcSwapOption::empty(),
             write_lock: Mutex::default(),
         };
-        keys.write_new(data)?;
+        keys.write_key_files(data)?;
         Ok(keys)
     }
 
@@ -160,7 +161,8 @@ impl NodeKeys {
     pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), KeyError> {
         let key = generate_private_key()?;
         let path = data.join(FOLDER).join(CA_KEY);
-        durable::replace(&path, key.expose().as_bytes(), 0o600).map_err(KeyError::Write)?;
+        durable_file::replace_atomically(&path, key.expose().as_bytes(), 0o600)
+            .map_err(KeyError::Write)?;
         self.ca_key = Some(key);
         Ok(())
     }
@@ -173,7 +175,8 @@ impl NodeKeys {
         let rotated = self.cluster.rotated()?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         let text = rotated.to_text();
-        durable::replace(&path, text.expose().as_bytes(), 0o600).map_err(KeyError::Write)?;
+        durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
+            .map_err(KeyError::Write)?;
         self.cluster = rotated.into();
         Ok(())
     }
@@ -185,13 +188,14 @@ impl NodeKeys {
     /// The key cannot be generated, written or read.
     pub fn ensure_node_key(data: &Path) -> Result<Secret<String>, KeyError> {
         let folder = data.join(FOLDER);
-        durable::make_folder(&folder, 0o700).map_err(KeyError::Write)?;
+        durable_file::ensure_dir(&folder, 0o700).map_err(KeyError::Write)?;
         let path = folder.join(NODE_KEY);
         if path.exists() {
-            return read_pem(&path, NODE_KEY);
+            return read_private_key_pem(&path, NODE_KEY);
         }
         let key = generate_private_key()?;
-        durable::write_new(&path, key.expose().as_bytes(), 0o600).map_err(KeyError::Write)?;
+        durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
+            .map_err(KeyError::Write)?;
         Ok(key)
     }
 
@@ -202,7 +206,8 @@ impl NodeKeys {
     pub fn store_cluster_keys(data: &Path, text: &Secret<String>) -> Result<(), KeyError> {
         ClusterKeys::from_text(text)?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
-        durable::replace(&path, text.expose().as_bytes(), 0o600).map_err(KeyError::Write)
+        durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
+            .map_err(KeyError::Write)
     }
 
     /// Reads the keys of a data folder.
@@ -211,18 +216,23 @@ impl NodeKeys {
     /// A key is damaged, accessible to others, or missing. Only the CA key is optional.
     pub fn load(data: &Path) -> Result<NodeKeys, KeyError> {
         let folder = data.join(FOLDER);
-        check_mode(&folder, 0o700)?;
+        check_mode_and_owner(&folder, 0o700)?;
         let ca_path = folder.join(CA_KEY);
         let next_path = folder.join(NEXT_CLUSTER_KEY);
         let next = match next_path.exists() {
-            true => Some(Arc::new(ClusterKeys::from_text(&read_private(&next_path)?)?)),
+            true => Some(Arc::new(ClusterKeys::from_text(&read_owner_only_file(&next_path)?)?)),
             false => None,
         };
         Ok(NodeKeys {
             next: ArcSwapOption::new(next),
-            node_key: read_pem(&folder.join(NODE_KEY), NODE_KEY)?,
-            cluster: ClusterKeys::from_text(&read_private(&folder.join(CLUSTER_KEY))?)?.into(),
-            ca_key: if ca_path.exists() { Some(read_pem(&ca_path, CA_KEY)?) } else { None },
+            node_key: read_private_key_pem(&folder.join(NODE_KEY), NODE_KEY)?,
+            cluster: ClusterKeys::from_text(&read_owner_only_file(&folder.join(CLUSTER_KEY))?)?
+                .into(),
+            ca_key: if ca_path.exists() {
+                Some(read_private_key_pem(&ca_path, CA_KEY)?)
+            } else {
+                None
+            },
             late_ca_key: OnceLock::new(),
             write_lock: Mutex::default(),
         })
@@ -234,7 +244,7 @@ impl NodeKeys {
 
     /// The number of the cluster key that State names, if this node has a key with that
     /// fingerprint, otherwise 0.
-    pub fn held_key_number(&self, named: &SharedKey) -> u32 {
+    pub fn key_number_if_present(&self, named: &SharedKey) -> u32 {
         let has_key = |keys: &ClusterKeys| {
             keys.fingerprint(named.number).is_some_and(|print| print == named.print)
         };
@@ -244,8 +254,8 @@ impl NodeKeys {
 
     /// The cluster key with this number, active or pending, together with the earlier keys.
     pub fn cluster_keys_up_to(&self, number: u32) -> Option<ClusterKeys> {
-        self.cluster.up_to(number).or_else(|| {
-            let next = self.next.load_full()?.up_to(number)?;
+        self.cluster.keys_up_to(number).or_else(|| {
+            let next = self.next.load_full()?.keys_up_to(number)?;
             self.cluster.merged_with(&next).ok()
         })
     }
@@ -257,7 +267,7 @@ impl NodeKeys {
     pub fn store_next_key(&self, data: &Path, next: ClusterKeys) -> Result<(), KeyError> {
         let _guard = self.lock_files();
         let path = data.join(FOLDER).join(NEXT_CLUSTER_KEY);
-        durable::replace(&path, next.to_text().expose().as_bytes(), 0o600)
+        durable_file::replace_atomically(&path, next.to_text().expose().as_bytes(), 0o600)
             .map_err(KeyError::Write)?;
         self.next.store(Some(Arc::new(next)));
         Ok(())
@@ -294,7 +304,7 @@ impl NodeKeys {
 
     fn write_and_activate(&self, data: &Path, all: &ClusterKeys) -> Result<(), KeyError> {
         let path = data.join(FOLDER).join(CLUSTER_KEY);
-        durable::replace(&path, all.to_text().expose().as_bytes(), 0o600)
+        durable_file::replace_atomically(&path, all.to_text().expose().as_bytes(), 0o600)
             .map_err(KeyError::Write)?;
         self.cluster.replace(all);
         Ok(())
@@ -315,7 +325,8 @@ impl NodeKeys {
             reason: "no private key in PKCS #8 PEM",
         })?;
         let path = data.join(FOLDER).join(CA_KEY);
-        durable::write_new(&path, key.expose().as_bytes(), 0o600).map_err(KeyError::Write)?;
+        durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
+            .map_err(KeyError::Write)?;
         // There is no race, because only one task on this node fetches the key.
         let _ = self.late_ca_key.set(key);
         Ok(())
@@ -328,21 +339,21 @@ fn generate_private_key() -> Result<Secret<String>, KeyError> {
     Ok(Secret::new(pair.serialize_pem()))
 }
 
-fn read_pem(path: &Path, file: &'static str) -> Result<Secret<String>, KeyError> {
-    let text = read_private(path)?;
+fn read_private_key_pem(path: &Path, file: &'static str) -> Result<Secret<String>, KeyError> {
+    let text = read_owner_only_file(path)?;
     rcgen::KeyPair::from_pem(text.expose())
         .map_err(|_| KeyError::Malformed { file, reason: "no private key in PKCS #8 PEM" })?;
     Ok(text)
 }
 
-fn read_private(path: &Path) -> Result<Secret<String>, KeyError> {
-    check_mode(path, 0o600)?;
+fn read_owner_only_file(path: &Path) -> Result<Secret<String>, KeyError> {
+    check_mode_and_owner(path, 0o600)?;
     fs::read_to_string(path)
         .map(Secret::new)
         .map_err(|source| KeyError::Read { path: path.to_owned(), source })
 }
 
-fn check_mode(path: &Path, wanted: u32) -> Result<(), KeyError> {
+fn check_mode_and_owner(path: &Path, wanted: u32) -> Result<(), KeyError> {
     let path_buf = || path.to_owned();
     let found =
         fs::symlink_metadata(path).map_err(|source| KeyError::Read { path: path_buf(), source })?;
@@ -360,7 +371,7 @@ fn check_mode(path: &Path, wanted: u32) -> Result<(), KeyError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     fn chmod(path: &Path, mode: u32) {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
@@ -404,12 +415,15 @@ mod tests {
         let print = next.fingerprint(2).expect("its number is 2");
         let named = SharedKey { number: 2, print, used: true, due: false };
         let other = SharedKey { print: "another".into(), ..named.clone() };
-        assert_eq!(keys.held_key_number(&named), 0);
+        assert_eq!(keys.key_number_if_present(&named), 0);
         keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!((keys.held_key_number(&named), keys.held_key_number(&other)), (2, 0));
+        assert_eq!(
+            (keys.key_number_if_present(&named), keys.key_number_if_present(&other)),
+            (2, 0)
+        );
         drop(keys);
         let keys = NodeKeys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!((keys.held_key_number(&named), keys.cluster.newest_number()), (2, 1));
+        assert_eq!((keys.key_number_if_present(&named), keys.cluster.newest_key_number()), (2, 1));
         let numbers = |number| {
             let given = keys.cluster_keys_up_to(number)?;
             Some([1, 2].map(|number| given.fingerprint(number).is_some()))
@@ -422,13 +436,16 @@ mod tests {
         let in_use = keys.cluster.clone();
         assert!(keys.activate_next_key(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
         assert_eq!(
-            (in_use.newest_number(), keys.held_key_number(&named)),
+            (in_use.newest_key_number(), keys.key_number_if_present(&named)),
             (2, 2),
             "whoever holds them has it"
         );
         assert!(in_use.open(&sealed).is_ok());
         assert!(!data.path().join(FOLDER).join(NEXT_CLUSTER_KEY).exists());
-        assert_eq!(NodeKeys::load(data.path()).map_or(0, |keys| keys.cluster.newest_number()), 2);
+        assert_eq!(
+            NodeKeys::load(data.path()).map_or(0, |keys| keys.cluster.newest_key_number()),
+            2
+        );
     }
 
     #[test]
@@ -442,11 +459,11 @@ mod tests {
         keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
         let named = SharedKey { number: 3, print, used: true, due: false };
         assert!(keys.activate_next_key(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
-        assert_eq!(keys.cluster.missing_number(), 0, "nobody needed it yet");
+        assert_eq!(keys.cluster.missing_key_number(), 0, "nobody needed it yet");
         assert!(matches!(keys.cluster.open(&sealed), Err(KeyError::UnknownKey(2))));
-        assert_eq!(keys.cluster.missing_number(), 2);
+        assert_eq!(keys.cluster.missing_key_number(), 2);
         keys.store_earlier_keys(data.path(), &others).unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!((keys.cluster.missing_number(), keys.cluster.newest_number()), (0, 3));
+        assert_eq!((keys.cluster.missing_key_number(), keys.cluster.newest_key_number()), (0, 3));
         let keys = NodeKeys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
         assert!(keys.cluster.open(&sealed).is_ok());
     }

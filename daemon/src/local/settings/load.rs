@@ -6,7 +6,7 @@
 
 use super::{
     ExecSettings, FILE, Settings,
-    keys::{KEYS, SettingKey, SettingKind},
+    key_table::{KEYS, SettingKey, SettingKind},
 };
 use serde_json::Value;
 use std::{
@@ -90,11 +90,11 @@ impl Settings {
     ) -> Result<Settings, SettingsError> {
         let path = data.join(FILE);
         let text = match File::open(&path) {
-            Ok(file) => read_file(&path, file)?,
+            Ok(file) => read_settings_file(&path, file)?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => String::new(),
             Err(source) => return Err(SettingsError::Read { path, source }),
         };
-        let mut settings = parse(&path, &text)?;
+        let mut settings = parse_settings(&path, &text)?;
         for (name, value) in environment {
             if name == DEV {
                 if !has_section(&text, "exec") {
@@ -128,7 +128,8 @@ impl Settings {
     ) -> Result<Settings, SettingsError> {
         let wrong = |reason: String| SettingsError::Override { from: from.to_owned(), reason };
         let mut json = serde_json::to_value(self).map_err(|e| wrong(e.to_string()))?;
-        let value = parse_value(key.kind, text).map_err(|reason| wrong(reason.to_owned()))?;
+        let value =
+            parse_override_value(key.kind, text).map_err(|reason| wrong(reason.to_owned()))?;
         if let Some(slot) = json.pointer_mut(&key.json_pointer()) {
             *slot = value;
         }
@@ -148,7 +149,7 @@ fn not_utf8_error(name: &str) -> SettingsError {
     SettingsError::Override { from: name.to_owned(), reason: "it is not UTF-8".to_owned() }
 }
 
-fn parse_value(kind: SettingKind, text: &str) -> Result<Value, &'static str> {
+fn parse_override_value(kind: SettingKind, text: &str) -> Result<Value, &'static str> {
     Ok(match kind {
         SettingKind::Text => Value::from(text),
         SettingKind::Optional if text.is_empty() => Value::Null,
@@ -162,7 +163,7 @@ fn parse_value(kind: SettingKind, text: &str) -> Result<Value, &'static str> {
     })
 }
 
-fn read_file(path: &Path, mut file: File) -> Result<String, SettingsError> {
+fn read_settings_file(path: &Path, mut file: File) -> Result<String, SettingsError> {
     let failed = |source| SettingsError::Read { path: path.to_owned(), source };
     let metadata = file.metadata().map_err(failed)?;
     let (uid, mode) = (metadata.uid(), metadata.mode() & 0o7777);
@@ -183,7 +184,7 @@ fn read_file(path: &Path, mut file: File) -> Result<String, SettingsError> {
 ///
 /// # Errors
 /// It is not YAML, or has an unknown key, a key twice, or a value of a wrong type.
-pub fn parse(path: &Path, text: &str) -> Result<Settings, SettingsError> {
+pub fn parse_settings(path: &Path, text: &str) -> Result<Settings, SettingsError> {
     let settings = yaml::from_str::<Option<Settings>>(text);
     settings.map(Option::unwrap_or_default).map_err(|YamlError { line, column, reason }| {
         SettingsError::Parse { path: path.to_owned(), line, column, reason }
@@ -194,14 +195,15 @@ pub fn parse(path: &Path, text: &str) -> Result<Settings, SettingsError> {
 mod tests {
     use super::{super::ByteSize, *};
     use std::os::unix::fs::PermissionsExt;
-    use tiebeamd_store::durable;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     type Pairs<'a> = &'a [(&'a str, &'a str)];
 
     fn load(file: &str, environment: Pairs, flags: Pairs) -> Result<Settings, String> {
         let data = ScratchFolder::new();
-        durable::write_new(&data.path().join(FILE), file.as_bytes(), 0o600).expect("written");
+        durable_file::create_new_file(&data.path().join(FILE), file.as_bytes(), 0o600)
+            .expect("written");
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
         Settings::load(data.path(), environment, &flags).map_err(|e| e.to_string())
@@ -320,7 +322,7 @@ mod tests {
     fn a_file_that_others_can_change_is_refused() {
         let data = ScratchFolder::new();
         let path = data.path().join(FILE);
-        durable::write_new(&path, b"exec: {enabled: true}\n", 0o600).expect("written");
+        durable_file::create_new_file(&path, b"exec: {enabled: true}\n", 0o600).expect("written");
         for (mode, fine) in [(0o600, true), (0o644, true), (0o620, false), (0o602, false)] {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("chmod");
             assert_eq!(Settings::load(data.path(), [], &[]).is_ok(), fine, "{mode:o}");

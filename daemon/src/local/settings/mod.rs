@@ -1,18 +1,18 @@
 //! Node settings: `<data>/tiebeamd.yaml`, this node's own file.
 //!
-//! This module defines the settings with their defaults and validation. [`keys`] documents every
+//! This module defines the settings with their defaults and validation. [`key_table`] documents every
 //! key, [`load`] reads the file, the environment and the flags, [`template`] renders the commented
 //! file, and [`reload`] applies changes on SIGHUP. Settings are not replicated, so each node's root
 //! user controls them. They contain no secrets. Errors are returned and never cause a panic.
 
-pub mod keys;
+pub mod byte_size;
+pub mod key_table;
 pub mod load;
 pub mod reload;
-pub mod size;
 pub mod template;
 
+pub use byte_size::ByteSize;
 pub use load::SettingsError;
-pub use size::ByteSize;
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -195,7 +195,7 @@ impl PeerSettings {
     pub fn addresses_by_node(&self) -> Option<BTreeMap<u32, String>> {
         let read = |entry: &String| {
             let (node, address) = entry.split_once('=')?;
-            host_and_port(address)?;
+            split_host_port(address)?;
             Some((node.parse().ok()?, address.to_owned()))
         };
         self.addresses.iter().map(read).collect()
@@ -339,9 +339,9 @@ impl Settings {
     }
 
     /// The hosts, without ports, that this node's certificate must cover.
-    pub fn hosts(&self) -> Vec<String> {
+    pub fn certificate_hosts(&self) -> Vec<String> {
         let advertised = self.advertised_address();
-        let advertised = host_and_port(&advertised).map(|(host, _)| host.to_owned());
+        let advertised = split_host_port(&advertised).map(|(host, _)| host.to_owned());
         let mut hosts = vec![self.listen.ip().to_string()];
         hosts.extend(advertised.filter(|host| *host != hosts[0]));
         hosts
@@ -355,12 +355,12 @@ impl Settings {
         if self.peer.listen.is_some() {
             return Err(SettingsError::NotInThisVersion("peer.listen"));
         }
-        self.first_invalid()
+        self.first_invalid_key()
             .map_or(Ok(()), |(key, reason)| Err(SettingsError::Value { key, reason }))
     }
 
     /// The first key with an invalid value, and the reason.
-    fn first_invalid(&self) -> Option<(&'static str, &'static str)> {
+    fn first_invalid_key(&self) -> Option<(&'static str, &'static str)> {
         let Settings { exec, raft, disk, .. } = self;
         let election_min = raft.heartbeat_ticks.saturating_mul(3);
         let absolute = |path: &String| path.starts_with('/') && !path.split('/').any(|p| p == "..");
@@ -369,7 +369,7 @@ impl Settings {
         let checks = [
             (self.listen.port() != 0, "listen", "the port must be given"),
             (
-                advertise.is_none_or(|text| host_and_port(text).is_some()),
+                advertise.is_none_or(|text| split_host_port(text).is_some()),
                 "advertise",
                 "it must be HOST:PORT",
             ),
@@ -413,7 +413,7 @@ impl Settings {
 }
 
 /// Splits `HOST:PORT`. An IPv6 host must be in brackets, which are stripped.
-pub fn host_and_port(text: &str) -> Option<(&str, u16)> {
+pub fn split_host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port != 0)?;
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -438,7 +438,7 @@ fn is_origin(text: &str) -> bool {
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     host.is_some_and(|host| {
         let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        address.map_or(is_host(host), is_ipv6) || host_and_port(host).is_some()
+        address.map_or(is_host(host), is_ipv6) || split_host_port(host).is_some()
     })
 }
 
@@ -454,7 +454,7 @@ mod tests {
         assert_eq!(settings.exec.users, ["nobody"]);
         assert!(settings.listen.ip().is_loopback());
         assert_eq!(settings.advertised_address(), "127.0.0.1:20003");
-        assert_eq!(settings.hosts(), ["127.0.0.1"]);
+        assert_eq!(settings.certificate_hosts(), ["127.0.0.1"]);
     }
 
     #[test]
@@ -506,10 +506,10 @@ mod tests {
             (":1", None),
             ("a b:1", None),
         ] {
-            assert_eq!(host_and_port(text), expected, "{text}");
+            assert_eq!(split_host_port(text), expected, "{text}");
         }
         let advertise = Some("n11.example:20003".to_owned());
         let settings = Settings { advertise, ..Settings::default() };
-        assert_eq!(settings.hosts(), ["127.0.0.1", "n11.example"]);
+        assert_eq!(settings.certificate_hosts(), ["127.0.0.1", "n11.example"]);
     }
 }

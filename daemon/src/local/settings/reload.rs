@@ -1,9 +1,9 @@
 //! Reloads the settings on SIGHUP, and names those that need a restart.
 //!
-//! This module only compares. The daemon reads the file, calls [`reload`], applies the result and
+//! This module only compares. The daemon reads the file, calls [`merge_reloaded_settings`], applies the result and
 //! logs the changed keys.
 
-use super::{Settings, keys::KEYS};
+use super::{Settings, key_table::KEYS};
 
 /// The outcome of reading the settings again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct ReloadOutcome {
 }
 
 /// Compares the settings in force with those that were just read.
-pub fn reload(old: &Settings, new: &Settings) -> ReloadOutcome {
+pub fn merge_reloaded_settings(old: &Settings, new: &Settings) -> ReloadOutcome {
     let mut applied = Vec::new();
     let mut restart = Vec::new();
     // Serializing `Settings` to JSON cannot fail.
@@ -55,14 +55,14 @@ mod tests {
         new.exec.enabled = true;
         new.raft.tick_ms = 20;
         new.advertise = Some("n11:1".to_owned());
-        let result = reload(&old, &new);
+        let result = merge_reloaded_settings(&old, &new);
         assert_eq!(result.applied, ["exec.enabled", "log.level"]);
         assert_eq!(result.restart, ["advertise", "raft.tick_ms"]);
         let log = LoggingSettings { level: LogLevel::Trace, ..LoggingSettings::default() };
         let mut expected = Settings { log, ..old.clone() };
         expected.exec.enabled = true;
         assert_eq!(result.settings, expected);
-        let nothing = reload(&old, &old);
+        let nothing = merge_reloaded_settings(&old, &old);
         assert_eq!((nothing.settings, nothing.applied.len() + nothing.restart.len()), (old, 0));
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{
     Settings,
-    keys::{KEYS, SettingKey},
+    key_table::{KEYS, SettingKey},
 };
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ const HEAD: &str = "\
 ";
 
 /// The commented file for these settings.
-pub fn render_file(settings: &Settings) -> String {
+pub fn render_settings_file(settings: &Settings) -> String {
     // Serializing `Settings` should not fail. If it did, all keys would be commented out.
     let now = serde_json::to_value(settings).unwrap_or_default();
     let default = serde_json::to_value(Settings::default()).unwrap_or_default();
@@ -54,13 +54,13 @@ pub fn render_file(settings: &Settings) -> String {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{load::parse, *},
+        super::{load::parse_settings, *},
         *,
     };
     use std::path::Path;
 
     fn read(text: &str) -> Settings {
-        parse(Path::new(FILE), text).unwrap_or_else(|e| panic!("{e}\n{text}"))
+        parse_settings(Path::new(FILE), text).unwrap_or_else(|e| panic!("{e}\n{text}"))
     }
 
     /// Uncomments the keys and sections, but not the explanations.
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn the_file_in_etc_is_the_generated_one() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etc/tiebeamd.yaml");
-        let text = render_file(&Settings::default());
+        let text = render_settings_file(&Settings::default());
         if std::env::var_os("TIEBEAM_WRITE").is_some() {
             std::fs::write(&path, &text).expect("written");
         }
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn defaults_are_commented_out_and_parse_when_uncommented() {
-        let text = render_file(&Settings::default());
+        let text = render_settings_file(&Settings::default());
         assert!(text.lines().all(|l| l.trim_start().starts_with('#') || l.is_empty()), "{text}");
         assert!(text.lines().all(|line| line.len() <= 100));
         assert_eq!(read(&text), Settings::default());
@@ -114,7 +114,7 @@ mod tests {
             raft: RaftSettings { tick_ms: 20, ..RaftSettings::default() },
             ..Settings::default()
         };
-        let text = render_file(&settings);
+        let text = render_settings_file(&settings);
         assert!(text.contains("\nlisten: \"127.0.0.11:20003\"\n"), "{text}");
         assert!(text.contains("\n#log:\n"), "{text}");
         assert_eq!(read(&text), settings);

@@ -9,20 +9,20 @@
 //! The keys are included only with a passphrase. Everything else is unencrypted, as on the node.
 //! Only the file's owner can read it, because it exposes the configuration and the history.
 
-pub mod file;
-pub mod sealed_keys;
+pub mod archive_format;
+pub mod key_encryption;
 #[cfg(test)]
 mod tests;
 
 use crate::local::ca::{self, CaError};
-use crate::local::clock::wall_now;
 use crate::local::hardening::{self, HardeningError};
-use crate::local::identity::{Identity, IdentityError};
 use crate::local::keys::{KeyError, NodeKeys};
-use crate::local::secret::Secret;
+use crate::local::node_identity::{Identity, IdentityError};
+use crate::local::secret_wrapper::Secret;
+use crate::local::wall_clock::wall_now;
 use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
-use file::{BackupFileError, BackupManifest, BackupWriter};
-use sealed_keys::SealedKeysError;
+use archive_format::{BackupFileError, BackupManifest, BackupWriter};
+use key_encryption::SealedKeysError;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -112,16 +112,17 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     let data = &options.data;
     let identity = Identity::read(data).map_err(BackupError::Identity)?;
     let passphrase =
-        options.passphrase_file.as_deref().map(sealed_keys::read_passphrase).transpose();
+        options.passphrase_file.as_deref().map(key_encryption::read_passphrase).transpose();
     let passphrase = passphrase.map_err(BackupError::Seal)?;
     let mut writer = BackupWriter::create(&options.to, wall_now()).map_err(BackupError::File)?;
-    let BackupContent { replayed, pieces, left_out } = collect_content(data, identity.raft_id())?;
+    let BackupContent { replayed, pieces, left_out } =
+        read_content_with_retries(data, identity.raft_id())?;
     let state = &replayed.state;
     let add = |result: Result<(), BackupFileError>| result.map_err(BackupError::File);
-    add(writer.add_bytes(file::STATE, &tiebeam_core::snapshot::encode(state)))?;
+    add(writer.add_bytes(archive_format::STATE, &tiebeam_core::state_snapshot::encode(state)))?;
     for piece in pieces {
         add(writer.add_reader(
-            &format!("{}{}", file::HISTORY, piece.name),
+            &format!("{}{}", archive_format::HISTORY, piece.name),
             piece.file,
             piece.bytes,
         ))?;
@@ -131,12 +132,12 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
         lines.extend_from_slice(&record.canonical);
         lines.push(b'\n');
     }
-    add(writer.add_bytes(file::RECORDS, &lines))?;
-    add_blobs(data, &mut writer)?;
+    add(writer.add_bytes(archive_format::RECORDS, &lines))?;
+    add_command_outputs(data, &mut writer)?;
     let ca = ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(BackupError::Certificate)?;
-    add(writer.add_bytes(file::CA, ca.as_bytes()))?;
+    add(writer.add_bytes(archive_format::CA, ca.as_bytes()))?;
     if let Some(passphrase) = &passphrase {
-        add(writer.add_bytes(file::KEYS, &seal_keys(data, passphrase, state)?))?;
+        add(writer.add_bytes(archive_format::KEYS, &seal_keys(data, passphrase, state)?))?;
     }
     let manifest = build_manifest(&identity, &replayed, passphrase.is_some());
     let (manifest, digest, bytes) = writer.finish(manifest).map_err(BackupError::File)?;
@@ -153,13 +154,14 @@ fn seal_keys(
     let keys = NodeKeys::load(data).map_err(BackupError::Keys)?;
     let named = keys.cluster_keys_up_to(state.shared_key.number);
     let cluster = named.as_ref().unwrap_or(&keys.cluster);
-    sealed_keys::seal(cluster, keys.ca_private_key(), passphrase).map_err(BackupError::Seal)
+    key_encryption::encrypt_keys(cluster, keys.ca_private_key(), passphrase)
+        .map_err(BackupError::Seal)
 }
 
 fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> BackupManifest {
     let state = &replayed.state;
     BackupManifest {
-        format: file::FORMAT,
+        format: archive_format::FORMAT,
         made: wall_now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_id: state.cluster.id.clone(),
@@ -180,11 +182,11 @@ fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> 
 
 /// Rereads the data directory until State includes every entry that was in the log at the first
 /// read. Settles for less once the attempts run out, or if no daemon is running.
-fn collect_content(data: &Path, own: u64) -> Result<BackupContent, BackupError> {
+fn read_content_with_retries(data: &Path, own: u64) -> Result<BackupContent, BackupError> {
     let mut wanted = None;
     for nth in 1.. {
-        let attempt = read_content(data, own);
-        let is_last_attempt = nth >= ATTEMPTS_MAX || !is_in_use(data)?;
+        let attempt = read_backup_content(data, own);
+        let is_last_attempt = nth >= ATTEMPTS_MAX || !is_daemon_running(data)?;
         match attempt {
             Ok((gathered, last)) => {
                 let wanted = *wanted.get_or_insert(last);
@@ -202,7 +204,7 @@ fn collect_content(data: &Path, own: u64) -> Result<BackupContent, BackupError> 
 
 /// Whether a daemon is running on the data directory. The lock is released at once, because it
 /// would otherwise keep a daemon from starting during a long backup.
-fn is_in_use(data: &Path) -> Result<bool, BackupError> {
+fn is_daemon_running(data: &Path) -> Result<bool, BackupError> {
     match hardening::lock_data_dir(data) {
         Ok(_) => Ok(false),
         Err(HardeningError::InUse { .. }) => Ok(true),
@@ -210,10 +212,10 @@ fn is_in_use(data: &Path) -> Result<bool, BackupError> {
     }
 }
 
-fn read_content(data: &Path, own: u64) -> Result<(BackupContent, u64), BackupError> {
+fn read_backup_content(data: &Path, own: u64) -> Result<(BackupContent, u64), BackupError> {
     let offline = OfflineState::read(data).map_err(BackupError::Replay)?;
-    let replayed = offline.newest_committed(own).map_err(BackupError::Replay)?;
-    let pieces = verified_history(data, &replayed)?;
+    let replayed = offline.replay_committed(own).map_err(BackupError::Replay)?;
+    let pieces = verified_history_files(data, &replayed)?;
     let last = offline.last_index();
     let left_out = last.saturating_sub(replayed.state.applied);
     Ok((BackupContent { replayed, pieces, left_out }, last))
@@ -221,12 +223,16 @@ fn read_content(data: &Path, own: u64) -> Result<(BackupContent, u64), BackupErr
 
 /// The history's files up to the snapshot. They are verified first, because a backup of a damaged
 /// history is useless.
-fn verified_history(data: &Path, replayed: &ReplayedState) -> Result<Vec<ExportFile>, BackupError> {
+fn verified_history_files(
+    data: &Path,
+    replayed: &ReplayedState,
+) -> Result<Vec<ExportFile>, BackupError> {
     let (folder, from) = (data.join("history"), replayed.from);
     if from.index == 0 {
         return Ok(Vec::new());
     }
-    let pieces = backup_files::export_files(&folder, from.index).map_err(BackupError::History)?;
+    let pieces =
+        backup_files::open_backup_files(&folder, from.index).map_err(BackupError::History)?;
     let mut report = verify_segments(&folder, Some(from.index)).map_err(BackupError::History)?;
     report.require_range(from.floor_index, from.index);
     if let Some(problem) = report.problems.first() {
@@ -246,7 +252,7 @@ fn verified_history(data: &Path, replayed: &ReplayedState) -> Result<Vec<ExportF
 }
 
 /// Adds the command outputs that records refer to but do not contain.
-fn add_blobs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> {
+fn add_command_outputs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> {
     let folder = data.join("blobs");
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -270,7 +276,7 @@ fn add_blobs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> 
             file => file.map_err(failed(&path))?,
         };
         let bytes = file.metadata().map_err(failed(&path))?.len();
-        let part = format!("{}{name}", file::BLOBS);
+        let part = format!("{}{name}", archive_format::BLOBS);
         writer.add_reader(&part, file, bytes).map_err(BackupError::File)?;
     }
     Ok(())

@@ -2,30 +2,30 @@
 
 use super::*;
 use crate::program::recover::fixture::{
-    append, encoded_changes, single_node_folder, take_snapshot,
+    append_log_entries, encode_config_changes, init_single_node_dir, take_snapshot,
 };
-use crate::program::restore::{RestoreError, RestoreOptions, RestoreReport, restore};
+use crate::program::restore::{RestoreError, RestoreOptions, RestoreReport, restore_from_backup};
 use serde_json::{Value, json};
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
-use tiebeam_core::apply::incarnation::GAP;
-use tiebeam_core::state::SharedKey;
-use tiebeam_core::tree::sealed_value;
+use tiebeam_core::apply::cluster_recovery::GAP;
+use tiebeam_core::config_tree::encode_sealed_secret;
+use tiebeam_core::replicated_state::SharedKey;
 use tiebeam_core::{Path as ConfigPath, State};
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
-use tiebeamd_store::durable::scratch::ScratchFolder;
+use tiebeamd_store::durable_file::scratch::ScratchFolder;
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
 /// Creates a node with three records in a history segment and two later ones only in the raft log.
 async fn node_with_history() -> ScratchFolder {
-    let folder = single_node_folder().await;
+    let folder = init_single_node_dir().await;
     let data = folder.path();
     let state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
-    append(data, encoded_changes(&state, 100, 3), 7);
+    append_log_entries(data, encode_config_changes(&state, 100, 3), 7);
     take_snapshot(data);
     let state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
-    append(data, encoded_changes(&state, 103, 2), 7);
+    append_log_entries(data, encode_config_changes(&state, 103, 2), 7);
     std::fs::create_dir(data.join("blobs")).unwrap();
     let blob = "ab".repeat(32);
     std::fs::write(data.join("blobs").join(blob), "output").unwrap();
@@ -53,7 +53,7 @@ fn restore_request(from: &Path, data: &Path) -> RestoreOptions {
 
 fn read_state(data: &Path) -> State {
     let own = Identity::read(data).unwrap().raft_id();
-    OfflineState::read(data).unwrap().newest_committed(own).unwrap().state
+    OfflineState::read(data).unwrap().replay_committed(own).unwrap().state
 }
 
 /// Checks the restored node's `State` and history against those of the original node.
@@ -65,13 +65,13 @@ fn assert_restored(restored: &RestoreReport, data: &Path, old: &State) {
     assert_eq!(state.chain.index, old.chain.index + 2, "the record of it, and a full tree");
     let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, None)).unwrap();
     for nth in 1..=5_u64 {
-        let record = history.history.job(&format!("12.{nth}")).unwrap().expect("an old job");
+        let record = history.history.job_record(&format!("12.{nth}")).unwrap().expect("an old job");
         assert_eq!(record.link.index, nth);
     }
-    let record = history.history.job(&format!("31.{GAP}")).unwrap().expect("the restore");
+    let record = history.history.job_record(&format!("31.{GAP}")).unwrap().expect("the restore");
     let record: Value = serde_json::from_slice(&record.canonical).unwrap();
     assert_eq!(record["parameters"]["backup"], json!(restored.digest));
-    let tree = history.history.full_tree(GAP).unwrap().expect("a full tree");
+    let tree = history.history.full_config_at(GAP).unwrap().expect("a full tree");
     assert_eq!(tree.tree.config["app"]["n104"], json!(104));
     history.stop().unwrap();
 }
@@ -96,13 +96,13 @@ async fn a_backup_can_be_restored_on_another_node() {
     assert_eq!((made.manifest.segments_to, made.manifest.chain_index), (3, 5));
     assert!(matches!(create_backup(&request), Err(BackupError::File(BackupFileError::Exists(_)))));
     let request = restore_request(&file, &data);
-    assert!(matches!(restore(&request), Err(RestoreError::NoPassphrase)));
+    assert!(matches!(restore_from_backup(&request), Err(RestoreError::NoPassphrase)));
     let wrong = Some(write_passphrase(&scratch, "wrong", "wrong horse battery"));
     let wrong = RestoreOptions { passphrase_file: wrong, ..request.clone() };
-    assert!(matches!(restore(&wrong), Err(RestoreError::Open(_))));
+    assert!(matches!(restore_from_backup(&wrong), Err(RestoreError::Open(_))));
     assert!(!data.exists(), "nothing was begun");
     let request = RestoreOptions { passphrase_file: Some(words), ..request };
-    let restored = restore(&request).unwrap();
+    let restored = restore_from_backup(&request).unwrap();
     assert_restored(&restored, &data, &old);
     assert!(!restored.new_ca);
     let text = |data: &Path, name: &str| std::fs::read_to_string(data.join("keys").join(name));
@@ -112,24 +112,25 @@ async fn a_backup_can_be_restored_on_another_node() {
     }
     assert_eq!(std::fs::read_to_string(data.join(blob)).unwrap(), "output");
     assert!(
-        matches!(restore(&request), Err(RestoreError::NotEmpty(_))),
+        matches!(restore_from_backup(&request), Err(RestoreError::NotEmpty(_))),
         "never into a used folder"
     );
 }
 
 #[tokio::test]
 async fn a_restore_without_keys_removes_sealed_secrets() {
-    let (folder, scratch) = (single_node_folder().await, ScratchFolder::new());
+    let (folder, scratch) = (init_single_node_dir().await, ScratchFolder::new());
     let data = folder.path();
     let mut state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
     let at = ConfigPath::parse("app/password").unwrap();
-    state.config = state.config.set(&at, &sealed_value("sealed1.1.x", "sha256:aa"), 1).unwrap();
+    state.config =
+        state.config.set(&at, &encode_sealed_secret("sealed1.1.x", "sha256:aa"), 1).unwrap();
     std::fs::remove_dir_all(data.join("snapshots")).unwrap();
-    let meta = tiebeam_replica::recovery::first_snapshot(11 << 16 | 1);
-    let body = tiebeam_core::snapshot::encode(&state);
+    let meta = tiebeam_replica::recovery::initial_snapshot_meta(11 << 16 | 1);
+    let body = tiebeam_core::state_snapshot::encode(&state);
     let disk = crate::local::raft_disk::DataDisk::new(data);
     tiebeam_replica::snapshot::save(disk, "snapshots", meta, &body).unwrap();
-    append(data, encoded_changes(&state, 100, 5), 2);
+    append_log_entries(data, encode_config_changes(&state, 100, 5), 2);
     let old = read_state(data);
     let file = scratch.path().join("backup.tar");
     let request = BackupOptions { data: data.to_owned(), to: file.clone(), passphrase_file: None };
@@ -137,11 +138,12 @@ async fn a_restore_without_keys_removes_sealed_secrets() {
     assert!(!made.manifest.keys);
     let to = scratch.path().join("data");
     let request = restore_request(&file, &to);
-    assert!(matches!(restore(&request), Err(RestoreError::NoKeys)));
-    let restored = restore(&RestoreOptions { without_secrets: true, ..request }).unwrap();
+    assert!(matches!(restore_from_backup(&request), Err(RestoreError::NoKeys)));
+    let restored =
+        restore_from_backup(&RestoreOptions { without_secrets: true, ..request }).unwrap();
     assert!(restored.new_ca && restored.state.config.get(&at).is_none());
     assert_eq!(
-        restored.state.config.value(&ConfigPath::parse("app/n103").unwrap()),
+        restored.state.config.redacted_value(&ConfigPath::parse("app/n103").unwrap()),
         Some(json!(103))
     );
     assert_eq!(restored.state.chain.index, old.chain.index + 2);
@@ -160,7 +162,10 @@ async fn a_corrupt_backup_is_refused_before_anything_is_written() {
     // Truncate the file at several offsets, then flip single bits outside the padding.
     for cut in [0, 100, 600, bytes.len() / 2, bytes.len() - 2_000] {
         std::fs::write(&file, &bytes[..cut]).unwrap();
-        assert!(matches!(restore(&request), Err(RestoreError::File(_))), "cut at {cut}");
+        assert!(
+            matches!(restore_from_backup(&request), Err(RestoreError::File(_))),
+            "cut at {cut}"
+        );
     }
     let inside = ["tiebeam state", "config_set", "BEGIN CERTIFICATE", "\"sha256\"", "records.j"];
     for word in inside {
@@ -168,11 +173,11 @@ async fn a_corrupt_backup_is_refused_before_anything_is_written() {
         let mut turned = bytes.clone();
         turned[found.expect("it is in there")] ^= 1;
         std::fs::write(&file, &turned).unwrap();
-        assert!(restore(&request).is_err(), "{word}");
+        assert!(restore_from_backup(&request).is_err(), "{word}");
         assert!(!data.exists(), "{word}");
     }
     std::fs::write(&file, &bytes).unwrap();
-    restore(&request).unwrap();
+    restore_from_backup(&request).unwrap();
 }
 
 #[test]
@@ -224,7 +229,7 @@ async fn a_slow_backup_does_not_block_daemon_startup() {
 
 #[tokio::test]
 async fn a_backup_includes_a_pending_cluster_key() {
-    let folder = single_node_folder().await;
+    let folder = init_single_node_dir().await;
     let data = folder.path();
     let keys = NodeKeys::load(data).unwrap();
     let next = keys.cluster.generate_next(0).unwrap();
@@ -234,6 +239,6 @@ async fn a_backup_includes_a_pending_cluster_key() {
     let state = State { shared_key, ..State::default() };
     let words = Secret::new("correct horse battery".to_owned());
     let part = super::seal_keys(data, &words, &state).unwrap();
-    let opened = sealed_keys::open(&part, &words).unwrap();
+    let opened = key_encryption::decrypt_keys(&part, &words).unwrap();
     assert_eq!(opened.cluster.open(&secret).unwrap().expose(), b"secret");
 }

@@ -1,15 +1,15 @@
 //! `tiebeamd dev --demo`: fills a development cluster with simulated machines, firmware images and
 //! some history, so that a newcomer can try everything without hardware.
 
+use super::admin_client::{AdminCallError, AdminClient};
 use super::node_process::StopSignals;
-use super::setup_client::{AdminClient, CallError};
-use super::simulator::{self, Machines, Simulator};
+use super::simulator::{self, SimulatedMachines, Simulator};
 use super::{DevError, io_error};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use tiebeamd_store::durable;
+use tiebeamd_store::durable_file;
 
 /// The variable with the URL of the stand-in for a chat.
 pub const CHAT_VARIABLE: &str = "TIEBEAM_DEMO_CHAT";
@@ -23,12 +23,12 @@ pub struct Demo {
     /// The first three numbers of the machines' addresses.
     network: String,
     /// `None` if there is no Python.
-    simulation: Option<(Simulator, Machines)>,
+    simulation: Option<(Simulator, SimulatedMachines)>,
 }
 
 /// Picks loopback addresses that no node has. Clusters on different addresses get different ones,
 /// so that several demos can run at once.
-fn machine_network(first_node: IpAddr) -> String {
+fn simulator_subnet(first_node: IpAddr) -> String {
     let [_, second, third, fourth] = match first_node {
         IpAddr::V4(address) => address.octets(),
         IpAddr::V6(_) => [0; 4],
@@ -44,12 +44,13 @@ impl Demo {
         signals: &mut StopSignals,
     ) -> Result<Demo, DevError> {
         let directory = cluster_directory.join("demo");
-        durable::make_folder(&directory, 0o700).map_err(DevError::Write)?;
+        durable_file::ensure_dir(&directory, 0o700).map_err(DevError::Write)?;
         // The registered devices keep their addresses, even if `--listen` changes.
         let network_file = directory.join("network");
         let network =
-            std::fs::read_to_string(&network_file).unwrap_or_else(|_| machine_network(first_node));
-        durable::replace(&network_file, network.as_bytes(), 0o600).map_err(DevError::Write)?;
+            std::fs::read_to_string(&network_file).unwrap_or_else(|_| simulator_subnet(first_node));
+        durable_file::replace_atomically(&network_file, network.as_bytes(), 0o600)
+            .map_err(DevError::Write)?;
         let mut simulation = None;
         if simulator::is_python_installed() {
             simulation = Some(Simulator::start(&directory, &network, signals)?);
@@ -57,16 +58,16 @@ impl Demo {
         Ok(Demo { directory, network, simulation })
     }
 
-    fn machines(&self) -> Option<&Machines> {
+    fn machines(&self) -> Option<&SimulatedMachines> {
         self.simulation.as_ref().map(|(_, machines)| machines)
     }
 
-    pub fn chat_url(&self) -> Option<&str> {
+    pub fn mock_chat_url(&self) -> Option<&str> {
         self.machines().map(|machines| machines.chat_url.as_str())
     }
 
     /// Lets a node serve firmware images, unless its settings file has that section already.
-    pub fn configure_node(&self, id: u32, data: &Path) -> Result<(), DevError> {
+    pub fn enable_image_server(&self, id: u32, data: &Path) -> Result<(), DevError> {
         let file = data.join(crate::local::settings::FILE);
         let settings = std::fs::read_to_string(&file).unwrap_or_default();
         if self.simulation.is_none() || settings.lines().any(|line| line.starts_with("images:")) {
@@ -84,13 +85,13 @@ impl Demo {
     pub async fn populate(&self, client: &AdminClient) -> Result<(), DevError> {
         let marker = self.directory.join("has-values");
         if !marker.exists() {
-            add_values(client).await.map_err(DevError::Call)?;
-            durable::replace(&marker, b"", 0o600).map_err(DevError::Write)?;
+            add_sample_config(client).await.map_err(DevError::Call)?;
+            durable_file::replace_atomically(&marker, b"", 0o600).map_err(DevError::Write)?;
         }
         let marker = self.directory.join("has-machines");
         if let Some(machines) = self.machines().filter(|_| !marker.exists()) {
-            add_machines(client, machines).await.map_err(DevError::Call)?;
-            durable::replace(&marker, b"", 0o600).map_err(DevError::Write)?;
+            register_simulated_machines(client, machines).await.map_err(DevError::Call)?;
+            durable_file::replace_atomically(&marker, b"", 0o600).map_err(DevError::Write)?;
         }
         Ok(())
     }
@@ -98,7 +99,7 @@ impl Demo {
     /// One sentence about the machines, for the start of `dev`.
     pub fn summary(&self) -> String {
         match self.machines() {
-            Some(Machines { devices, powered_off, fails_updates, .. }) => format!(
+            Some(SimulatedMachines { devices, powered_off, fails_updates, .. }) => format!(
                 "demo: {} simulated machines. {powered_off} starts powered off, and updates of \
                  {fails_updates} fail.",
                 devices.len()
@@ -110,7 +111,7 @@ impl Demo {
     }
 }
 
-async fn add_values(client: &AdminClient) -> Result<(), CallError> {
+async fn add_sample_config(client: &AdminClient) -> Result<(), AdminCallError> {
     let web = json!({"host": "shop.example.org", "port": 80, "workers": 8});
     for (path, value, reason) in [
         ("app/web", web, "first deployment"),
@@ -118,13 +119,16 @@ async fn add_values(client: &AdminClient) -> Result<(), CallError> {
         ("app/web/workers", json!(16), "ticket 4702"),
     ] {
         let params = json!({"path": path, "value": value});
-        client.exec_with_reason("config_set", params, Some(reason)).await?;
+        client.run_job_with_reason("config_set", params, Some(reason)).await?;
     }
     Ok(())
 }
 
-async fn add_machines(client: &AdminClient, machines: &Machines) -> Result<(), CallError> {
-    let run = |job, params| client.exec_with_reason(job, params, Some("set up the demo"));
+async fn register_simulated_machines(
+    client: &AdminClient,
+    machines: &SimulatedMachines,
+) -> Result<(), AdminCallError> {
+    let run = |job, params| client.run_job_with_reason(job, params, Some("set up the demo"));
     let credential = json!({"name": "bmc", "user": machines.user, "secret": machines.password});
     run("credential_set", credential).await?;
     let profile = json!({
@@ -142,9 +146,9 @@ async fn add_machines(client: &AdminClient, machines: &Machines) -> Result<(), C
     run("device_trust", json!({"devices": "all"})).await?;
     run("firmware_image_load", json!({"from": "dell/Catalog.xml"})).await?;
     let update = json!({"devices": machines.fails_updates, "targets": ["BIOS*"], "unseen": true});
-    match client.exec_with_reason("firmware_update", update, Some("CHG 790")).await {
+    match client.run_job_with_reason("firmware_update", update, Some("CHG 790")).await {
         // This update is meant to fail, so that the history has a failure to look at.
-        Ok(_) | Err(CallError::Job { .. }) => Ok(()),
+        Ok(_) | Err(AdminCallError::Job { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
@@ -155,9 +159,9 @@ mod tests {
 
     #[test]
     fn machines_never_share_the_second_number_with_the_nodes() {
-        assert_eq!(machine_network([127, 0, 0, 11].into()), "127.1.11");
+        assert_eq!(simulator_subnet([127, 0, 0, 11].into()), "127.1.11");
         for third in 0..=255 {
-            assert!(!machine_network([127, 7, third, 1].into()).starts_with("127.7."));
+            assert!(!simulator_subnet([127, 7, third, 1].into()).starts_with("127.7."));
         }
     }
 }

@@ -32,7 +32,7 @@ pub struct NodeProcess {
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
-        stop_all(std::slice::from_mut(self));
+        stop_nodes(std::slice::from_mut(self));
     }
 }
 
@@ -65,7 +65,7 @@ impl StopSignals {
     }
 
     /// Runs `work` to completion, unless a stop signal arrives first.
-    pub fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Result<T, DevError> {
+    pub fn run_unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Result<T, DevError> {
         let StopSignals { runtime, handlers: followed } = self;
         runtime.block_on(async {
             tokio::select! {
@@ -76,13 +76,13 @@ impl StopSignals {
     }
 
     /// Sleeps, unless a stop signal arrives first.
-    pub fn pause(&mut self, moment: Duration) -> Result<(), DevError> {
-        self.unless_stopped(async { tokio::time::sleep(moment).await })
+    pub fn sleep_unless_stopped(&mut self, moment: Duration) -> Result<(), DevError> {
+        self.run_unless_stopped(async { tokio::time::sleep(moment).await })
     }
 
     /// Runs a command and returns its exit status and whether a stop signal arrived. On a stop
     /// signal, the command is sent `signal`, if given, and has a grace period to exit.
-    pub fn run(
+    pub fn run_child_process(
         &mut self,
         command: Command,
         signal: Option<Signal>,
@@ -94,7 +94,7 @@ impl StopSignals {
             let ended = tokio::select! {
                 ended = child.wait() => ended.map(|status| (status, false)),
                 () = wait_for_signal(followed) => {
-                    let ended = stop(&mut child, signal).await;
+                    let ended = stop_child(&mut child, signal).await;
                     ended.map(|status| (status, true))
                 }
             };
@@ -122,7 +122,7 @@ async fn wait_for_signal(handlers: &mut [unix::Signal]) {
 }
 
 /// Sends `signal`, if given, and then SIGKILL if the child has not exited after `STOP_WAIT`.
-async fn stop(
+async fn stop_child(
     child: &mut tokio::process::Child,
     signal: Option<Signal>,
 ) -> std::io::Result<ExitStatus> {
@@ -161,7 +161,7 @@ impl NodeProcess {
             .arg("--data")
             .arg(&data)
             .env(crate::local::settings::load::DEV, "1")
-            .envs(console.map(|folder| (tiebeamd_front::console::FOLDER_VARIABLE, folder)))
+            .envs(console.map(|folder| (tiebeamd_front::web_console::FOLDER_VARIABLE, folder)))
             .stdin(Stdio::null())
             .stdout(file)
             .stderr(errors)
@@ -180,12 +180,12 @@ impl NodeProcess {
         let until = Instant::now() + READY_WAIT;
         let socket = self.data.join(crate::program::run::SOCKET);
         while Instant::now() < until {
-            if crate::program::run::is_ready(&socket) {
+            if crate::program::run::is_node_ready(&socket) {
                 return Ok(());
             }
             // Check for a stop signal first. Ctrl-C also ends the node, which is not a node
             // failure.
-            signals.pause(POLL_INTERVAL)?;
+            signals.sleep_unless_stopped(POLL_INTERVAL)?;
             if self.exit_status()?.is_some() {
                 break;
             }
@@ -198,7 +198,7 @@ impl NodeProcess {
     }
 
     /// Whether a daemon listens on the node's socket, for example after a manual restart.
-    fn is_served(&self) -> bool {
+    fn has_listening_daemon(&self) -> bool {
         UnixStream::connect(self.data.join(crate::program::run::SOCKET)).is_ok()
     }
 }
@@ -211,8 +211,8 @@ pub fn wait_for_shutdown(
     signals: &mut StopSignals,
 ) -> Result<ExitCode, DevError> {
     let mut ended = BTreeSet::new();
-    while !nodes.iter().all(|node| ended.contains(&node.id) && !node.is_served()) {
-        if signals.pause(Duration::from_millis(200)).is_err() {
+    while !nodes.iter().all(|node| ended.contains(&node.id) && !node.has_listening_daemon()) {
+        if signals.sleep_unless_stopped(Duration::from_millis(200)).is_err() {
             return Ok(ExitCode::SUCCESS);
         }
         for node in nodes.iter_mut() {
@@ -237,7 +237,7 @@ fn print_log_tail(log: &Path) {
 }
 
 /// Stops nodes: SIGTERM to all, then SIGKILL to those that are still there after a while.
-pub fn stop_all(nodes: &mut [NodeProcess]) {
+pub fn stop_nodes(nodes: &mut [NodeProcess]) {
     for node in nodes.iter_mut() {
         let runs = !matches!(node.child.try_wait(), Ok(Some(_)));
         if let (true, Ok(pid)) = (runs, i32::try_from(node.child.id())) {
@@ -271,7 +271,7 @@ mod tests {
         let mut run = |text: &str| {
             let mut command = Command::new("/bin/sh");
             command.args(["-c", text]);
-            signals.run(command, Some(Signal::SIGTERM)).expect("it ran")
+            signals.run_child_process(command, Some(Signal::SIGTERM)).expect("it ran")
         };
         let (status, is_stopped) = run("exit 7");
         assert_eq!((status.code(), is_stopped), (Some(7), false));
@@ -279,7 +279,7 @@ mod tests {
         assert!(is_stopped && !status.success(), "{status}");
 
         // A node exits and is restarted by hand. The wait lasts until that daemon stops too.
-        let folder = tiebeamd_store::durable::scratch::ScratchFolder::new();
+        let folder = tiebeamd_store::durable_file::scratch::ScratchFolder::new();
         let data = folder.path().to_owned();
         let by_hand = UnixListener::bind(data.join(crate::program::run::SOCKET)).expect("a socket");
         let child = Command::new("true").spawn().expect("a process");

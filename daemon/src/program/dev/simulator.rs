@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use tiebeamd_store::durable;
+use tiebeamd_store::durable_file;
 
 const PYTHON: &str = "python3";
 const PACKAGE: &str = "bmc_simulator";
@@ -28,7 +28,7 @@ static SOURCES: &[(&str, &str)] = embedded! {
 
 /// The description that the simulator prints once its machines listen.
 #[derive(Debug, Deserialize)]
-pub struct Machines {
+pub struct SimulatedMachines {
     /// The fields of each device, as `device_import` takes them.
     pub devices: Map<String, Value>,
     /// The user of every BMC.
@@ -60,9 +60,9 @@ impl Simulator {
         directory: &Path,
         network: &str,
         signals: &mut StopSignals,
-    ) -> Result<(Simulator, Machines), DevError> {
-        write_sources(&directory.join(PACKAGE))?;
-        write_certificate(&directory.join("bmc.pem"))?;
+    ) -> Result<(Simulator, SimulatedMachines), DevError> {
+        extract_python_sources(&directory.join(PACKAGE))?;
+        ensure_bmc_certificate(&directory.join("bmc.pem"))?;
         let description_file = directory.join("description.json");
         let log_file = directory.join("simulator.log");
         let create = |path| File::create(path).map_err(io_error("write the simulator's files"));
@@ -83,7 +83,7 @@ impl Simulator {
             if let Ok(machines) = serde_json::from_slice(&description) {
                 return Ok((simulator, machines));
             }
-            signals.pause(POLL_INTERVAL)?;
+            signals.sleep_unless_stopped(POLL_INTERVAL)?;
         }
         let log = std::fs::read_to_string(&log_file).unwrap_or_default();
         Err(DevError::Simulator(log.lines().last().unwrap_or("no response").to_owned()))
@@ -108,8 +108,8 @@ impl Drop for Simulator {
     }
 }
 
-fn write_sources(package: &Path) -> Result<(), DevError> {
-    durable::make_folder(package, 0o700).map_err(DevError::Write)?;
+fn extract_python_sources(package: &Path) -> Result<(), DevError> {
+    durable_file::ensure_dir(package, 0o700).map_err(DevError::Write)?;
     for (name, text) in SOURCES {
         std::fs::write(package.join(name), text).map_err(io_error("write the simulator"))?;
     }
@@ -117,12 +117,12 @@ fn write_sources(package: &Path) -> Result<(), DevError> {
 }
 
 /// An existing certificate stays, because the cluster has pinned its key.
-fn write_certificate(file: &Path) -> Result<(), DevError> {
+fn ensure_bmc_certificate(file: &Path) -> Result<(), DevError> {
     if file.exists() {
         return Ok(());
     }
     let certified = rcgen::generate_simple_self_signed(["bmc".to_owned()])
         .map_err(|error| DevError::Simulator(error.to_string()))?;
     let pem = certified.cert.pem() + &certified.signing_key.serialize_pem();
-    durable::replace(file, pem.as_bytes(), 0o600).map_err(DevError::Write)
+    durable_file::replace_atomically(file, pem.as_bytes(), 0o600).map_err(DevError::Write)
 }

@@ -4,14 +4,14 @@
 //! the master recognizes the node. A marker file exists while the join is in progress. The identity
 //! is written last, because it marks the directory as a complete node.
 
-use super::dial::{self, DialError, PinnedRequest};
+use super::pinned_https::{self, DialError, PinnedRequest};
 use crate::local::ca::{self, CaError};
 use crate::local::certificate::{CertHolder, CertSummary, chain_from_pem};
 use crate::local::hardening::{self, DataLock, HardeningError};
-use crate::local::identity::{self, Identity, IdentityError};
 use crate::local::keys::{self, KeyError, NodeKeys};
+use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
-use crate::local::secret::Secret;
+use crate::local::secret_wrapper::Secret;
 use crate::local::settings::{self, Settings};
 use crate::service::joining::token::ParsedJoinToken;
 use crate::service::joining::{JoinRequest, JoinResponse};
@@ -21,13 +21,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_replica::LogPosition;
-use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::membership::Membership;
+use tiebeam_replica::raft_log::LogSettings;
 use tiebeam_replica::recovery::{self, LOG_FOLDER, RecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::SnapshotMeta;
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableError};
 use tokio::time::Instant;
 
 /// The marker file of a join in progress.
@@ -123,7 +123,7 @@ pub enum JoinError {
 ///
 /// # Errors
 /// See [`JoinError`]. The join can be retried, with the same token while that is valid.
-pub async fn join(options: &JoinOptions) -> Result<JoinReport, JoinError> {
+pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, JoinError> {
     validate_options(options)?;
     let token = ParsedJoinToken::parse(options.token.expose()).ok_or_else(|| {
         JoinError::Argument(
@@ -135,14 +135,14 @@ pub async fn join(options: &JoinOptions) -> Result<JoinReport, JoinError> {
         advertise: options.advertise.clone(),
         ..Settings::default()
     };
-    let _lock = prepare_folder(&options.data)?;
+    let _lock = prepare_data_dir(&options.data)?;
     let key = NodeKeys::ensure_node_key(&options.data).map_err(JoinError::Keys)?;
     let request = JoinRequest {
         token: options.token.expose().trim().to_owned(),
         node_id: Some(options.node_id),
         name: options.name.clone(),
         address: settings.advertised_address(),
-        hosts: settings.hosts(),
+        hosts: settings.certificate_hosts(),
         request: ca::create_csr(&key).map_err(JoinError::Certificates)?,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         feature_level: FEATURE_LEVEL,
@@ -159,7 +159,7 @@ fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
     if options.node_id == 0 || options.node_id > 0xffff {
         return given("--node-id must be from 1 to 65535");
     }
-    if !identity::is_node_name(&options.name) {
+    if !node_identity::is_node_name(&options.name) {
         return given("--name must have 1 to 63 letters, digits, dots or dashes");
     }
     if options.listen.port() == 0 {
@@ -169,7 +169,7 @@ fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
         return given("--advertise HOST:PORT is needed when --listen is every address");
     }
     let advertised = options.advertise.as_deref();
-    if advertised.is_some_and(|text| settings::host_and_port(text).is_none()) {
+    if advertised.is_some_and(|text| settings::split_host_port(text).is_none()) {
         return given("--advertise must be HOST:PORT");
     }
     Ok(())
@@ -177,19 +177,19 @@ fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
 
 /// Creates and locks the data directory, and removes the leftovers of a failed join except its key.
 /// The lock keeps a concurrent join from overwriting the new node's log.
-fn prepare_folder(data: &Path) -> Result<DataLock, JoinError> {
+fn prepare_data_dir(data: &Path) -> Result<DataLock, JoinError> {
     let failed = |error| JoinError::Folder(data.to_owned(), error);
     let marker = data.join(MARKER);
-    durable::make_folder(data, 0o700).map_err(JoinError::Write)?;
+    durable_file::ensure_dir(data, 0o700).map_err(JoinError::Write)?;
     if !marker.exists() {
         if !hardening::is_empty_dir(data).map_err(failed)? {
             return Err(JoinError::NotEmpty(data.to_owned()));
         }
         let text = "A join began here and has not ended: run tiebeamd join again.\n";
-        durable::write_new(&marker, text.as_bytes(), 0o600).map_err(JoinError::Write)?;
+        durable_file::create_new_file(&marker, text.as_bytes(), 0o600).map_err(JoinError::Write)?;
     }
     let lock = hardening::lock_data_dir(data).map_err(JoinError::Lock)?;
-    if data.join(identity::FILE).exists() {
+    if data.join(node_identity::FILE).exists() {
         return Err(JoinError::NotEmpty(data.to_owned()));
     }
     for folder in [LOG_FOLDER, SNAPSHOT_FOLDER] {
@@ -218,7 +218,7 @@ async fn send_join_request(
         let (pin, body) = (&token.pin, body.clone());
         let post =
             PinnedRequest { address: &address, pin, path: "/join", authorization: None, body };
-        let (why, last) = match dial::post(post).await {
+        let (why, last) = match pinned_https::post(post).await {
             Ok(reply) if reply.status == 200 => {
                 let answer = serde_json::from_slice(&reply.body);
                 return answer
@@ -230,8 +230,10 @@ async fn send_join_request(
                 address = there.ok_or(JoinError::Response("its redirect names no address"))?;
                 continue;
             }
-            Ok(reply) if [302, 503].contains(&reply.status) => (error_message(&reply.body), None),
-            Ok(reply) => return Err(JoinError::Refused(error_message(&reply.body))),
+            Ok(reply) if [302, 503].contains(&reply.status) => {
+                (parse_error_body(&reply.body), None)
+            }
+            Ok(reply) => return Err(JoinError::Refused(parse_error_body(&reply.body))),
             Err(error @ (DialError::Address(_) | DialError::Tls(..) | DialError::Setup(_))) => {
                 return Err(JoinError::Dial(error));
             }
@@ -253,7 +255,7 @@ fn redirect_address(location: &str) -> Option<String> {
 }
 
 /// The text of a refusal: the JSON's error, or else the plain line.
-fn error_message(body: &[u8]) -> String {
+fn parse_error_body(body: &[u8]) -> String {
     let value: Value = serde_json::from_slice(body).unwrap_or_default();
     match value["error"].as_str() {
         Some(text) => text.to_owned(),
@@ -278,14 +280,14 @@ fn verify_response(
 ) -> Result<JoinDetails, JoinError> {
     let wrong = |what: &'static str| JoinError::Response(what);
     let identity = Identity {
-        format: identity::FORMAT,
+        format: node_identity::FORMAT,
         cluster_id: answer.cluster_id.clone(),
         node_id: answer.node_id,
         incarnation: answer.incarnation,
         name: options.name.clone(),
     };
     let authority = chain_from_pem(&answer.ca, "ca").map_err(|_| wrong("no authority"))?;
-    if !authority.first().is_some_and(|one| token.pin.matches(one.as_ref())) {
+    if !authority.first().is_some_and(|one| token.pin.matches_certificate(one.as_ref())) {
         return Err(wrong("its CA certificate does not match the token"));
     }
     let chain = chain_from_pem(&answer.certificate, "cert");
@@ -293,22 +295,23 @@ fn verify_response(
     let own = chain.first().and_then(|one| CertSummary::from_der(one).ok());
     let own = own.ok_or_else(|| wrong("no certificate"))?;
     let (node_id, incarnation) = (identity.node_id, identity.incarnation);
-    let is_own_key = ca::key_hash(key).map_err(JoinError::Certificates)? == own.key_hash;
+    let is_own_key = ca::public_key_hash(key).map_err(JoinError::Certificates)? == own.key_hash;
     if !is_own_key
         || own.holder(&identity.cluster_id) != (CertHolder::Node { node_id, incarnation })
     {
         return Err(wrong("its certificate is not for this node"));
     }
     let snapshot = STANDARD.decode(&answer.snapshot).map_err(|_| wrong("no snapshot"))?;
-    let state = tiebeam_core::snapshot::decode(&snapshot).map_err(|_| wrong("no snapshot"))?;
+    let state =
+        tiebeam_core::state_snapshot::decode(&snapshot).map_err(|_| wrong("no snapshot"))?;
     let role = state.members.get(&node_id).map(|member| member.raft_id);
     let fits = state.cluster.id == identity.cluster_id && role == Some(identity.raft_id());
     if !fits || (state.applied, state.term) != (answer.index, answer.term) {
         return Err(wrong("its snapshot does not hold this node"));
     }
     let position = LogPosition { index: answer.index, term: answer.term };
-    let meta = SnapshotMeta { position, membership: membership(&state) };
-    let entry = state.config.value(&State::node_path(node_id)).unwrap_or_default();
+    let meta = SnapshotMeta { position, membership: raft_membership(&state) };
+    let entry = state.config.redacted_value(&State::node_path(node_id)).unwrap_or_default();
     Ok(JoinDetails { identity, entry, snapshot, meta })
 }
 
@@ -328,10 +331,10 @@ fn check_earlier_join(
     }
 }
 
-fn membership(state: &State) -> Membership {
+fn raft_membership(state: &State) -> Membership {
     let (voters, learners): (Vec<_>, Vec<_>) =
         state.members.values().partition(|member| member.voter);
-    let ids = |members: Vec<&tiebeam_core::state::Member>| {
+    let ids = |members: Vec<&tiebeam_core::replicated_state::Member>| {
         members.into_iter().map(|member| member.raft_id).collect()
     };
     Membership { voters: ids(voters), learners: ids(learners) }
@@ -352,8 +355,8 @@ fn write_node_files(
     };
     store(ca::CA_CERTIFICATE, &answer.ca)?;
     store(ca::NODE_CERTIFICATE, &answer.certificate)?;
-    let text = settings::template::render_file(settings);
-    durable::replace(&data.join(settings::FILE), text.as_bytes(), 0o600)
+    let text = settings::template::render_settings_file(settings);
+    durable_file::replace_atomically(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(JoinError::Write)?;
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, LogSettings::default(), rng, details.meta, &details.snapshot)
@@ -361,15 +364,15 @@ fn write_node_files(
     details.identity.write_once(data).map_err(JoinError::Identity)?;
     let marker = data.join(MARKER);
     std::fs::remove_file(&marker).map_err(|error| JoinError::Folder(marker, error))?;
-    durable::sync_folder(&data.join(keys::FOLDER)).map_err(JoinError::Write)?;
-    durable::sync_folder(data).map_err(JoinError::Write)
+    durable_file::sync_folder(&data.join(keys::FOLDER)).map_err(JoinError::Write)?;
+    durable_file::sync_folder(data).map_err(JoinError::Write)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
-    use tiebeamd_store::durable::scratch::ScratchFolder;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     fn options(listen: &str) -> JoinOptions {
         JoinOptions {
@@ -386,10 +389,10 @@ mod tests {
     #[test]
     fn concurrent_joins_of_one_folder_are_refused() {
         let folder = ScratchFolder::new();
-        let lock = prepare_folder(folder.path()).expect("begun");
-        assert!(matches!(prepare_folder(folder.path()), Err(JoinError::Lock(_))));
+        let lock = prepare_data_dir(folder.path()).expect("begun");
+        assert!(matches!(prepare_data_dir(folder.path()), Err(JoinError::Lock(_))));
         drop(lock);
-        prepare_folder(folder.path()).expect("begun again");
+        prepare_data_dir(folder.path()).expect("begun again");
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! `tiebeamd join` on the new node. `dial` connects to the cluster, and `enroll` sets up the data
+//! `tiebeamd join` on the new node. `pinned_https` connects to the cluster, and `enroll` sets up the data
 //! directory from the response.
 //!
 //! The token is sent only after the server has presented a certificate from the CA whose
 //! fingerprint is in the token.
 
-pub mod dial;
 pub mod enroll;
+pub mod pinned_https;

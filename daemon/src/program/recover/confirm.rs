@@ -23,7 +23,7 @@ pub enum ConfirmError {
 ///
 /// # Errors
 /// See [`ConfirmError`].
-pub fn confirm(
+pub fn confirm_cluster_name(
     cluster: &str,
     given: Option<&str>,
     explain: impl FnOnce() -> String,
@@ -71,9 +71,9 @@ mod tests {
 
     #[test]
     fn only_the_exact_name_confirms() {
-        assert!(confirm("prod", Some("prod"), String::new).is_ok());
+        assert!(confirm_cluster_name("prod", Some("prod"), String::new).is_ok());
         for other in ["Prod", "prod ", "", "test"] {
-            let error = confirm("prod", Some(other), String::new).expect_err(other);
+            let error = confirm_cluster_name("prod", Some(other), String::new).expect_err(other);
             assert!(error.to_string().contains("prod"), "{error}");
         }
     }

@@ -1,25 +1,27 @@
 //! Data folders for the tests of the offline commands, made without a daemon.
 
 use crate::local::raft_disk::{DataDisk, SystemRng};
-use crate::program::init::{InitOptions, init};
+use crate::program::init::{InitOptions, init_cluster};
 use crate::program::offline_state::OfflineState;
 use serde_json::json;
 use std::path::Path;
-use tiebeam_core::proposal::{Body, Committed, Header, Plan, Proposal, RunOnce, Submission, Write};
+use tiebeam_core::raft_proposal::{
+    Body, Committed, Header, Plan, Proposal, RunOnce, Submission, Write,
+};
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Stages;
 use tiebeam_proto::{Outcome, time::Time};
-use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::membership::Membership;
+use tiebeam_replica::raft_log::LogSettings;
 use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
-use tiebeamd_store::durable::scratch::ScratchFolder;
+use tiebeamd_store::durable_file::scratch::ScratchFolder;
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
 /// Node 11, alone in cluster `prod`, as `init` makes it.
-pub(crate) async fn single_node_folder() -> ScratchFolder {
+pub(crate) async fn init_single_node_dir() -> ScratchFolder {
     let folder = ScratchFolder::new();
     let options = InitOptions {
         data: folder.path().to_owned(),
@@ -30,13 +32,13 @@ pub(crate) async fn single_node_folder() -> ScratchFolder {
         cluster: "prod".to_owned(),
         admin_password_file: None,
     };
-    init(&options).await.unwrap();
+    init_cluster(&options).await.unwrap();
     folder
 }
 
 /// A change of `app/n<index>` by admin.
-pub(crate) fn proposal(state: &State, index: u64) -> Proposal {
-    let submission = Submission { master: 12, term: 3, ..fixture::submission(state) };
+pub(crate) fn config_set_proposal(state: &State, index: u64) -> Proposal {
+    let submission = Submission { master: 12, term: 3, ..fixture::config_set_submission(state) };
     let write = Write::Set { path: format!("app/n{index}"), value: json!(index) };
     let plan = Plan { error: None, writes: vec![write], ..Plan::unsuccessful(1, Outcome::Ok, "") };
     let run = RunOnce { submission, plan, times: Stages::default() };
@@ -45,22 +47,22 @@ pub(crate) fn proposal(state: &State, index: u64) -> Proposal {
 }
 
 /// Encodes `count` changes, each followed by its `Committed` proposal.
-pub(crate) fn encoded_changes(state: &State, first: u64, count: u64) -> Vec<Vec<u8>> {
+pub(crate) fn encode_config_changes(state: &State, first: u64, count: u64) -> Vec<Vec<u8>> {
     let one = |index| {
         let header = Header { wall: Time(9), elapsed_us: 1, proposer: 11 };
         let jobs = vec![state.last_job + 1 + index - first];
         let committed = Committed { jobs, time: Time(10), applied: vec![11], pending: Vec::new() };
         let stamp = Proposal { header, body: Body::Committed(committed) };
-        [proposal(state, index).encode(), stamp.encode()]
+        [config_set_proposal(state, index).encode(), stamp.encode()]
     };
     (first..first + count).flat_map(one).collect()
 }
 
 /// Appends entries of term 3 to the log and sets the commit index.
-pub(crate) fn append(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
+pub(crate) fn append_log_entries(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
     let disk = DataDisk::new(data);
     let mut log = recovery::recover(disk, LogSettings::default(), Box::new(SystemRng)).unwrap().log;
-    let next = log.last().index + 1;
+    let next = log.last_position().index + 1;
     let entries = payloads.into_iter().zip(next..).map(|(payload, index)| Entry {
         index,
         term: 3,
@@ -88,7 +90,7 @@ pub(crate) fn take_snapshot(data: &Path) {
     let state = &replayed.state;
     let membership = Membership::from_voters(state.voters().map(|(_, member)| member.raft_id));
     let mark = LogPosition { index: state.applied, term: state.term };
-    let body = tiebeam_core::snapshot::encode(state);
+    let body = tiebeam_core::state_snapshot::encode(state);
     let meta = SnapshotMeta { position: mark, membership };
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body).unwrap();
 }

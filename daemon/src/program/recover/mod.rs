@@ -18,27 +18,27 @@ pub mod skip_entry;
 mod tests;
 
 use crate::local::ca::{self, CaError, CertificateAuthority};
-use crate::local::clock::wall_now;
 use crate::local::hardening::{self, HardeningError};
-use crate::local::identity::{self, Identity, IdentityError};
 use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::{Settings, SettingsError};
+use crate::local::wall_clock::wall_now;
 use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
-use confirm::{ConfirmError, confirm, os_user};
+use confirm::{ConfirmError, confirm_cluster_name, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::incarnation::{Incarnation, IncarnationCause};
-use tiebeam_core::member::RaftId;
-use tiebeam_core::tree::TreeError;
+use tiebeam_core::apply::cluster_recovery::{Incarnation, IncarnationCause};
+use tiebeam_core::config_tree::TreeError;
+use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
 use tiebeam_replica::LogPosition;
-use tiebeam_replica::log::LogSettings;
 use tiebeam_replica::membership::Membership;
+use tiebeam_replica::raft_log::LogSettings;
 use tiebeam_replica::recovery::{self, RecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableError};
 use tiebeamd_store::history::{
     History, HistoryError, HistoryOptions, HistoryThread, verify_segments,
 };
@@ -149,51 +149,60 @@ type StepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), RecoverError>;
 /// # Errors
 /// See [`RecoverError`]. Run the recovery again after fixing the cause.
 pub fn become_only_voter(options: &OnlyVoterOptions) -> Result<RecoveredNode, RecoverError> {
-    run_recovery(options, &mut |step| {
+    run_only_voter_recovery(options, &mut |step| {
         tiebeamd_host::crash_point(step);
         Ok(())
     })
 }
 
-fn run_recovery(
+fn run_only_voter_recovery(
     options: &OnlyVoterOptions,
     hook: StepHook<'_>,
 ) -> Result<RecoveredNode, RecoverError> {
     let data = &options.data;
     let identity = Identity::read_for_recovery(data).map_err(RecoverError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(RecoverError::Folder)?;
-    let resumed = data.join(identity::RECOVERY_MARKER).exists();
+    let resumed = data.join(node_identity::RECOVERY_MARKER).exists();
     let offline = OfflineState::read(data).map_err(RecoverError::Replay)?;
     // Check membership only against entries that are known to be committed.
     let committed =
-        offline.newest_committed(identity.raft_id()).map_err(RecoverError::Replay)?.state;
+        offline.replay_committed(identity.raft_id()).map_err(RecoverError::Replay)?.state;
     let role = committed.members.get(&identity.node_id).ok_or(RecoverError::NoMember)?;
     let next = u32::from(RaftId(role.raft_id).incarnation());
     let alone = committed.voters().all(|(node, _)| node == identity.node_id);
     match (alone && role.voter, resumed) {
         (true, true) if next >= identity.incarnation => {
-            return finish(data, Identity { incarnation: next, ..identity }, committed, hook);
+            return finish_recovery(
+                data,
+                Identity { incarnation: next, ..identity },
+                committed,
+                hook,
+            );
         }
         (true, _) => return Err(RecoverError::OnlyVoter),
         (false, _) if role.raft_id != identity.raft_id() => return Err(RecoverError::NoMember),
         (false, _) => {}
     }
     let replayed = offline.replay_all().map_err(RecoverError::Replay)?;
-    check_history(data, &replayed, resumed)?;
+    check_history_against_log(data, &replayed, resumed)?;
     let keys = NodeKeys::load(data).map_err(RecoverError::Keys)?;
-    check_authority(data, &keys, options.new_ca)?;
-    confirm(&replayed.state.cluster.name, options.cluster.as_deref(), || {
+    check_ca_key(data, &keys, options.new_ca)?;
+    confirm_cluster_name(&replayed.state.cluster.name, options.cluster.as_deref(), || {
         confirmation_text(&identity, &offline, &replayed)
     })
     .map_err(RecoverError::Confirm)?;
     let text = format!("tiebeamd recover --only-voter, since {}\n", wall_now().to_rfc3339());
-    durable::replace(&data.join(identity::RECOVERY_MARKER), text.as_bytes(), 0o600)
-        .map_err(RecoverError::Marker)?;
+    durable_file::replace_atomically(
+        &data.join(node_identity::RECOVERY_MARKER),
+        text.as_bytes(),
+        0o600,
+    )
+    .map_err(RecoverError::Marker)?;
     hook("recover.mark.after")?;
     let term = offline.log().hard_state.term.max(replayed.state.term) + 1;
-    let uncertain = offline.last_index().saturating_sub(offline.known_committed());
-    let state = write_history(data, &replayed, |floor| {
-        new_incarnation(&identity, &keys, &replayed.state, (term, uncertain, floor))
+    let uncertain = offline.last_index().saturating_sub(offline.known_commit_index());
+    let state = rewrite_history_tail(data, &replayed, |floor| {
+        build_recovered_incarnation(&identity, &keys, &replayed.state, (term, uncertain, floor))
     })?;
     hook("recover.history.after")?;
     let raft_id = state.members.get(&identity.node_id).map(|member| member.raft_id);
@@ -203,14 +212,14 @@ fn run_recovery(
         // Entries that this node had not applied may hold what that key has sealed.
         keys.activate_next_key(data, &replayed.state.shared_key).map_err(RecoverError::Keys)?;
     }
-    renew_keys(data, keys, &identity, options.new_ca)?;
+    rotate_keys_and_certificate(data, keys, &identity, options.new_ca)?;
     hook("recover.keys.after")?;
-    write_state(data, &identity, &state, hook)?;
-    finish(data, identity, state, hook)
+    write_recovery_snapshot(data, &identity, &state, hook)?;
+    finish_recovery(data, identity, state, hook)
 }
 
 /// Runs the steps that remain once the new snapshot is durable.
-fn finish(
+fn finish_recovery(
     data: &Path,
     identity: Identity,
     state: State,
@@ -218,15 +227,19 @@ fn finish(
 ) -> Result<RecoveredNode, RecoverError> {
     identity.rewrite(data).map_err(RecoverError::Identity)?;
     hook("recover.identity.after")?;
-    let marker = data.join(identity::RECOVERY_MARKER);
+    let marker = data.join(node_identity::RECOVERY_MARKER);
     std::fs::remove_file(&marker).map_err(|error| RecoverError::Remove(marker, error))?;
-    durable::sync_folder(data).map_err(RecoverError::Marker)?;
+    durable_file::sync_folder(data).map_err(RecoverError::Marker)?;
     Ok(RecoveredNode { identity, state })
 }
 
 /// Fails if the history is ahead of the log, which means that the log lost its tail. A resumed
 /// recovery skips the check, because the interrupted run may have added records.
-fn check_history(data: &Path, replayed: &ReplayedState, resumed: bool) -> Result<(), RecoverError> {
+fn check_history_against_log(
+    data: &Path,
+    replayed: &ReplayedState,
+    resumed: bool,
+) -> Result<(), RecoverError> {
     let folder = data.join("history");
     if resumed || !folder.exists() {
         return Ok(());
@@ -239,18 +252,18 @@ fn check_history(data: &Path, replayed: &ReplayedState, resumed: bool) -> Result
     if history > chain {
         return Err(RecoverError::LogLost { history, chain });
     }
-    newest_record(data).map(drop).map_err(RecoverError::Damaged)
+    newest_record_index(data).map(drop).map_err(RecoverError::Damaged)
 }
 
 /// Opens the history as a normal start does, and returns the index of its newest record.
-fn newest_record(data: &Path) -> Result<u64, HistoryError> {
+fn newest_record_index(data: &Path) -> Result<u64, HistoryError> {
     let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, None))?;
     let newest = thread.opened.last;
     thread.stop().map(|()| newest)
 }
 
 /// Checks that this node can issue a certificate that verifies against `ca.crt`.
-fn check_authority(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), RecoverError> {
+fn check_ca_key(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), RecoverError> {
     if new_ca {
         return Ok(());
     }
@@ -275,7 +288,7 @@ fn confirmation_text(
             format!("{node} ({})", if member.voter { "voter" } else { "learner" })
         })
         .collect();
-    let known = offline.known_committed();
+    let known = offline.known_commit_index();
     format!(
         "node {} ({}) becomes the only member of cluster {:?}.\nkept: entries up to {} (up to \
             {known} known to be committed), revision {}, {} records\ndropped for good: \
@@ -291,7 +304,7 @@ fn confirmation_text(
     )
 }
 
-fn new_incarnation(
+fn build_recovered_incarnation(
     identity: &Identity,
     keys: &NodeKeys,
     state: &State,
@@ -311,7 +324,7 @@ fn new_incarnation(
         node: identity.node_id,
         name: identity.name.clone(),
         address: String::new(),
-        key_hash: ca::key_hash(&keys.node_key).map_err(RecoverError::Certificates)?,
+        key_hash: ca::public_key_hash(&keys.node_key).map_err(RecoverError::Certificates)?,
         by,
         wall: wall_now(),
         reason,
@@ -324,7 +337,7 @@ fn new_incarnation(
 /// Aligns the history with the replayed State, appends the records of the new incarnation, and
 /// returns its State. The history is known to be durable only up to the replay's base snapshot.
 /// Later records are rewritten, including those from an interrupted run.
-fn write_history(
+fn rewrite_history_tail(
     data: &Path,
     replayed: &ReplayedState,
     make_incarnation: impl FnOnce(Option<(u64, Hash)>) -> Result<Incarnation, RecoverError>,
@@ -337,7 +350,7 @@ fn write_history(
         for record in &replayed.records {
             thread.handle.archive(record.clone()).map_err(failed)?;
         }
-        let floor = floor_above_gaps(&thread.history, thread.opened.missing, replayed)?;
+        let floor = retention_floor_after_gaps(&thread.history, thread.opened.missing, replayed)?;
         let mut state = replayed.state.clone();
         let records =
             state.begin_incarnation(&make_incarnation(floor)?).map_err(RecoverError::Config)?;
@@ -353,7 +366,7 @@ fn write_history(
 
 /// Returns a history floor above the last gap, if there is one. No node is left to supply the
 /// missing records.
-fn floor_above_gaps(
+fn retention_floor_after_gaps(
     history: &History,
     missing: Option<(u64, u64)>,
     replayed: &ReplayedState,
@@ -374,7 +387,7 @@ fn floor_above_gaps(
 
 /// Rotates the cluster key and issues a certificate for the new incarnation. The dropped members
 /// know the old key, so new secrets must not be sealed with it.
-fn renew_keys(
+fn rotate_keys_and_certificate(
     data: &Path,
     mut keys: NodeKeys,
     identity: &Identity,
@@ -387,32 +400,33 @@ fn renew_keys(
         keys.regenerate_ca_key(data).map_err(RecoverError::Keys)?;
     }
     let ca_key = keys.ca_private_key().ok_or(RecoverError::NoAuthority)?;
-    write_certificates(data, &keys, ca_key, (identity, &settings), new_ca)
+    issue_certificates(data, &keys, ca_key, (identity, &settings), new_ca)
         .map_err(RecoverError::Certificates)
 }
 
 /// Issues this node's certificate. With `new_ca`, creates a new CA certificate first.
-pub(crate) fn write_certificates(
+pub(crate) fn issue_certificates(
     data: &Path,
     keys: &NodeKeys,
-    ca_key: &crate::local::secret::Secret<String>,
+    ca_key: &crate::local::secret_wrapper::Secret<String>,
     (identity, settings): (&Identity, &Settings),
     new_ca: bool,
 ) -> Result<(), CaError> {
     let now = wall_now();
     if new_ca {
-        let ca = ca::create_authority(&identity.cluster_id, ca_key, now)?;
+        let ca = ca::create_ca_certificate(&identity.cluster_id, ca_key, now)?;
         ca::write_certificate(data, ca::CA_CERTIFICATE, &ca)?;
     }
     let ca = ca::read_certificate(data, ca::CA_CERTIFICATE)?;
-    let public = ca::public_key(&keys.node_key)?;
+    let public = ca::derive_public_key(&keys.node_key)?;
     let authority = CertificateAuthority::new(&ca, ca_key)?;
-    let node = authority.issue_node(&public, identity, &settings.hosts(), now)?;
+    let node =
+        authority.issue_node_certificate(&public, identity, &settings.certificate_hosts(), now)?;
     ca::write_certificate(data, ca::NODE_CERTIFICATE, &node)
 }
 
 /// Writes the snapshot of the new incarnation and resets the log to start after it.
-fn write_state(
+fn write_recovery_snapshot(
     data: &Path,
     identity: &Identity,
     state: &State,
@@ -420,7 +434,7 @@ fn write_state(
 ) -> Result<(), RecoverError> {
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
-    let body = tiebeam_core::snapshot::encode(state);
+    let body = tiebeam_core::state_snapshot::encode(state);
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
         .map_err(RecoverError::Snapshot)?;
     hook("recover.snapshot.after")?;

@@ -5,20 +5,20 @@
 //! it. The new log is written next to the old one, and the two are swapped atomically. The old log
 //! is kept for investigating the failure.
 
-use super::confirm::{ConfirmError, confirm};
-use super::newest_record;
+use super::confirm::{ConfirmError, confirm_cluster_name};
+use super::newest_record_index;
 use crate::local::hardening::{self, HardeningError};
-use crate::local::identity::{Identity, IdentityError};
+use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::program::offline_state::{OfflineState, OfflineStateError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::path::{Path, PathBuf};
-use tiebeam_core::proposal::{Body, DecodeError, Proposal};
+use tiebeam_core::raft_proposal::{Body, DecodeError, Proposal};
 use tiebeam_proto::canonical::hex;
 use tiebeam_replica::EntryKind;
-use tiebeam_replica::log::LogSettings;
+use tiebeam_replica::raft_log::LogSettings;
 use tiebeam_replica::recovery::{self, LOG_FOLDER, RecoveryError};
-use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableError};
 
 #[derive(Clone, Debug)]
 pub struct SkipOptions {
@@ -107,12 +107,12 @@ pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
     let identity = Identity::read(data).map_err(SkipError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(SkipError::Folder)?;
     let offline = OfflineState::read(data).map_err(SkipError::Read)?;
-    let snapshot = offline.newest_snapshot();
+    let snapshot = offline.newest_snapshot_index();
     if index <= snapshot {
         return Err(SkipError::Applied { index, snapshot });
     }
     let mut log = offline.log().clone();
-    let last = log.last().index;
+    let last = log.last_position().index;
     let entry = log.entries.iter_mut().find(|entry| entry.index == index);
     let entry = entry.ok_or(SkipError::NoEntry { index, last })?;
     if entry.kind != EntryKind::Normal {
@@ -122,7 +122,7 @@ pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
     if let Ok(Proposal { body: Body::Skipped(skipped), .. }) = &decoded {
         return Ok(SkipOutcome::AlreadyReplaced { digest: skipped.digest.clone() });
     }
-    if was_applied(data, &offline, index, identity.raft_id()) {
+    if was_entry_applied(data, &offline, index, identity.raft_id()) {
         return Err(SkipError::InHistory(index));
     }
     let replacement = Proposal::skip_marker_for(&entry.payload);
@@ -131,13 +131,13 @@ pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
         sha2::Sha256::digest(&entry.payload)
     });
     let name = offline.cluster_name().map_err(SkipError::Read)?;
-    confirm(&name, options.cluster.as_deref(), || {
+    confirm_cluster_name(&name, options.cluster.as_deref(), || {
         format!(
             "node {} passes over entry {index} of term {}: {}\nsha256:{digest}\nDo the same on \
                 all nodes before one of them starts, or their states will differ.\n",
             identity.node_id,
             entry.term,
-            describe(&decoded),
+            describe_log_entry(&decoded),
         )
     })
     .map_err(SkipError::Confirm)?;
@@ -149,13 +149,14 @@ pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
 
 /// Whether the history has records beyond those that the entries before `index` produce. Skipping
 /// the entry would then produce conflicting records, and the node could never start again.
-fn was_applied(data: &Path, offline: &OfflineState, index: u64, own: u64) -> bool {
-    let before = offline.committed_at(index - 1, own).map(|replayed| replayed.head().index);
-    before.is_ok_and(|before| newest_record(data).is_ok_and(|newest| newest > before))
+fn was_entry_applied(data: &Path, offline: &OfflineState, index: u64, own: u64) -> bool {
+    let before =
+        offline.replay_committed_to(index - 1, own).map(|replayed| replayed.chain_head().index);
+    before.is_ok_and(|before| newest_record_index(data).is_ok_and(|newest| newest > before))
 }
 
 /// Describes the entry in a few words, without its parameters.
-fn describe(entry: &Result<Proposal, DecodeError>) -> String {
+fn describe_log_entry(entry: &Result<Proposal, DecodeError>) -> String {
     match entry {
         Ok(Proposal { body: Body::Submit(submission), .. }) => {
             format!("{} by {}, submitted", submission.name, submission.user)
@@ -172,7 +173,7 @@ fn describe(entry: &Result<Proposal, DecodeError>) -> String {
 fn replace_log(
     data: &Path,
     sibling: &str,
-    content: &tiebeam_replica::log::Recovered,
+    content: &tiebeam_replica::raft_log::RecoveredLog,
 ) -> Result<(), SkipError> {
     let (log, new) = (data.join(LOG_FOLDER), data.join(sibling));
     match std::fs::remove_dir_all(&new) {
@@ -182,7 +183,8 @@ fn replace_log(
         Ok(()) | Err(_) => {}
     }
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
-    let written = recovery::write_log(disk, sibling, LogSettings::default(), rng, content);
+    let written =
+        recovery::write_replacement_log(disk, sibling, LogSettings::default(), rng, content);
     let exchanged = written.map_err(SkipError::Write).and_then(|()| {
         tiebeamd_host::crash_point("skip.exchange.before");
         renameat_with(CWD, &new, CWD, &log, RenameFlags::EXCHANGE)
@@ -193,17 +195,17 @@ fn replace_log(
         let _ = std::fs::remove_dir_all(&new);
     }
     exchanged?;
-    durable::sync_folder(data).map_err(SkipError::Sync)
+    durable_file::sync_folder(data).map_err(SkipError::Sync)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::recover::fixture::single_node_folder;
+    use crate::program::recover::fixture::init_single_node_dir;
 
     #[tokio::test]
     async fn failed_exchange_removes_the_new_log() {
-        let folder = single_node_folder().await;
+        let folder = init_single_node_dir().await;
         let data = folder.path();
         let content = OfflineState::read(data).unwrap().log().clone();
         std::fs::rename(data.join(LOG_FOLDER), data.join("elsewhere")).unwrap();

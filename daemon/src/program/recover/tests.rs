@@ -1,15 +1,17 @@
 //! Tests of recovering the data directory of the last surviving node of a three-node cluster.
 
-use super::fixture::{append, encoded_changes, proposal, single_node_folder};
+use super::fixture::{
+    append_log_entries, config_set_proposal, encode_config_changes, init_single_node_dir,
+};
 use super::skip_entry::{SkipError, SkipOptions, SkipOutcome, skip_entry};
 use super::*;
 use crate::local::keys::ClusterKeys;
 use crate::program::offline_state::OfflineState;
 use serde_json::Value;
-use tiebeam_core::apply::incarnation::GAP;
-use tiebeam_core::state::{HistoryChain, Member, SharedKey};
+use tiebeam_core::apply::cluster_recovery::GAP;
+use tiebeam_core::replicated_state::{HistoryChain, Member, SharedKey};
 use tiebeam_replica::recovery::{FIRST_POSITION, LOG_FOLDER};
-use tiebeamd_store::durable::scratch::ScratchFolder;
+use tiebeamd_store::durable_file::scratch::ScratchFolder;
 use tiebeamd_store::history::fixture::RecordGenerator;
 
 /// The last index that is known to be committed. Later entries, up to `LAST`, are not.
@@ -24,7 +26,7 @@ async fn survivor_dir() -> ScratchFolder {
 
 /// Like `survivor_dir`, but applies `change` to the initial `State`.
 async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
-    let folder = single_node_folder().await;
+    let folder = init_single_node_dir().await;
     let data = folder.path().to_owned();
     let mut state = OfflineState::read(&data).unwrap().replay_all().unwrap().state;
     for node in [12_u32, 13] {
@@ -42,11 +44,11 @@ async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
     let members = state.members.values().map(|member| member.raft_id);
     let meta =
         SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters(members) };
-    let body = tiebeam_core::snapshot::encode(&state);
+    let body = tiebeam_core::state_snapshot::encode(&state);
     let disk = DataDisk::new(&data);
     recovery::bootstrap(disk, LogSettings::default(), Box::new(SystemRng), meta, &body).unwrap();
-    let entries = (2..=LAST).map(|index| proposal(&state, index).encode()).collect();
-    append(&data, entries, COMMITTED);
+    let entries = (2..=LAST).map(|index| config_set_proposal(&state, index).encode()).collect();
+    append_log_entries(&data, entries, COMMITTED);
     folder
 }
 
@@ -61,13 +63,13 @@ fn assert_recovered(folder: &ScratchFolder, steps: &str) {
     let identity = Identity::read(data).unwrap();
     assert_eq!((identity.incarnation, identity.node_id), (2, 11), "{steps}");
     let offline = OfflineState::read(data).unwrap();
-    let state = offline.newest_committed(identity.raft_id()).unwrap().state;
+    let state = offline.replay_committed(identity.raft_id()).unwrap().state;
     assert_eq!(state.applied, GAP, "{steps}");
     assert_eq!(state.members.keys().copied().collect::<Vec<_>>(), [11]);
     assert_eq!((state.cluster.incarnation, state.revision, state.last_job), (2, GAP, GAP));
     for index in 2..=LAST {
         let at = tiebeam_core::Path::parse(&format!("app/n{index}")).unwrap();
-        assert_eq!(state.config.value(&at), Some(json!(index)), "{steps}: entry {index}");
+        assert_eq!(state.config.redacted_value(&at), Some(json!(index)), "{steps}: entry {index}");
     }
     let mut report = verify_segments(&data.join("history"), None).unwrap();
     report.require_range(1, state.chain.index);
@@ -77,7 +79,7 @@ fn assert_recovered(folder: &ScratchFolder, steps: &str) {
     let summary = crate::local::certificate::summaries_from_pem(&certificate).unwrap().remove(0);
     assert!(summary.sans.iter().any(|san| san.ends_with("/node/11/2")), "{:?}", summary.sans);
     assert!(
-        NodeKeys::load(data).unwrap().cluster.newest_number() > 1,
+        NodeKeys::load(data).unwrap().cluster.newest_key_number() > 1,
         "the others have the old key"
     );
     assert!(matches!(become_only_voter(&recover_request(folder)), Err(RecoverError::OnlyVoter)));
@@ -93,7 +95,8 @@ async fn the_survivor_becomes_the_only_voter_and_keeps_its_entire_log() {
     assert_eq!(outcome.identity.incarnation, 2);
     assert_recovered(&folder, "at once");
     let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
-    let record = history.history.job(&format!("11.{GAP}")).unwrap().expect("the record of it");
+    let record =
+        history.history.job_record(&format!("11.{GAP}")).unwrap().expect("the record of it");
     let record: Value = serde_json::from_slice(&record.canonical).unwrap();
     let parameters = &record["parameters"];
     assert_eq!(parameters["dropped"], json!([12, 13]));
@@ -116,10 +119,11 @@ async fn a_recovery_interrupted_after_any_step_completes_when_rerun() {
         let folder = survivor_dir().await;
         for _ in 0..2 {
             // Interrupt twice at the same step, if the second run reaches it.
-            let stopped = run_recovery(&recover_request(&folder), &mut |at| match at == step {
-                true => Err(RecoverError::Stopped(at)),
-                false => Ok(()),
-            });
+            let stopped =
+                run_only_voter_recovery(&recover_request(&folder), &mut |at| match at == step {
+                    true => Err(RecoverError::Stopped(at)),
+                    false => Ok(()),
+                });
             match stopped {
                 Err(RecoverError::Stopped(_)) => {
                     let unfinished = Identity::read(folder.path());
@@ -129,7 +133,7 @@ async fn a_recovery_interrupted_after_any_step_completes_when_rerun() {
                 Err(other) => panic!("{step}: {other}"),
             }
         }
-        if folder.path().join(identity::RECOVERY_MARKER).exists() {
+        if folder.path().join(node_identity::RECOVERY_MARKER).exists() {
             become_only_voter(&recover_request(&folder)).unwrap();
         }
         assert_recovered(&folder, step);
@@ -156,13 +160,13 @@ async fn secrets_sealed_with_a_pending_key_survive_recovery() {
     NodeKeys::load(folder.path()).unwrap().store_next_key(folder.path(), next).unwrap();
     become_only_voter(&recover_request(&folder)).unwrap();
     let keys = NodeKeys::load(folder.path()).unwrap();
-    assert!(keys.cluster.newest_number() > 2, "the dropped members have that one, too");
+    assert!(keys.cluster.newest_key_number() > 2, "the dropped members have that one, too");
     assert_eq!(keys.cluster.open(&secret).unwrap().expose(), b"secret");
 }
 
 #[test]
 fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
-    let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().jobs(30));
+    let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().next_jobs(30));
     let hash = |index: usize| chain::from_text(&records[index - 1].link.this).unwrap();
     let first = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     records[..10].iter().for_each(|record| first.handle.archive(record.clone()).unwrap());
@@ -171,11 +175,12 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
     let thread = HistoryThread::spawn(&behind).unwrap();
     records[21..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     // Record 22 belongs to a read job, so it is pruned.
-    thread.handle.set_reads_below(31);
+    thread.handle.hide_read_jobs_below(31);
     assert_eq!(thread.history.record(22).unwrap(), None);
     let from = HistoryChain { index: 30, head: hash(30), ..HistoryChain::default() };
     let replayed = ReplayedState { state: State::default(), from, records: Vec::new() };
-    let floor = floor_above_gaps(&thread.history, thread.opened.missing, &replayed).unwrap();
+    let floor =
+        retention_floor_after_gaps(&thread.history, thread.opened.missing, &replayed).unwrap();
     assert_eq!(floor, Some((22, hash(21))));
     thread.stop().unwrap();
 }
@@ -184,7 +189,7 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
 async fn an_unreadable_history_is_detected_before_recovery_starts() {
     let folder = survivor_dir().await;
     let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
-    history.handle.archive(RecordGenerator::new().job()).unwrap();
+    history.handle.archive(RecordGenerator::new().next_job()).unwrap();
     history.stop().unwrap();
     let segment = folder.path().join("history/00000000000000000001.seg");
     let mut bytes = std::fs::read(&segment).unwrap();
@@ -198,10 +203,10 @@ async fn an_unreadable_history_is_detected_before_recovery_starts() {
 
 #[tokio::test]
 async fn an_applied_entry_cannot_be_skipped() {
-    let folder = single_node_folder().await;
+    let folder = init_single_node_dir().await;
     let data = folder.path().to_owned();
     let state = OfflineState::read(&data).unwrap().replay_all().unwrap().state;
-    append(&data, encoded_changes(&state, 100, 2), 5);
+    append_log_entries(&data, encode_config_changes(&state, 100, 2), 5);
     let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(&data, None)).unwrap();
     for record in OfflineState::read(&data).unwrap().replay_all().unwrap().records {
         history.handle.archive(record).unwrap();
@@ -218,7 +223,7 @@ async fn an_applied_entry_cannot_be_skipped() {
 async fn an_undecodable_entry_is_skipped_with_an_audit_record() {
     let folder = survivor_dir().await;
     let data = folder.path().to_owned();
-    append(&data, vec![b"\x09no proposal".to_vec(), b"\x01more".to_vec()], LAST + 2);
+    append_log_entries(&data, vec![b"\x09no proposal".to_vec(), b"\x01more".to_vec()], LAST + 2);
     let ask = |index| {
         let asked = SkipOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
         skip_entry(&asked)

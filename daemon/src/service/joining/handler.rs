@@ -7,12 +7,12 @@
 
 use super::token::ParsedJoinToken;
 use super::{JoinRequest, JoinResponse, KnownMember};
-use crate::cluster::address_of;
+use crate::cluster::member_address;
 use crate::engine::Engine;
-use crate::engine::login_validity::caller_by_secret;
+use crate::engine::login_validity::caller_for_one_time_secret;
 use crate::local::ca::{self, CertificateAuthority};
-use crate::local::identity::{self, Identity};
-use crate::local::secret::Secret;
+use crate::local::node_identity::{self, Identity};
+use crate::local::secret_wrapper::Secret;
 use crate::pipeline::submit;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::StatusCode;
@@ -20,12 +20,12 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::member::{JoinToken, RaftId};
-use tiebeam_core::state::Member;
-use tiebeam_core::validate_call::Kwargs;
+use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::membership::{JoinToken, RaftId};
+use tiebeam_core::replicated_state::Member;
 use tiebeam_jobs::NODE_JOIN;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
-use tiebeamd_front::service::{Call, JoinCall};
+use tiebeamd_front::service_trait::{JoinCall, RpcCallContext};
 
 /// Longest wait for the end of `node_add`, which has a deadline of its own.
 const JOB_WAIT: Duration = Duration::from_secs(70);
@@ -78,7 +78,7 @@ impl JoinRefusal {
 
 /// Handles one join request.
 pub async fn handle_join(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Value) {
-    match join(&engine, call).await {
+    match admit_joining_node(&engine, call).await {
         Ok(answer) => (StatusCode::OK, json!(answer)),
         Err(refusal) => (refusal.status(), json!({"error": refusal.to_string()})),
     }
@@ -93,10 +93,13 @@ struct VerifiedRequest {
     key_hash: String,
 }
 
-async fn join(engine: &Arc<Engine>, call: JoinCall) -> Result<JoinResponse, JoinRefusal> {
-    let verified = match verify_request(engine, &call) {
+async fn admit_joining_node(
+    engine: &Arc<Engine>,
+    call: JoinCall,
+) -> Result<JoinResponse, JoinRefusal> {
+    let verified = match verify_join_request(engine, &call) {
         Err(JoinRefusal::Token) => {
-            engine.auth.reject_join(&submit::format_source(call.source)).await;
+            engine.auth.reject_join(&submit::format_request_source(call.source)).await;
             return Err(JoinRefusal::Token);
         }
         verified => verified?,
@@ -115,24 +118,24 @@ async fn join(engine: &Arc<Engine>, call: JoinCall) -> Result<JoinResponse, Join
     let (node, member) = member_by_key(&state, &verified.key_hash)
         .ok_or(JoinRefusal::Unavailable("the node was added and is gone again"))?;
     let identity = Identity {
-        format: identity::FORMAT,
+        format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
         node_id: node,
         incarnation: u32::from(RaftId(member.raft_id).incarnation()),
         name: node_name(&state, node),
     };
     let mut hosts = verified.request.hosts.clone();
-    let own = crate::local::settings::host_and_port(&verified.request.address);
+    let own = crate::local::settings::split_host_port(&verified.request.address);
     hosts.extend(own.map(|(host, _)| host.to_owned()));
-    let now = crate::local::clock::wall_now();
+    let now = crate::local::wall_clock::wall_now();
     let certificate = authority
-        .issue_node(&verified.public_key, &identity, &hosts, now)
+        .issue_node_certificate(&verified.public_key, &identity, &hosts, now)
         .map_err(|error| JoinRefusal::Malformed(error.to_string()))?;
-    build_response(engine, &state, identity, certificate, ca).await
+    build_join_response(engine, &state, identity, certificate, ca).await
 }
 
 /// Reads the request and checks its token.
-fn verify_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, JoinRefusal> {
+fn verify_join_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, JoinRefusal> {
     let malformed = |text: &str| JoinRefusal::Malformed(text.to_owned());
     let request: Result<JoinRequest, _> = serde_json::from_slice(&call.body);
     let mut request = request.map_err(|_| malformed("this is no request to join"))?;
@@ -142,8 +145,8 @@ fn verify_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, J
     let token = state.join_tokens.get(presented.id.as_str()).cloned();
     // A hash is compared even for an unknown id, so that timing does not reveal which ids exist.
     let hash = token.as_ref().map_or("", |token| token.hash.as_str());
-    let fits = presented.has_hash(hash);
-    let token = token.filter(|token| fits && token.is_valid(engine.expiry_clock()));
+    let fits = presented.secret_matches_hash(hash);
+    let token = token.filter(|token| fits && token.is_valid(engine.now_for_expiry()));
     let token = token.ok_or(JoinRefusal::Token)?;
     let (public_key, key_hash) = ca::public_key_from_csr(&request.request)
         .map_err(|_| malformed("`request` is no certificate request signed by its own key"))?;
@@ -168,7 +171,7 @@ fn member_by_key<'a>(state: &'a State, key_hash: &str) -> Option<(u32, &'a Membe
 }
 
 fn node_name(state: &State, node: u32) -> String {
-    let name = state.config.value(&State::node_path(node).child("name"));
+    let name = state.config.redacted_value(&State::node_path(node).child("name"));
     name.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
@@ -178,7 +181,7 @@ async fn run_node_add(
     call: JoinCall,
     verified: &VerifiedRequest,
 ) -> Result<(), JoinRefusal> {
-    let caller = caller_by_secret(&engine.applied.state(), &verified.token.issuer);
+    let caller = caller_for_one_time_secret(&engine.applied.state(), &verified.token.issuer);
     let VerifiedRequest { request, token_id, key_hash, .. } = verified;
     let mut params = json!({
         "name": request.name,
@@ -192,7 +195,7 @@ async fn run_node_add(
     let reason = format!("a node joins with the token whose id is {token_id}");
     let kwargs = Kwargs::parse(&json!({"params": params, "reason": reason}));
     let kwargs = kwargs.map_err(JoinRefusal::Call)?;
-    let call = Call {
+    let call = RpcCallContext {
         caller: Some(caller.ok_or(JoinRefusal::Token)?),
         facts: Arc::new(call.facts),
         source: call.source,
@@ -200,7 +203,7 @@ async fn run_node_add(
     };
     let started = submit::start_job(engine, &call, &NODE_JOIN, kwargs).await;
     let started = started.map_err(JoinRefusal::Call)?;
-    let sequence = tiebeam_core::job::parse_job_id(&started.id).map(|(_, sequence)| sequence);
+    let sequence = tiebeam_core::live_job::parse_job_id(&started.id).map(|(_, sequence)| sequence);
     let end = engine.applied.wait_for_job_end(sequence.unwrap_or_default());
     tokio::select! {
         // The code below checks whether the job has ended.
@@ -222,7 +225,7 @@ async fn run_node_add(
 
 /// Builds the response for the new node. It includes a snapshot, because raft panics if a node
 /// replays membership changes without knowing any member.
-async fn build_response(
+async fn build_join_response(
     engine: &Engine,
     state: &Arc<State>,
     identity: Identity,
@@ -231,12 +234,12 @@ async fn build_response(
 ) -> Result<JoinResponse, JoinRefusal> {
     let members = state.members.values().map(|member| KnownMember {
         raft_id: member.raft_id,
-        address: address_of(state, member.raft_id).unwrap_or_default(),
+        address: member_address(state, member.raft_id).unwrap_or_default(),
         key_hash: member.key_hash.clone(),
     });
     let members = members.collect();
     let shared_state = state.clone();
-    let encode = move || STANDARD.encode(tiebeam_core::snapshot::encode(&shared_state));
+    let encode = move || STANDARD.encode(tiebeam_core::state_snapshot::encode(&shared_state));
     let snapshot = tokio::task::spawn_blocking(encode).await;
     Ok(JoinResponse {
         cluster_id: identity.cluster_id,

@@ -3,7 +3,7 @@
 //! The fingerprint is a prefix of the SHA-256 of the CA certificate. It lets a new node
 //! authenticate the cluster. The job `node_token` creates the tokens.
 
-use crate::local::secret::Secret;
+use crate::local::secret_wrapper::Secret;
 use subtle::ConstantTimeEq;
 use tiebeam_proto::canonical::hex;
 
@@ -27,7 +27,7 @@ impl CaPin {
     }
 
     /// Whether a DER certificate has this fingerprint.
-    pub fn matches(&self, certificate: &[u8]) -> bool {
+    pub fn matches_certificate(&self, certificate: &[u8]) -> bool {
         let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
         hex(digest.as_ref()).starts_with(&self.0)
     }
@@ -60,8 +60,8 @@ impl ParsedJoinToken {
     }
 
     /// Whether the secret has this hash. The comparison takes constant time.
-    pub fn has_hash(&self, hash: &str) -> bool {
-        let own = crate::local::keys::one_time_hash(self.secret.expose());
+    pub fn secret_matches_hash(&self, hash: &str) -> bool {
+        let own = crate::local::keys::hash_one_time_secret(self.secret.expose());
         own.as_bytes().ct_eq(hash.as_bytes()).into()
     }
 }
@@ -77,8 +77,11 @@ mod tests {
         let token =
             ParsedJoinToken::parse(&format!(" tbj1.0a1b.S-_9.{FINGERPRINT}\n")).expect("a token");
         assert_eq!((token.id.as_str(), token.secret.expose().as_str()), ("0a1b", "S-_9"));
-        assert!(token.has_hash(&crate::local::keys::one_time_hash("S-_9")));
-        assert!(!token.has_hash(&crate::local::keys::one_time_hash("S-_8")) && !token.has_hash(""));
+        assert!(token.secret_matches_hash(&crate::local::keys::hash_one_time_secret("S-_9")));
+        assert!(
+            !token.secret_matches_hash(&crate::local::keys::hash_one_time_secret("S-_8"))
+                && !token.secret_matches_hash("")
+        );
         for bad in [
             "",
             "tbj1",
@@ -97,7 +100,7 @@ mod tests {
     fn a_pin_matches_only_its_certificate() {
         let digest = hex(ring::digest::digest(&ring::digest::SHA256, b"der").as_ref());
         let pin = CaPin::from_fingerprint(&format!("sha256:{digest}")).expect("a pin");
-        assert!(pin.matches(b"der") && !pin.matches(b"DER"));
+        assert!(pin.matches_certificate(b"der") && !pin.matches_certificate(b"DER"));
         assert_eq!(CaPin::from_fingerprint("sha256:01"), None);
     }
 }

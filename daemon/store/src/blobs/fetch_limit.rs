@@ -22,7 +22,7 @@ impl FetchLimit {
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn try_begin(&self, digest: &str) -> bool {
+    fn try_reserve_slot(&self, digest: &str) -> bool {
         let mut in_flight = self.in_flight();
         in_flight.len() < CONCURRENT_MAX && in_flight.insert(digest.to_owned())
     }
@@ -51,7 +51,7 @@ impl BlobStore {
             let mut freed = std::pin::pin!(limit.freed.notified());
             // Register for notifications before the check, so that none is missed.
             freed.as_mut().enable();
-            if limit.try_begin(digest) {
+            if limit.try_reserve_slot(digest) {
                 return FetchPermit { blobs: self.clone(), digest: digest.to_owned() };
             }
             freed.await;

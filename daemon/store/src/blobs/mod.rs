@@ -5,18 +5,18 @@
 //! replicates it, repairs lost copies, and deletes it together with its jobs. A record names a blob
 //! and the nodes that hold it, but the chain verifies without the blob.
 //!
-//! Each blob has a file `<digest>.jobs` (see `references`), which is durable before the blob gets
+//! Each blob has a file `<digest>.jobs` (see `job_references`), which is durable before the blob gets
 //! its final name. One lock guards changes to both. A crash therefore leaves no unreferenced blob,
 //! and a blob is not deleted while a new job adds a reference. A blob without that file, such as
 //! one from a backup, is kept.
 
 mod fetch_limit;
-pub mod references;
+pub mod job_references;
 
-use crate::durable::{self, DurableError};
+use crate::durable_file::{self, DurableError};
 use fetch_limit::FetchLimit;
 pub use fetch_limit::FetchPermit;
-use references::BlobRefs;
+use job_references::BlobRefs;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -122,13 +122,13 @@ impl BlobStore {
         std::mem::take(&mut self.under_replicated())
     }
 
-    fn path(&self, digest: &str) -> Result<PathBuf, BlobError> {
+    fn blob_path(&self, digest: &str) -> Result<PathBuf, BlobError> {
         is_digest(digest).then(|| self.folder.join(digest)).ok_or(BlobError::InvalidDigest)
     }
 
     /// The size of a blob in bytes, if it is stored on this node.
-    pub fn size(&self, digest: &str) -> Option<u64> {
-        let found = fs::metadata(self.path(digest).ok()?).ok()?;
+    pub fn blob_size(&self, digest: &str) -> Option<u64> {
+        let found = fs::metadata(self.blob_path(digest).ok()?).ok()?;
         found.is_file().then_some(found.len())
     }
 
@@ -137,7 +137,7 @@ impl BlobStore {
     /// # Errors
     /// The blob is missing or cannot be read.
     pub fn read_chunk(&self, digest: &str, at: u64) -> Result<Vec<u8>, BlobError> {
-        let path = self.path(digest)?;
+        let path = self.blob_path(digest)?;
         let file = File::open(&path).map_err(io_error("open", &path))?;
         let mut piece = vec![0; PIECE_BYTES];
         let mut read = 0;
@@ -155,9 +155,9 @@ impl BlobStore {
     ///
     /// # Errors
     /// The folder cannot be read.
-    pub fn list(&self) -> Result<Vec<String>, BlobError> {
+    pub fn list_digests(&self) -> Result<Vec<String>, BlobError> {
         let mut names = self.file_names()?;
-        names.retain(|name| self.size(name).is_some());
+        names.retain(|name| self.blob_size(name).is_some());
         names.sort_unstable();
         Ok(names)
     }
@@ -175,7 +175,7 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn clear_unfinished(&self) -> Result<(), BlobError> {
+    pub fn remove_temp_files(&self) -> Result<(), BlobError> {
         for name in self.file_names()?.iter().filter(|name| name.starts_with('.')) {
             let path = self.folder.join(name);
             fs::remove_file(&path).map_err(io_error("remove", &path))?;
@@ -184,7 +184,7 @@ impl BlobStore {
     }
 
     fn refs_path(&self, digest: &str) -> Result<PathBuf, BlobError> {
-        Ok(self.path(digest)?.with_extension(&REFS_SUFFIX[1..]))
+        Ok(self.blob_path(digest)?.with_extension(&REFS_SUFFIX[1..]))
     }
 
     /// The digests that have references and no blob, because a crash came before the blob's rename.
@@ -194,7 +194,7 @@ impl BlobStore {
     pub fn orphaned_refs(&self) -> Result<Vec<String>, BlobError> {
         let names = self.file_names()?;
         let marked = names.iter().filter_map(|name| name.strip_suffix(REFS_SUFFIX));
-        let alone = marked.filter(|digest| is_digest(digest) && self.size(digest).is_none());
+        let alone = marked.filter(|digest| is_digest(digest) && self.blob_size(digest).is_none());
         Ok(alone.map(str::to_owned).collect())
     }
 
@@ -230,7 +230,7 @@ impl BlobStore {
         all.merge(new);
         // Write a new file, because content whose sync failed would look durable when it is read
         // back.
-        durable::replace(&path, all.to_text().as_bytes(), 0o600)?;
+        durable_file::replace_atomically(&path, all.to_text().as_bytes(), 0o600)?;
         Ok(all)
     }
 
@@ -246,11 +246,11 @@ impl BlobStore {
     ) -> Result<(), BlobError> {
         let _lock = self.lock_changes();
         let (path, refs) = (self.refs_path(digest)?, self.read_refs(digest)?);
-        let folded = refs.clone().compacted(is_archived, head);
+        let folded = refs.clone().collapse_archived_jobs(is_archived, head);
         if folded == refs {
             return Ok(());
         }
-        Ok(durable::replace(&path, folded.to_text().as_bytes(), 0o600)?)
+        Ok(durable_file::replace_atomically(&path, folded.to_text().as_bytes(), 0o600)?)
     }
 
     /// Adds job references if the blob is stored here. Returns all its references, or `None` if the
@@ -264,7 +264,7 @@ impl BlobStore {
         refs: &BlobRefs,
     ) -> Result<Option<BlobRefs>, BlobError> {
         let _lock = self.lock_changes();
-        self.size(digest).map(|_| self.add_refs_locked(digest, refs)).transpose()
+        self.blob_size(digest).map(|_| self.add_refs_locked(digest, refs)).transpose()
     }
 
     /// Moves a command's output file into the store, unless it was already moved. Returns whether
@@ -276,11 +276,11 @@ impl BlobStore {
         let _lock = self.lock_changes();
         if fs::metadata(source).is_ok_and(|found| found.is_file()) {
             self.add_refs_locked(digest, &BlobRefs::for_job(job))?;
-            let target = self.path(digest)?;
+            let target = self.blob_path(digest)?;
             fs::rename(source, &target).map_err(io_error("move to the blobs", source))?;
-            self.sync()?;
+            self.sync_directory()?;
         }
-        Ok(self.size(digest).is_some())
+        Ok(self.blob_size(digest).is_some())
     }
 
     /// Deletes a blob and then its references, unless those have changed. Returns whether it did.
@@ -292,7 +292,7 @@ impl BlobStore {
         if self.read_refs(digest)? != *refs {
             return Ok(false);
         }
-        for path in [self.path(digest)?, self.refs_path(digest)?] {
+        for path in [self.blob_path(digest)?, self.refs_path(digest)?] {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(io_error("remove", &path)(error));
@@ -300,7 +300,7 @@ impl BlobStore {
                 _ => {}
             }
         }
-        self.sync().map(|()| true)
+        self.sync_directory().map(|()| true)
     }
 
     /// Removes a blob if its content does not match its digest, so that an intact copy can replace
@@ -309,7 +309,7 @@ impl BlobStore {
     /// # Errors
     /// The disk failed.
     pub fn remove_if_corrupt(&self, digest: &str) -> Result<bool, BlobError> {
-        let path = self.path(digest)?;
+        let path = self.blob_path(digest)?;
         let mut file = File::open(&path).map_err(io_error("open", &path))?;
         let (mut hash, mut piece) = (Sha256::new(), vec![0; PIECE_BYTES]);
         loop {
@@ -332,7 +332,7 @@ impl BlobStore {
         }
         tracing::error!(digest, "an output is not what its name says: it is removed");
         fs::remove_file(&path).map_err(io_error("remove", &path))?;
-        self.sync().map(|()| true)
+        self.sync_directory().map(|()| true)
     }
 
     /// A unique path for a temporary file.
@@ -345,8 +345,8 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn receive(&self, digest: &str) -> Result<IncomingBlob, BlobError> {
-        let target = self.path(digest)?;
+    pub fn begin_receive(&self, digest: &str) -> Result<IncomingBlob, BlobError> {
+        let target = self.blob_path(digest)?;
         let path = self.temp_path(digest);
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path);
@@ -355,8 +355,8 @@ impl BlobStore {
         Ok(IncomingBlob { store, file, path, target, digest, bytes: 0, hash: Sha256::new() })
     }
 
-    fn sync(&self) -> Result<(), BlobError> {
-        Ok(durable::sync_folder(&self.folder)?)
+    fn sync_directory(&self) -> Result<(), BlobError> {
+        Ok(durable_file::sync_folder(&self.folder)?)
     }
 }
 
@@ -378,7 +378,7 @@ impl IncomingBlob {
     ///
     /// # Errors
     /// The blob exceeds the maximum size, or the disk failed.
-    pub fn push(&mut self, piece: &[u8]) -> Result<(), BlobError> {
+    pub fn append_chunk(&mut self, piece: &[u8]) -> Result<(), BlobError> {
         self.bytes += piece.len() as u64;
         if self.bytes > BYTES_MAX {
             return Err(BlobError::TooLong);
@@ -388,7 +388,7 @@ impl IncomingBlob {
     }
 
     /// The number of bytes received so far.
-    pub fn bytes(&self) -> u64 {
+    pub fn received_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -396,7 +396,7 @@ impl IncomingBlob {
     ///
     /// # Errors
     /// The content does not match the digest, or the disk failed.
-    pub fn finish(self, refs: &BlobRefs) -> Result<(), BlobError> {
+    pub fn verify_and_commit(self, refs: &BlobRefs) -> Result<(), BlobError> {
         let found = canonical::hex(&self.hash.clone().finalize());
         if found != self.digest {
             return Err(BlobError::DigestMismatch(found));
@@ -405,7 +405,7 @@ impl IncomingBlob {
         let _lock = self.store.lock_changes();
         self.store.add_refs_locked(&self.digest, refs)?;
         fs::rename(&self.path, &self.target).map_err(io_error("rename", &self.path))?;
-        self.store.sync()
+        self.store.sync_directory()
     }
 }
 
@@ -419,7 +419,7 @@ impl Drop for IncomingBlob {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::durable::scratch::ScratchFolder;
+    use crate::durable_file::scratch::ScratchFolder;
 
     fn digest_of(bytes: &[u8]) -> String {
         canonical::hex(&Sha256::digest(bytes))
@@ -432,31 +432,34 @@ mod tests {
         let blobs = BlobStore::new(folder.path());
         let content = vec![7; PIECE_BYTES + 5];
         let digest = digest_of(&content);
-        let mut corrupt = blobs.receive(&digest).unwrap();
-        corrupt.push(&content[1..]).unwrap();
-        assert!(matches!(corrupt.finish(&BlobRefs::default()), Err(BlobError::DigestMismatch(_))));
-        let mut cut = blobs.receive(&digest).unwrap();
-        cut.push(&content[..9]).unwrap();
+        let mut corrupt = blobs.begin_receive(&digest).unwrap();
+        corrupt.append_chunk(&content[1..]).unwrap();
+        assert!(matches!(
+            corrupt.verify_and_commit(&BlobRefs::default()),
+            Err(BlobError::DigestMismatch(_))
+        ));
+        let mut cut = blobs.begin_receive(&digest).unwrap();
+        cut.append_chunk(&content[..9]).unwrap();
         drop(cut);
         assert_eq!(blobs.file_names().unwrap(), Vec::<String>::new(), "nothing is left of either");
 
         let (mut one, mut other) =
-            (blobs.receive(&digest).unwrap(), blobs.receive(&digest).unwrap());
+            (blobs.begin_receive(&digest).unwrap(), blobs.begin_receive(&digest).unwrap());
         for piece in content.chunks(1_000) {
-            one.push(piece).unwrap();
-            other.push(piece).unwrap();
+            one.append_chunk(piece).unwrap();
+            other.append_chunk(piece).unwrap();
         }
-        one.finish(&BlobRefs::default()).unwrap();
-        other.finish(&BlobRefs::default()).unwrap();
-        assert_eq!(blobs.list().unwrap(), std::slice::from_ref(&digest));
-        assert_eq!(blobs.size(&digest), Some(content.len() as u64));
+        one.verify_and_commit(&BlobRefs::default()).unwrap();
+        other.verify_and_commit(&BlobRefs::default()).unwrap();
+        assert_eq!(blobs.list_digests().unwrap(), std::slice::from_ref(&digest));
+        assert_eq!(blobs.blob_size(&digest), Some(content.len() as u64));
         let first = blobs.read_chunk(&digest, 0).unwrap();
         let second = blobs.read_chunk(&digest, first.len() as u64).unwrap();
         assert_eq!((first.len(), second.len()), (PIECE_BYTES, 5));
         assert!(blobs.read_chunk(&digest, content.len() as u64).unwrap().is_empty());
         assert!(!blobs.remove_if_corrupt(&digest).unwrap());
         fs::write(folder.path().join("blobs").join(&digest), &content[1..]).unwrap();
-        assert!(blobs.remove_if_corrupt(&digest).unwrap() && blobs.size(&digest).is_none());
+        assert!(blobs.remove_if_corrupt(&digest).unwrap() && blobs.blob_size(&digest).is_none());
     }
 
     fn store() -> (ScratchFolder, BlobStore) {
@@ -468,9 +471,9 @@ mod tests {
 
     fn receive(blobs: &BlobStore, bytes: &[u8], refs: &BlobRefs) -> String {
         let digest = digest_of(bytes);
-        let mut incoming = blobs.receive(&digest).unwrap();
-        incoming.push(bytes).unwrap();
-        incoming.finish(refs).unwrap();
+        let mut incoming = blobs.begin_receive(&digest).unwrap();
+        incoming.append_chunk(bytes).unwrap();
+        incoming.verify_and_commit(refs).unwrap();
         digest
     }
 
@@ -486,14 +489,14 @@ mod tests {
         let mut torn = OpenOptions::new().append(true).open(&path).unwrap();
         torn.write_all(b"13.").unwrap();
         let all = blobs.add_refs(&digest, &BlobRefs::for_job("13.4")).unwrap();
-        assert_eq!(all.jobs(), ["11.1", "12.9", "13.4"]);
+        assert_eq!(all.job_ids(), ["11.1", "12.9", "13.4"]);
         assert_eq!(blobs.read_refs(&digest).unwrap(), all);
-        assert_eq!(blobs.list().unwrap().len(), 1, "the jobs are no blob");
+        assert_eq!(blobs.list_digests().unwrap().len(), 1, "the jobs are no blob");
         blobs.compact_refs(&digest, |job| job != "13.4", 77).unwrap();
         let folded = blobs.read_refs(&digest).unwrap();
         assert_eq!(folded, BlobRefs::parse("13.4\nrecords 77"));
         fs::write(folder.path().join("blobs/.unfinished"), "").unwrap();
-        blobs.clear_unfinished().unwrap();
+        blobs.remove_temp_files().unwrap();
         assert!(blobs.remove_if_unchanged(&digest, &folded).unwrap());
         assert!(blobs.file_names().unwrap().is_empty());
         assert!(blobs.remove_if_unchanged(&digest, &BlobRefs::default()).is_ok(), "it had gone");
@@ -508,7 +511,7 @@ mod tests {
         // output.
         assert!(blobs.add_refs_if_present(&digest, &BlobRefs::for_job("11.8")).unwrap().is_some());
         assert!(!blobs.remove_if_unchanged(&digest, &old).unwrap());
-        assert!(blobs.size(&digest).is_some());
+        assert!(blobs.blob_size(&digest).is_some());
         assert!(blobs.remove_if_unchanged(&digest, &blobs.read_refs(&digest).unwrap()).unwrap());
         let gone = blobs.add_refs_if_present(&digest, &BlobRefs::for_job("11.9")).unwrap();
         assert_eq!(gone, None, "it is to be fetched");
@@ -524,16 +527,16 @@ mod tests {
         // A directory blocks the rename. This leaves the same state as a crash just before it.
         fs::create_dir_all(folder.path().join(format!("blobs/{digest}/taken"))).unwrap();
         assert!(blobs.import_output(&digest, "11.3", &own).is_err());
-        let mut incoming = blobs.receive(&digest).unwrap();
-        incoming.push(b"x").unwrap();
-        assert!(incoming.finish(&BlobRefs::for_job("11.4")).is_err());
+        let mut incoming = blobs.begin_receive(&digest).unwrap();
+        incoming.append_chunk(b"x").unwrap();
+        assert!(incoming.verify_and_commit(&BlobRefs::for_job("11.4")).is_err());
         let refs = BlobRefs::parse("11.3\n11.4");
         assert_eq!(blobs.read_refs(&digest).unwrap(), refs);
         assert_eq!(blobs.orphaned_refs().unwrap(), std::slice::from_ref(&digest));
         fs::remove_dir_all(folder.path().join(format!("blobs/{digest}"))).unwrap();
         assert!(blobs.import_output(&digest, "11.3", &own).unwrap() && !own.exists());
         assert!(blobs.import_output(&digest, "11.3", &own).unwrap(), "it was moved before");
-        assert_eq!((blobs.orphaned_refs().unwrap().len(), blobs.size(&digest)), (0, Some(1)));
+        assert_eq!((blobs.orphaned_refs().unwrap().len(), blobs.blob_size(&digest)), (0, Some(1)));
         assert_eq!(blobs.read_refs(&digest).unwrap(), refs);
     }
 
@@ -544,8 +547,8 @@ mod tests {
         let upper = "AB".repeat(32);
         for name in ["", "..", "../identity", "/etc/passwd", "ab", upper.as_str()] {
             assert!(matches!(blobs.read_chunk(name, 0), Err(BlobError::InvalidDigest)), "{name}");
-            assert!(matches!(blobs.receive(name), Err(BlobError::InvalidDigest)), "{name}");
-            assert!(blobs.size(name).is_none() && blobs.read_refs(name).is_err(), "{name}");
+            assert!(matches!(blobs.begin_receive(name), Err(BlobError::InvalidDigest)), "{name}");
+            assert!(blobs.blob_size(name).is_none() && blobs.read_refs(name).is_err(), "{name}");
         }
     }
 }

@@ -20,16 +20,16 @@
 //! appends to other segments. A failure is reported and leaves the gap open, but does not stop the
 //! node.
 
-use super::append::{list_folder, remove_if_exists};
-use super::block::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
-use super::query::HistoryShared;
-use super::queue::WriterCommand;
-use super::seal::sync_folder;
+use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
+use super::lookup::HistoryShared;
+use super::record_batch::RecordBatch;
 use super::segment::{BlockLocation, Segment, SegmentExtent, segment_path};
+use super::segment_index_writer::sync_folder;
 use super::segment_set::SegmentSet;
-use super::transfer::RecordBatch;
-use super::writer::HistoryHandle;
-use super::{BLOCK_RAW_BYTES, HistoryError, indexer, recover};
+use super::segment_writer::{list_folder, remove_if_exists};
+use super::write_queue::WriterCommand;
+use super::writer_thread::HistoryHandle;
+use super::{BLOCK_RAW_BYTES, HistoryError, hot_indexer, segment_scan};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -146,11 +146,11 @@ impl Backfill {
             return Ok(BackfillOutcome::NotWanted);
         }
         let (reads_below, digests_from) =
-            (shared.reads.below(), shared.reads.second_chain_start().0);
+            (shared.reads.hidden_below(), shared.reads.second_chain_start().0);
         verify_batch(&batch.0, &wanted.anchor, (reads_below, digests_from))
             .map_err(HistoryError::Mismatch)?;
         self.write_batch(&batch.0)?;
-        if batch.first() == wanted.from || self.bytes() >= self.segment_bytes {
+        if batch.first() == wanted.from || self.fetched_bytes() >= self.segment_bytes {
             self.install_segment()?;
             // Wake the history thread, because the new segment may hold reads that are due for
             // pruning.
@@ -171,8 +171,8 @@ fn verify_batch(
     let lacks_digest = |record: &StoredRecord<'_>| {
         record.digest.is_none() && digests_from > 0 && record.index >= digests_from
     };
-    if block.head() != *anchor {
-        return Err(BackfillError::EndMismatch(block.last()));
+    if block.last_record_hash() != *anchor {
+        return Err(BackfillError::EndMismatch(block.last_record_index()));
     }
     for record in block.records() {
         if record.index == 1 && record.previous != GENESIS {
@@ -191,7 +191,7 @@ fn verify_batch(
     Ok(())
 }
 
-fn part_path(folder: &Path, first: u64) -> PathBuf {
+fn batch_file_path(folder: &Path, first: u64) -> PathBuf {
     folder.join(format!("{first:020}.part"))
 }
 
@@ -226,7 +226,7 @@ impl Backfill {
         self.batches.iter().map(|part| part.last + 1 - part.first).sum()
     }
 
-    fn bytes(&self) -> u64 {
+    fn fetched_bytes(&self) -> u64 {
         self.batches.iter().map(|part| part.bytes).sum()
     }
 
@@ -241,7 +241,7 @@ impl Backfill {
             if let Some((oldest, newest)) = self.batches.front().zip(self.batches.back()) {
                 let own = gaps.iter().find(|(_, to)| *to == newest.last);
                 match own.filter(|_| shared.gap_end_hash(newest.last) == Some(newest.head)) {
-                    None => self.discard()?,
+                    None => self.discard_batches()?,
                     Some(gap) if oldest.first > gap.0 && gaps.last() == Some(gap) => {
                         let (to, anchor) = (oldest.first - 1, oldest.previous);
                         return Ok(Some(MissingRange { from: gap.0, to, anchor }));
@@ -260,16 +260,16 @@ impl Backfill {
     }
 
     /// Removes all batches.
-    fn discard(&mut self) -> Result<(), HistoryError> {
+    fn discard_batches(&mut self) -> Result<(), HistoryError> {
         while let Some(part) = self.batches.pop_front() {
-            remove_if_exists(&part_path(&self.segment_set.folder, part.first))?;
+            remove_if_exists(&batch_file_path(&self.segment_set.folder, part.first))?;
         }
         Ok(())
     }
 
     /// Writes a batch to its own file, in blocks of the usual size.
     fn write_batch(&mut self, batch: &RecordBlock) -> Result<(), HistoryError> {
-        let path = part_path(&self.segment_set.folder, batch.first);
+        let path = batch_file_path(&self.segment_set.folder, batch.first);
         let compress = HistoryError::io("compress for", &path);
         let bytes = self.encode_blocks(batch).map_err(compress)?;
         let draft = path.with_extension("part.tmp");
@@ -278,9 +278,9 @@ impl Backfill {
         let previous = batch.stored_record(batch.first).map_or(GENESIS, |kept| kept.previous);
         self.batches.push_front(WrittenBatch {
             first: batch.first,
-            last: batch.last(),
+            last: batch.last_record_index(),
             previous,
-            head: batch.head(),
+            head: batch.last_record_hash(),
             bytes: bytes.len() as u64,
         });
         Ok(())
@@ -290,7 +290,7 @@ impl Backfill {
         let (mut bytes, mut group, mut raw) = (Vec::new(), Vec::<StoredRecord<'_>>::new(), 0);
         for record in batch.records() {
             raw += record.canonical.map_or(0, <[u8]>::len);
-            let last = record.index == batch.last();
+            let last = record.index == batch.last_record_index();
             group.push(record);
             if raw >= BLOCK_RAW_BYTES || last {
                 let first = group.first().map_or((batch.first, GENESIS), |k| (k.index, k.previous));
@@ -314,7 +314,7 @@ impl Backfill {
         let Some((places, bytes)) = self.concatenate_batches(&draft)? else {
             tracing::warn!(path = %path.display(), "collected records are not what was written");
             remove_if_exists(&draft)?;
-            return self.discard();
+            return self.discard_batches();
         };
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
         let extent = SegmentExtent {
@@ -326,7 +326,8 @@ impl Backfill {
             sealed: None,
         };
         let segment = Arc::new(Segment::new(folder, oldest.first, extent));
-        if let Err(error) = sync_folder(folder).and_then(|()| indexer::seal_now(&segment)) {
+        if let Err(error) = sync_folder(folder).and_then(|()| hot_indexer::seal_blocking(&segment))
+        {
             // Remove the segment, because the next attempt may start at an older record and use
             // another file name. Startup would treat the two overlapping files as corruption.
             remove_if_exists(&path)?;
@@ -338,7 +339,7 @@ impl Backfill {
             list.insert(at, Arc::clone(&segment));
         };
         self.segment_set.update(insert, false);
-        self.discard()
+        self.discard_batches()
     }
 
     /// Copies the blocks of all batches into one file and syncs it. Returns `None` if a batch is
@@ -350,15 +351,15 @@ impl Backfill {
         let mut out = BufWriter::new(create_file(draft)?);
         let (mut places, mut offset) = (Vec::new(), 0);
         for part in &self.batches {
-            let path = part_path(&self.segment_set.folder, part.first);
+            let path = batch_file_path(&self.segment_set.folder, part.first);
             let bytes = fs::read(&path).map_err(HistoryError::io("read", &path))?;
             let mut rest = bytes.as_slice();
-            while let Some((header, stored)) = next_block(&mut rest) {
+            while let Some((header, stored)) = split_first_block(&mut rest) {
                 places.push(BlockLocation { first: header.first, offset });
                 out.write_all(&header.encode_at_offset(offset, stored))
                     .and_then(|()| out.write_all(stored))
                     .map_err(HistoryError::io("write", draft))?;
-                offset += header.file_bytes();
+                offset += header.size_on_disk();
             }
             if !rest.is_empty() || bytes.len() as u64 != part.bytes {
                 return Ok(None);
@@ -371,9 +372,9 @@ impl Backfill {
 }
 
 /// Takes a valid block from the front.
-fn next_block<'a>(bytes: &mut &'a [u8]) -> Option<(BlockHeader, &'a [u8])> {
+fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(BlockHeader, &'a [u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-    let header = BlockHeader::read(head)?;
+    let header = BlockHeader::parse(head)?;
     let (stored, rest) = rest.split_at_checked(header.stored_bytes as usize)?;
     *bytes = rest;
     header.is_valid_for(stored).then_some((header, stored))
@@ -382,7 +383,7 @@ fn next_block<'a>(bytes: &mut &'a [u8]) -> Option<(BlockHeader, &'a [u8])> {
 /// Reads a written batch; `None` if it is incomplete.
 fn read_batch_file(path: &Path) -> Option<WrittenBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
-    let scan = recover::scan(path, first, true).ok()?;
+    let scan = segment_scan::scan_segment(path, first, true).ok()?;
     (scan.torn == 0 && scan.last >= first).then_some(WrittenBatch {
         first,
         last: scan.last,

@@ -4,7 +4,7 @@
 //! file is held open, so it stays readable if it is deleted or replaced in the meantime.
 
 use super::segment::{index_path, segment_path};
-use super::{HistoryError, append, recover};
+use super::{HistoryError, segment_scan, segment_writer};
 use std::fs::File;
 use std::path::Path;
 
@@ -24,11 +24,11 @@ pub struct ExportFile {
 ///
 /// # Errors
 /// An I/O error, for example because retention deleted a segment in the meantime.
-pub fn export_files(folder: &Path, upto: u64) -> Result<Vec<ExportFile>, HistoryError> {
+pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<ExportFile>, HistoryError> {
     if upto == 0 {
         return Ok(Vec::new());
     }
-    let mut firsts = append::segment_starts(folder)?;
+    let mut firsts = segment_writer::list_segment_starts(folder)?;
     let growing = firsts.last().copied();
     firsts.retain(|first| *first <= upto);
     let mut files = Vec::new();
@@ -37,7 +37,7 @@ pub fn export_files(folder: &Path, upto: u64) -> Result<Vec<ExportFile>, History
         let mut file = open_export_file(&path)?;
         let last = nth + 1 == firsts.len();
         if last {
-            let scan = recover::scan(&path, *first, Some(*first) == growing)?;
+            let scan = segment_scan::scan_segment(&path, *first, Some(*first) == growing)?;
             let next = scan.locations.iter().find(|place| place.first > upto);
             file.bytes = next.map_or(scan.bytes, |place| place.offset);
         }

@@ -19,12 +19,12 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Appends a signed integer in zigzag encoding, which keeps values near zero short.
-fn put_signed(out: &mut Vec<u8>, value: i64) {
+fn put_zigzag_varint(out: &mut Vec<u8>, value: i64) {
     put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
 
 /// Appends a length and the bytes.
-pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(super) fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
@@ -47,13 +47,13 @@ impl<'a> VarintReader<'a> {
         None
     }
 
-    fn read_signed(&mut self) -> Option<i64> {
+    fn read_zigzag_varint(&mut self) -> Option<i64> {
         let value = self.read_varint()?;
         Some((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
     /// The next length and that many bytes.
-    pub(super) fn read_bytes(&mut self) -> Option<&'a [u8]> {
+    pub(super) fn read_length_prefixed(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.read_varint()?).ok()?;
         let (bytes, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
@@ -87,7 +87,7 @@ impl<T: Ord + Clone> DictionaryEncoder<T> {
         DictionaryEncoder(BTreeMap::new(), Vec::new())
     }
 
-    fn code(&mut self, value: &T) -> u64 {
+    fn intern(&mut self, value: &T) -> u64 {
         if let Some(code) = self.0.get(value) {
             return *code;
         }
@@ -115,26 +115,26 @@ pub(super) fn encode_summary<'a>(
         rows.push(encode_flags(fact));
         if let RecordSubject::Job(id) | RecordSubject::Addendum(id) = fact.subject {
             put_varint(&mut rows, u64::from(id.node));
-            put_signed(&mut rows, (id.sequence as i64).wrapping_sub(sequence));
+            put_zigzag_varint(&mut rows, (id.sequence as i64).wrapping_sub(sequence));
             sequence = id.sequence as i64;
         }
-        put_varint(&mut rows, names.code(&fact.indexed_name()));
-        put_varint(&mut rows, users.code(&fact.user.as_str()));
-        put_varint(&mut rows, nodes.code(&fact.nodes.as_slice()));
-        put_signed(&mut rows, fact.begun.wrapping_sub(before));
-        put_signed(&mut rows, ended.wrapping_sub(fact.begun));
+        put_varint(&mut rows, names.intern(&fact.indexed_name()));
+        put_varint(&mut rows, users.intern(&fact.user.as_str()));
+        put_varint(&mut rows, nodes.intern(&fact.nodes.as_slice()));
+        put_zigzag_varint(&mut rows, fact.begun.wrapping_sub(before));
+        put_zigzag_varint(&mut rows, ended.wrapping_sub(fact.begun));
         put_varint(&mut rows, fact.revision.map_or(0, |revision| revision.saturating_add(1)));
-        put_bytes(&mut rows, fact.note.as_bytes());
+        put_length_prefixed(&mut rows, fact.note.as_bytes());
         before = fact.begun;
     }
     let mut out = Vec::with_capacity(rows.len() + 256);
     put_varint(&mut out, first);
     put_varint(&mut out, count);
-    put_signed(&mut out, times.0);
-    put_signed(&mut out, times.1);
+    put_zigzag_varint(&mut out, times.0);
+    put_zigzag_varint(&mut out, times.1);
     for codes in [&names, &users] {
         put_varint(&mut out, codes.1.len() as u64);
-        codes.1.iter().for_each(|text| put_bytes(&mut out, text.as_bytes()));
+        codes.1.iter().for_each(|text| put_length_prefixed(&mut out, text.as_bytes()));
     }
     put_varint(&mut out, nodes.1.len() as u64);
     for set in &nodes.1 {
@@ -147,11 +147,13 @@ pub(super) fn encode_summary<'a>(
 
 impl<'a> BlockSummary<'a> {
     /// Parses the header of a block summary.
-    pub(super) fn read(bytes: &'a [u8]) -> Option<BlockSummary<'a>> {
+    pub(super) fn parse_header(bytes: &'a [u8]) -> Option<BlockSummary<'a>> {
         let mut reader = VarintReader(bytes);
         let (first, count) = (reader.read_varint()?, reader.read_varint()?);
-        let times = (reader.read_signed()?, reader.read_signed()?);
-        let text = |reader: &mut VarintReader<'a>| std::str::from_utf8(reader.read_bytes()?).ok();
+        let times = (reader.read_zigzag_varint()?, reader.read_zigzag_varint()?);
+        let text = |reader: &mut VarintReader<'a>| {
+            std::str::from_utf8(reader.read_length_prefixed()?).ok()
+        };
         let (names, users) = (reader.read_list(text)?, reader.read_list(text)?);
         let node = |reader: &mut VarintReader<'a>| u32::try_from(reader.read_varint()?).ok();
         let nodes = reader.read_list(|reader| reader.read_list(node))?;
@@ -176,17 +178,17 @@ impl<'a> BlockSummary<'a> {
         let mut id = JobId::default();
         if flags & 3 < 2 {
             id.node = u32::try_from(reader.read_varint()?).ok()?;
-            *sequence = sequence.wrapping_add(reader.read_signed()?);
+            *sequence = sequence.wrapping_add(reader.read_zigzag_varint()?);
             id.sequence = *sequence as u64;
         }
         let text = |texts: &[&str], code: u64| Some((*texts.get(code as usize)?).to_owned());
         let name = text(&self.names, reader.read_varint()?)?;
         let user = text(&self.users, reader.read_varint()?)?;
         let nodes = self.nodes.get(reader.read_varint()? as usize)?.clone();
-        *before = before.wrapping_add(reader.read_signed()?);
-        let ended = before.wrapping_add(reader.read_signed()?);
+        *before = before.wrapping_add(reader.read_zigzag_varint()?);
+        let ended = before.wrapping_add(reader.read_zigzag_varint()?);
         let revision = reader.read_varint()?.checked_sub(1);
-        let note = std::str::from_utf8(reader.read_bytes()?).ok()?.to_owned();
+        let note = std::str::from_utf8(reader.read_length_prefixed()?).ok()?.to_owned();
         let subject = match flags & 3 {
             0 => RecordSubject::Job(id),
             1 => RecordSubject::Addendum(id),
@@ -272,7 +274,7 @@ mod tests {
         facts.push(IndexFields { subject: RecordSubject::Tree, ..IndexFields::default() });
         facts.push(IndexFields { event: "started".into(), ..IndexFields::default() });
         let bytes = encode_summary(40, facts.iter());
-        let summary = BlockSummary::read(&bytes).unwrap();
+        let summary = BlockSummary::parse_header(&bytes).unwrap();
         assert_eq!((summary.first, summary.count), (40, 10));
         assert_eq!(summary.users, ["admin", ""]);
         assert_eq!(summary.decode_rows().unwrap(), facts);
@@ -283,7 +285,8 @@ mod tests {
         let facts = [IndexFields { name: "x".repeat(50), ..IndexFields::default() }];
         let intact = encode_summary(1, facts.iter());
         for cut in 0..intact.len() {
-            let read = BlockSummary::read(&intact[..cut]).and_then(|summary| summary.decode_rows());
+            let read = BlockSummary::parse_header(&intact[..cut])
+                .and_then(|summary| summary.decode_rows());
             assert!(read.is_none(), "{cut}");
         }
     }

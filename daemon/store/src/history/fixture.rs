@@ -1,6 +1,6 @@
 //! Records and folders for tests of the history.
 
-pub use crate::durable::scratch::ScratchFolder;
+pub use crate::durable_file::scratch::ScratchFolder;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::canonical;
@@ -27,46 +27,46 @@ impl RecordGenerator {
     }
 
     /// Appends a record to the chain.
-    pub fn link(&mut self, record: &Value) -> Archived {
+    pub fn chain_record(&mut self, record: &Value) -> Archived {
         let canonical: Arc<[u8]> = canonical::to_vec(record).into();
         Archived { link: self.0.extend(&canonical), canonical }
     }
 
     /// The next job, `11.<index>`, one second after the previous one. Every third job is a change
     /// that creates revision index / 3. Names, users and nodes cycle.
-    pub fn job(&mut self) -> Archived {
+    pub fn next_job(&mut self) -> Archived {
         let index = self.0.index + 1;
-        self.link(&job_record(index))
+        self.chain_record(&sample_job_record(index))
     }
 
     /// The next `count` jobs.
-    pub fn jobs(&mut self, count: usize) -> Vec<Archived> {
-        (0..count).map(|_| self.job()).collect()
+    pub fn next_jobs(&mut self, count: usize) -> Vec<Archived> {
+        (0..count).map(|_| self.next_job()).collect()
     }
 
     /// A failed login.
-    pub fn audit(&mut self) -> Archived {
+    pub fn next_failed_login(&mut self) -> Archived {
         let time = Time(BASE_TIME_US + self.0.index as i64 * 1_000_000);
         let audit = json!({"format": 1, "audit": "login_failed", "user": "bob", "count": 1,
             "time": time, "source": "10.0.0.9"});
-        self.link(&audit)
+        self.chain_record(&audit)
     }
 
     /// An addendum to a job's record.
-    pub fn addendum(&mut self, job: &str) -> Archived {
+    pub fn next_addendum(&mut self, job: &str) -> Archived {
         let time = Time(BASE_TIME_US + self.0.index as i64 * 1_000_000);
-        self.link(&json!({"format": 1, "addendum": job, "time": time, "note": "it ended"}))
+        self.chain_record(&json!({"format": 1, "addendum": job, "time": time, "note": "it ended"}))
     }
 }
 
 /// Text that does not compress to less than half.
-fn noise(index: u64, count: u8) -> String {
+fn incompressible_text(index: u64, count: u8) -> String {
     let hash = |nth: u8| chain::to_text(&chain::hash(&[nth; 32], &index.to_le_bytes()));
     (0..count).map(hash).collect()
 }
 
 /// A job record of about 1.5 KB.
-pub fn job_record(index: u64) -> Value {
+pub fn sample_job_record(index: u64) -> Value {
     let time = |us: i64| Time(BASE_TIME_US + index as i64 * 1_000_000 + us);
     let changes = index.is_multiple_of(3);
     let name = ["config_get", "user_list", "config_set"][(index % 3) as usize];
@@ -82,13 +82,13 @@ pub fn job_record(index: u64) -> Value {
         "user": if index.is_multiple_of(2) { "admin" } else { "alice" },
         "mode": "immediate",
         "parameters": {
-            "path": format!("app/p{index}"), "value": noise(index, 2), "note": noise(index, 3),
+            "path": format!("app/p{index}"), "value": incompressible_text(index, 2), "note": incompressible_text(index, 3),
         },
         "request": {
             "protocol": "json-rpc", "path": "/", "headers": headers, "bytes": 320,
             "peer": format!("10.10.10.7:{}", 1024 + index % 60000),
             "tls": {"version": "TLSv1.3", "cipher": cipher, "client_certificate": null},
-            "user_agent": "tiebeam-python/0.1", "request_id": &noise(index, 1)[7..39],
+            "user_agent": "tiebeam-python/0.1", "request_id": &incompressible_text(index, 1)[7..39],
         },
         "scheduling": {
             "master": 11, "term": 7, "locks": [format!("write app/p{index}")],

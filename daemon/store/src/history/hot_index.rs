@@ -133,7 +133,7 @@ fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, IndexErro
 }
 
 /// Drops a failed index, catching any panic of the storage engine while it closes.
-pub(super) fn discard(index: Box<dyn HotIndex>) {
+pub(super) fn drop_failed_index(index: Box<dyn HotIndex>) {
     if catch_unwind(AssertUnwindSafe(|| drop(index))).is_err() {
         tracing::warn!("the hot index panicked when it was closed");
     }
@@ -184,7 +184,7 @@ impl HotIndex for SledIndex {
 
 /// The key of the block summary of the block that begins with this record.
 pub(super) fn summary_key(first: u64) -> Vec<u8> {
-    key(b'b', &[&first.to_be_bytes()])
+    encode_key(b'b', &[&first.to_be_bytes()])
 }
 
 /// Numbers that differ only in this many low bits share a row, so a block's jobs span two or three
@@ -200,20 +200,20 @@ pub(super) struct RowSlot {
 
 impl RowSlot {
     /// The slot that holds the record index of a job.
-    pub(super) fn job(id: JobId) -> RowSlot {
+    pub(super) fn for_job(id: JobId) -> RowSlot {
         let high = id.sequence >> SHARED_BITS;
-        let key = key(b'j', &[&id.node.to_be_bytes(), &high.to_be_bytes()]);
-        RowSlot { key, low: low_bits(id.sequence) }
+        let key = encode_key(b'j', &[&id.node.to_be_bytes(), &high.to_be_bytes()]);
+        RowSlot { key, low: slot_in_row(id.sequence) }
     }
 
     /// The slot that holds the index of the record that created a revision.
-    pub(super) fn revision(revision: u64) -> RowSlot {
+    pub(super) fn for_revision(revision: u64) -> RowSlot {
         let high = revision >> SHARED_BITS;
-        RowSlot { key: key(b'r', &[&high.to_be_bytes()]), low: low_bits(revision) }
+        RowSlot { key: encode_key(b'r', &[&high.to_be_bytes()]), low: slot_in_row(revision) }
     }
 }
 
-fn low_bits(number: u64) -> u8 {
+fn slot_in_row(number: u64) -> u8 {
     (number & ((1 << SHARED_BITS) - 1)) as u8
 }
 
@@ -241,15 +241,15 @@ pub(super) fn decode_revision(key: &[u8], low: u8) -> Result<u64, IndexError> {
 
 /// The key of an addendum.
 pub(super) fn addendum_key(id: JobId, index: u64) -> Vec<u8> {
-    key(b'a', &[&id.node.to_be_bytes(), &id.sequence.to_be_bytes(), &index.to_be_bytes()])
+    encode_key(b'a', &[&id.node.to_be_bytes(), &id.sequence.to_be_bytes(), &index.to_be_bytes()])
 }
 
 /// The key of a watermark.
 pub(super) fn watermark_key(name: &str) -> Vec<u8> {
-    key(b'm', &[name.as_bytes()])
+    encode_key(b'm', &[name.as_bytes()])
 }
 
-fn key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
+fn encode_key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut key = Vec::with_capacity(21);
     key.push(table);
     parts.iter().for_each(|part| key.extend_from_slice(part));

@@ -167,7 +167,7 @@ impl IndexFields {
                 Some(_) => RecordSubject::Tree,
                 None => {
                     let (job, addendum) = (parsed.job.as_deref(), parsed.addendum.as_deref());
-                    subject(job, addendum, parsed.audit.is_some())
+                    classify_record(job, addendum, parsed.audit.is_some())
                 }
             },
             kind: parsed.kind,
@@ -200,7 +200,7 @@ impl IndexFields {
         nodes.sort_unstable();
         nodes.dedup();
         IndexFields {
-            subject: subject(Some(&record.job), None, false),
+            subject: classify_record(Some(&record.job), None, false),
             kind: Some(record.kind),
             outcome: record.outcome,
             committed: stages.committed.is_some(),
@@ -236,7 +236,7 @@ impl IndexFields {
     }
 
     /// The job's id, if this is a job record.
-    pub fn job(&self) -> Option<JobId> {
+    pub fn job_id(&self) -> Option<JobId> {
         match self.subject {
             RecordSubject::Job(id) => Some(id),
             RecordSubject::Addendum(_)
@@ -247,18 +247,18 @@ impl IndexFields {
     }
 
     /// The fields of a pruned record, which was a read job that ended at or after `since_us`.
-    pub(super) fn pruned(since_us: i64) -> IndexFields {
+    pub(super) fn for_pruned_record(since_us: i64) -> IndexFields {
         let kind = Some(Kind::Read);
         IndexFields { kind, begun: since_us, ended: since_us, ..IndexFields::default() }
     }
 
     /// Whether this is the record of a read job. Only these records are pruned.
-    pub fn is_read(&self) -> bool {
-        self.kind == Some(Kind::Read) && self.job().is_some()
+    pub fn is_read_job(&self) -> bool {
+        self.kind == Some(Kind::Read) && self.job_id().is_some()
     }
 
     /// The job's id, if this is a job record or an addendum.
-    pub fn related_job(&self) -> Option<JobId> {
+    pub fn related_job_id(&self) -> Option<JobId> {
         match self.subject {
             RecordSubject::Job(id) | RecordSubject::Addendum(id) => Some(id),
             RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => None,
@@ -268,11 +268,11 @@ impl IndexFields {
     /// The job's last stage, or `None` if this is not a job record.
     pub fn stage(&self) -> Option<Stage> {
         let stage = if self.committed { Stage::Committed } else { Stage::Finished };
-        self.job().map(|_| stage)
+        self.job_id().map(|_| stage)
     }
 
     /// The `kind` of the record's line in `chain.jsonl`.
-    pub fn line_kind(&self) -> &'static str {
+    pub fn chain_line_kind(&self) -> &'static str {
         match self.subject {
             RecordSubject::Addendum(_) => "addendum",
             RecordSubject::Audit => "audit",
@@ -282,7 +282,7 @@ impl IndexFields {
     }
 
     /// The JSON summary of the record for listings. Keys without a value are omitted.
-    pub fn summary(&self, index: u64) -> Value {
+    pub fn to_summary_json(&self, index: u64) -> Value {
         let mut summary = Map::new();
         let mut put = |key: &str, value: Value| {
             let empty = value.is_null() || value.as_str().is_some_and(str::is_empty);
@@ -291,7 +291,7 @@ impl IndexFields {
             }
         };
         put("index", json!(index));
-        put("kind", json!(self.line_kind()));
+        put("kind", json!(self.chain_line_kind()));
         match self.subject {
             RecordSubject::Job(id) | RecordSubject::Addendum(id) => {
                 put("job", json!(id.to_string()))
@@ -304,7 +304,7 @@ impl IndexFields {
         put("outcome", json!(self.outcome));
         put("stage", json!(self.stage()));
         put("revision", json!(self.revision));
-        if self.job().is_some() {
+        if self.job_id().is_some() {
             put("submitted", json!(Time(self.begun)));
             put("ended", json!(Time(self.ended)));
             put("nodes", json!(self.nodes));
@@ -317,7 +317,7 @@ impl IndexFields {
     }
 }
 
-fn subject(job: Option<&str>, addendum: Option<&str>, audit: bool) -> RecordSubject {
+fn classify_record(job: Option<&str>, addendum: Option<&str>, audit: bool) -> RecordSubject {
     match (job.and_then(JobId::parse), addendum.and_then(JobId::parse)) {
         (Some(id), _) => RecordSubject::Job(id),
         (None, Some(id)) => RecordSubject::Addendum(id),
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn typed_record_and_json_yield_the_same_fields() {
         for number in 1..40 {
-            let mut job = crate::history::fixture::job_record(number);
+            let mut job = crate::history::fixture::sample_job_record(number);
             job["reason"] = json!("é".repeat(number as usize * 3));
             let record: JobRecord = serde_json::from_value(job).unwrap();
             let canonical = tiebeam_proto::canonical::of_sorted(&record);

@@ -25,7 +25,7 @@
 //! Entire segments are deleted later, once a snapshot with that floor is durable.
 //!
 //! **Records of read jobs** are pruned below a second index that State sets. They are hidden
-//! immediately, and removed from sealed segments later (`prune`). Only their hashes remain.
+//! immediately, and removed from sealed segments later (`read_job_pruning`). Only their hashes remain.
 //!
 //! Caveats: corruption in the last written group, combined with a power loss, looks like a torn
 //! tail and is truncated. The replay delivers those records again. A search scans a bounded number
@@ -36,49 +36,49 @@
 //!
 //! [`Archived`]: tiebeam_proto::record::Archived
 
-mod append;
 mod backfill;
 pub mod backup_files;
-mod block;
+mod block_format;
 mod block_summary;
-mod filter;
-mod gap;
 mod hot_index;
+mod hot_indexer;
 mod index_fields;
-mod indexer;
+mod lookup;
+mod missing_ranges;
 mod options;
-mod prune;
-mod query;
-mod queue;
-mod recover;
+mod read_job_pruning;
+mod record_batch;
 mod retention;
-mod seal;
 mod search;
+mod search_filter;
 mod segment;
 mod segment_index;
+mod segment_index_writer;
+mod segment_scan;
 mod segment_set;
-mod transfer;
+mod segment_writer;
 mod verify;
-mod writer;
+mod write_queue;
+mod writer_thread;
 
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
 #[cfg(test)]
 mod tests;
 
-pub use append::HistoryOpenReport;
 pub use backfill::{BackfillError, BackfillOutcome};
-pub use filter::{HistoryFilter, HistoryRequest, RecordSelection};
 pub use hot_index::{HotIndex, IndexBatch, IndexError, IndexRow, SledIndex};
 pub use index_fields::{IndexFields, JobId, RecordSubject};
+pub use lookup::{ChainedRecord, History, RevisionPage, changes_path};
 pub use options::HistoryOptions;
-pub use query::{ChainedRecord, History, RevisionPage, changes_path};
+pub use record_batch::{BATCH_BYTES, RecordBatch, RecordBatchError};
 pub use search::{PAGE_RECORDS_MAX, SearchHits, SearchPage};
-pub use transfer::{BATCH_BYTES, RecordBatch, RecordBatchError};
+pub use search_filter::{HistoryFilter, HistoryRequest, RecordSelection};
+pub use segment_writer::HistoryOpenReport;
 pub use verify::{
     HistoryProblem, HistoryVerifyReport, SecondChainBounds, verify_against_state, verify_segments,
 };
-pub use writer::{HistoryHandle, HistoryMetrics, HistoryThread};
+pub use writer_thread::{HistoryHandle, HistoryMetrics, HistoryThread};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -10,11 +10,11 @@
 //! record. State decides the floor, the oldest record to retain. This module only proposes one.
 
 use super::HistoryError;
-use super::append::{SegmentWriter, remove_if_exists};
-use super::query::{History, HistoryShared};
-use super::seal::sync_folder;
+use super::lookup::{History, HistoryShared};
 use super::segment::{Segment, index_path};
+use super::segment_index_writer::sync_folder;
 use super::segment_set::SegmentSet;
+use super::segment_writer::{SegmentWriter, remove_if_exists};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,12 +25,12 @@ impl Segment {
     /// Bytes of the segment and its index file.
     fn total_bytes(&self) -> u64 {
         let extent = self.extent();
-        extent.bytes + extent.sealed.as_ref().map_or(0, |sealed| sealed.bytes())
+        extent.bytes + extent.sealed.as_ref().map_or(0, |sealed| sealed.file_size())
     }
 }
 
 impl SegmentSet {
-    fn bytes(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         self.segments().iter().map(|segment| segment.total_bytes()).sum()
     }
 }
@@ -43,7 +43,7 @@ impl SegmentWriter {
     /// Fails on an I/O error. Remaining files are dropped after the next start.
     pub(super) fn drop_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
         let segments = self.segment_set.segments();
-        let old = |segment: &&Arc<Segment>| segment.last() < floor;
+        let old = |segment: &&Arc<Segment>| segment.last_index() < floor;
         let count = segments.iter().take_while(old).count().min(segments.len().saturating_sub(1));
         let Some(dropped) = segments.get(..count).filter(|dropped| !dropped.is_empty()) else {
             return Ok(0);
@@ -64,7 +64,7 @@ impl SegmentWriter {
 
 /// Removes index files that have no segment. This happens if an index is rebuilt while its segment
 /// is dropped.
-pub(super) fn remove_orphans(
+pub(super) fn remove_orphan_index_files(
     folder: &Path,
     files: &[PathBuf],
     firsts: &[u64],
@@ -85,17 +85,17 @@ impl HistoryShared {
     }
 
     /// The segments that readers see, oldest first.
-    pub(super) fn segments(&self) -> Vec<Arc<Segment>> {
+    pub(super) fn visible_segments(&self) -> Vec<Arc<Segment>> {
         let (floor, mut segments) = (self.floor(), self.segment_set.segments());
-        segments.retain(|segment| segment.last() >= floor);
+        segments.retain(|segment| segment.last_index() >= floor);
         segments
     }
 }
 
 impl History {
     /// Bytes of all segments and their index files on this node.
-    pub fn bytes(&self) -> u64 {
-        self.shared.segment_set.bytes()
+    pub fn disk_bytes(&self) -> u64 {
+        self.shared.segment_set.total_bytes()
     }
 
     /// The floor that would shrink the history to `bytes_max` by dropping entire segments, and the
@@ -119,8 +119,8 @@ impl History {
     ///
     /// # Errors
     /// Fails on corruption, an I/O error or an index error.
-    pub fn full_tree(&self, revision: u64) -> Result<Option<TreeRecord>, HistoryError> {
-        let Some(job_record) = self.revision(revision)? else {
+    pub fn full_config_at(&self, revision: u64) -> Result<Option<TreeRecord>, HistoryError> {
+        let Some(job_record) = self.revision_record(revision)? else {
             return Ok(None);
         };
         let next = self.record(job_record.link.index + 1)?;

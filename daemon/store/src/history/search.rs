@@ -9,13 +9,13 @@
 
 use super::HistoryError;
 use super::block_summary::BlockSummary;
-use super::filter::{HistoryFilter, RecordSelection};
 use super::hot_index::{IndexError, summary_key};
 use super::index_fields::{IndexFields, JobId};
-use super::query::History;
-use super::seal::{HAS_EVENT_TERMS, encode_term};
+use super::lookup::History;
+use super::search_filter::{HistoryFilter, RecordSelection};
 use super::segment::Segment;
 use super::segment_index::{SegmentIndex, runs_with_term};
+use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -83,9 +83,14 @@ impl History {
         if filter.text.is_some() {
             return Err(HistoryError::NotInThisVersion("text"));
         }
-        let found =
-            self.find(filter, visible_to, cursor.map_or(Ok(u64::MAX), parse_cursor)?, limit)?;
-        let records = found.records.iter().map(|(index, fields)| fields.summary(*index)).collect();
+        let found = self.search_index_fields(
+            filter,
+            visible_to,
+            cursor.map_or(Ok(u64::MAX), parse_cursor)?,
+            limit,
+        )?;
+        let records =
+            found.records.iter().map(|(index, fields)| fields.to_summary_json(*index)).collect();
         Ok(SearchPage { records, cursor: found.next.map(|next| format!("h{next}")) })
     }
 
@@ -93,7 +98,7 @@ impl History {
     ///
     /// # Errors
     /// Fails on corruption, an I/O error or an index error.
-    pub fn find(
+    pub fn search_index_fields(
         &self,
         filter: &HistoryFilter,
         visible_to: Option<&str>,
@@ -106,33 +111,33 @@ impl History {
             limit: limit.clamp(1, PAGE_RECORDS_MAX),
             budget: PAGE_BUDGET,
             floor: self.shared.floor().max(filter.first_record),
-            reads_below: self.shared.reads.below(),
+            reads_below: self.shared.reads.hidden_below(),
             next: newest,
             found: Vec::new(),
         };
         let ended = if filter.job.is_some() || filter.revision.is_some() {
-            self.walk_by_id(&mut walk)?
+            self.search_by_id(&mut walk)?
         } else {
-            self.walk_all(&mut walk)?
+            self.search_all_records(&mut walk)?
         };
         let more = ended.is_break() && walk.next > 0;
         Ok(SearchHits { records: walk.found, next: more.then_some(walk.next) })
     }
 
     /// Scans only the few records that the filter's job id or revision identifies.
-    fn walk_by_id(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
+    fn search_by_id(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
         let mut records = Vec::new();
         if let Some(id) = &walk.filter.job {
-            records.extend(self.job(id)?);
-            records.extend(self.addenda(id)?);
+            records.extend(self.job_record(id)?);
+            records.extend(self.job_addenda(id)?);
         } else if let Some(revision) = walk.filter.revision {
-            records.extend(self.revision(revision)?);
+            records.extend(self.revision_record(revision)?);
         }
         records.sort_by_key(|record| std::cmp::Reverse(record.link.index));
         let wanted_job = walk.filter.job.as_deref().and_then(JobId::parse);
         for record in records {
             let fields = IndexFields::from_json(&record.canonical);
-            if (wanted_job.is_none() || wanted_job == fields.related_job())
+            if (wanted_job.is_none() || wanted_job == fields.related_job_id())
                 && walk.visit_record(record.link.index, &fields).is_break()
             {
                 return Ok(ControlFlow::Break(()));
@@ -141,21 +146,21 @@ impl History {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn walk_all(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
+    fn search_all_records(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
         for (index, fields) in self.shared.queue.fields_up_to(walk.next) {
             if walk.visit_record(index, &fields).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
         let _reading = self.shared.segment_set.lock_files_shared();
-        let segments = self.shared.segments();
+        let segments = self.shared.visible_segments();
         for segment in segments.iter().rev() {
             if segment.first > walk.next {
                 continue;
             }
             let flow = match segment.verified_index()? {
-                Some(sealed) => walk_sealed(walk, segment, &sealed)?,
-                None => self.walk_unsealed(walk, segment)?,
+                Some(sealed) => search_sealed_segment(walk, segment, &sealed)?,
+                None => self.search_unsealed_segment(walk, segment)?,
             };
             if flow.is_break() {
                 return Ok(flow);
@@ -165,7 +170,7 @@ impl History {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn walk_unsealed(
+    fn search_unsealed_segment(
         &self,
         walk: &mut SearchScan<'_>,
         segment: &Arc<Segment>,
@@ -191,25 +196,25 @@ impl History {
             // If the segment was sealed during the scan, its rows may have been removed before they
             // were read.
             return match segment.verified_index()? {
-                Some(sealed) => walk_sealed(walk, segment, &sealed),
+                Some(sealed) => search_sealed_segment(walk, segment, &sealed),
                 None => Ok(ControlFlow::Continue(())),
             };
         }
     }
 }
 
-fn walk_sealed(
+fn search_sealed_segment(
     walk: &mut SearchScan<'_>,
     segment: &Arc<Segment>,
     sealed: &SegmentIndex,
 ) -> Result<Flow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
-    if !walk.filter.overlaps_times(sealed.footer.times) || walk.next < segment.first {
+    if !walk.filter.overlaps_time_range(sealed.footer.times) || walk.next < segment.first {
         return Ok(walk.check_budget());
     }
-    let runs = sealed.runs()?;
+    let runs = sealed.read_run_locations()?;
     let mut wanted: Option<Vec<usize>> = None;
-    let filter_terms = walk.filter.index_terms(walk.visible_to);
+    let filter_terms = walk.filter.required_index_terms(walk.visible_to);
     let event_names = match walk.filter.subjects {
         RecordSelection::Events(words) => words,
         _ => &[],
@@ -217,7 +222,7 @@ fn walk_sealed(
     let terms = if filter_terms.is_empty() && event_names.is_empty() {
         Vec::new()
     } else {
-        sealed.terms()?
+        sealed.read_terms()?
     };
     if !event_names.is_empty() && !runs_with_term(&terms, HAS_EVENT_TERMS).is_empty() {
         let matching = event_names
@@ -235,7 +240,7 @@ fn walk_sealed(
         });
     }
     let wanted = wanted.unwrap_or_else(|| (0..runs.len()).collect());
-    let file = sealed.reader()?;
+    let file = sealed.open_for_summaries()?;
     for run in wanted.iter().rev().filter_map(|nth| runs.get(*nth)) {
         if run.first <= walk.next {
             let bytes = sealed.read_summary(&file, run)?;
@@ -259,7 +264,7 @@ impl SearchScan<'_> {
         path: &std::path::Path,
     ) -> Result<Flow, HistoryError> {
         let corrupt = || HistoryError::damaged(path, 0, "an outline of it does not read");
-        let summary = BlockSummary::read(bytes).ok_or_else(corrupt)?;
+        let summary = BlockSummary::parse_header(bytes).ok_or_else(corrupt)?;
         self.budget = self.budget.saturating_sub(4);
         if summary.first > self.next {
             return Ok(self.check_budget());
@@ -290,7 +295,7 @@ impl SearchScan<'_> {
             self.next = 0;
             return ControlFlow::Break(());
         }
-        let pruned = index < self.reads_below && fields.is_read();
+        let pruned = index < self.reads_below && fields.is_read_job();
         if !pruned && self.filter.matches(fields, self.visible_to) {
             if self.found.len() >= self.limit {
                 self.next = index;

@@ -4,9 +4,9 @@
 //! blocks. Reads use `pread` and need no lock against the writer, because a block enters the block
 //! table only after it is completely written. The writer is [`super::append`].
 
-use super::block::{BlockHeader, HEADER_BYTES, RecordBlock};
+use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock};
 use super::segment_index::SegmentIndex;
-use super::{HistoryError, recover, seal};
+use super::{HistoryError, segment_index_writer, segment_scan};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -72,17 +72,17 @@ impl Segment {
     }
 
     /// Modifies the segment's extent under its write lock.
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut SegmentExtent) -> T) -> T {
+    pub(super) fn update_extent<T>(&self, change: impl FnOnce(&mut SegmentExtent) -> T) -> T {
         change(&mut self.extent.write().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Index of the last record.
-    pub(super) fn last(&self) -> u64 {
+    pub(super) fn last_index(&self) -> u64 {
         self.extent().last
     }
 
     /// The index file, if the segment is sealed.
-    pub(super) fn sealed(&self) -> Option<Arc<SegmentIndex>> {
+    pub(super) fn sealed_index(&self) -> Option<Arc<SegmentIndex>> {
         self.extent().sealed.clone()
     }
 
@@ -139,33 +139,34 @@ impl Segment {
         let mut bytes = [0; HEADER_BYTES];
         file.read_exact_at(&mut bytes, offset).map_err(HistoryError::io("read", &self.path))?;
         let left = self.extent().bytes.saturating_sub(offset);
-        BlockHeader::read(&bytes)
-            .filter(|header| header.file_bytes() <= left)
+        BlockHeader::parse(&bytes)
+            .filter(|header| header.size_on_disk() <= left)
             .ok_or_else(|| HistoryError::damaged(&self.path, offset, "no block begins here"))
     }
 
     /// The index file, if the segment is sealed. Its checksums are verified on first use, and a
     /// corrupt file is rebuilt from the segment.
     pub(super) fn verified_index(&self) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
-        let Some(sealed) = self.sealed() else {
+        let Some(sealed) = self.sealed_index() else {
             return Ok(None);
         };
         if sealed.verify_checksums().is_ok() {
             return Ok(Some(sealed));
         }
         tracing::warn!(path = %self.path.display(), "index file damaged; it is made again");
-        let scan = recover::scan(&self.path, self.first, false)?;
+        let scan = segment_scan::scan_segment(&self.path, self.first, false)?;
         let never = std::sync::atomic::AtomicBool::new(false);
-        let rebuilt = Arc::new(seal::build(self, &scan.locations, &never)?);
-        self.update(|extent| extent.sealed = Some(Arc::clone(&rebuilt)));
+        let rebuilt =
+            Arc::new(segment_index_writer::build_index_file(self, &scan.locations, &never)?);
+        self.update_extent(|extent| extent.sealed = Some(Arc::clone(&rebuilt)));
         Ok(Some(rebuilt))
     }
 
     /// Reopens a sealed segment for appending by loading its block table into memory.
     pub(super) fn unseal(&self) -> Result<(), HistoryError> {
-        if self.sealed().is_some() {
-            let scan = recover::scan(&self.path, self.first, false)?;
-            self.update(|extent| {
+        if self.sealed_index().is_some() {
+            let scan = segment_scan::scan_segment(&self.path, self.first, false)?;
+            self.update_extent(|extent| {
                 extent.locations = scan.locations;
                 extent.sealed = None;
             });

@@ -180,11 +180,11 @@ impl SegmentIndex {
     }
 
     /// Bytes of the file.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn file_size(&self) -> u64 {
         self.footer.spans.iter().map(|span| span.bytes).sum::<u64>() + FOOTER_BYTES as u64
     }
 
-    fn file(&self) -> Result<File, HistoryError> {
+    fn open_file(&self) -> Result<File, HistoryError> {
         File::open(&self.path).map_err(HistoryError::io("open", &self.path))
     }
 
@@ -193,7 +193,7 @@ impl SegmentIndex {
         if self.verified.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let file = self.file()?;
+        let file = self.open_file()?;
         let mut buffer = vec![0; 64 << 10];
         for span in &self.footer.spans {
             let (mut at, mut crc) = (span.offset, 0);
@@ -206,23 +206,23 @@ impl SegmentIndex {
                 at += part as u64;
             }
             if crc != span.crc {
-                return Err(self.damaged(span.offset));
+                return Err(self.corruption_error(span.offset));
             }
         }
         self.verified.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    fn damaged(&self, offset: u64) -> HistoryError {
+    fn corruption_error(&self, offset: u64) -> HistoryError {
         HistoryError::damaged(&self.path, offset, "the index file is not what was written")
     }
 
-    fn span(&self, section: IndexSection) -> SectionSpan {
+    fn section_span(&self, section: IndexSection) -> SectionSpan {
         self.footer.spans.get(section as usize).copied().unwrap_or_default()
     }
 
     fn row_count(&self, section: IndexSection) -> u64 {
-        self.span(section).bytes / section.row_bytes() as u64
+        self.section_span(section).bytes / section.row_bytes() as u64
     }
 
     fn read_row<const N: usize>(
@@ -232,7 +232,7 @@ impl SegmentIndex {
         nth: u64,
     ) -> Result<[u8; N], HistoryError> {
         let mut row = [0; N];
-        let at = self.span(section).offset + nth * section.row_bytes() as u64;
+        let at = self.section_span(section).offset + nth * section.row_bytes() as u64;
         file.read_exact_at(&mut row, at).map_err(HistoryError::io("read", &self.path))?;
         Ok(row)
     }
@@ -257,9 +257,9 @@ impl SegmentIndex {
     }
 
     fn read_section(&self, section: IndexSection) -> Result<Vec<u8>, HistoryError> {
-        let span = self.span(section);
+        let span = self.section_span(section);
         let mut bytes = vec![0; span.bytes as usize];
-        self.file()?
+        self.open_file()?
             .read_exact_at(&mut bytes, span.offset)
             .map_err(HistoryError::io("read", &self.path))?;
         Ok(bytes)
@@ -267,7 +267,7 @@ impl SegmentIndex {
 
     /// The location of the block with this record.
     pub(super) fn block_location(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
-        let file = self.file()?;
+        let file = self.open_file()?;
         let after = self.upper_bound::<16>(&file, IndexSection::Locations, &index.to_be_bytes())?;
         let row = after
             .checked_sub(1)
@@ -285,7 +285,7 @@ impl SegmentIndex {
     }
 
     /// The records of this job in a table of jobs or of addenda, oldest first.
-    pub(super) fn job_records(
+    pub(super) fn job_record_indexes(
         &self,
         section: IndexSection,
         id: JobId,
@@ -294,7 +294,7 @@ impl SegmentIndex {
         if id.sequence < low || id.sequence > high {
             return Ok(Vec::new());
         }
-        let file = self.file()?;
+        let file = self.open_file()?;
         let mut key = id.node.to_be_bytes().to_vec();
         key.extend_from_slice(&id.sequence.to_be_bytes());
         let mut nth = self.upper_bound::<20>(&file, section, &key)?;
@@ -319,7 +319,7 @@ impl SegmentIndex {
         if revision < self.footer.revisions.0 {
             return Ok(None);
         }
-        let file = self.file()?;
+        let file = self.open_file()?;
         let after =
             self.upper_bound::<16>(&file, IndexSection::Revisions, &revision.to_be_bytes())?;
         let row = after
@@ -329,12 +329,12 @@ impl SegmentIndex {
     }
 
     /// Reads the terms section, so that the caller can look up several terms in it.
-    pub(super) fn terms(&self) -> Result<Vec<u8>, HistoryError> {
+    pub(super) fn read_terms(&self) -> Result<Vec<u8>, HistoryError> {
         self.read_section(IndexSection::Terms)
     }
 
     /// The locations of all runs, oldest first.
-    pub(super) fn runs(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
+    pub(super) fn read_run_locations(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
         let bytes = self.read_section(IndexSection::Runs)?;
         let run = |row: &[u8]| SummaryLocation {
             first: u64_at(row, 0),
@@ -351,14 +351,17 @@ impl SegmentIndex {
         run: &SummaryLocation,
     ) -> Result<Vec<u8>, HistoryError> {
         let mut bytes = vec![0; run.bytes as usize];
-        file.read_exact_at(&mut bytes, self.span(IndexSection::Summaries).offset + run.offset)
-            .map_err(HistoryError::io("read", &self.path))?;
+        file.read_exact_at(
+            &mut bytes,
+            self.section_span(IndexSection::Summaries).offset + run.offset,
+        )
+        .map_err(HistoryError::io("read", &self.path))?;
         Ok(bytes)
     }
 
     /// Opens the file for use with `read_summary`.
-    pub(super) fn reader(&self) -> Result<File, HistoryError> {
-        self.file()
+    pub(super) fn open_for_summaries(&self) -> Result<File, HistoryError> {
+        self.open_file()
     }
 }
 
@@ -368,10 +371,12 @@ fn u64_at(row: &[u8], at: usize) -> u64 {
     bytes.map_or(0, u64::from_be_bytes)
 }
 
-/// The runs that have a term, as numbers into [`SegmentIndex::runs`], oldest first.
+/// The runs that have a term, as numbers into [`SegmentIndex::read_run_locations`], oldest first.
 pub(super) fn runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(terms);
-    while let (Some(key), Some(packed)) = (reader.read_bytes(), reader.read_bytes()) {
+    while let (Some(key), Some(packed)) =
+        (reader.read_length_prefixed(), reader.read_length_prefixed())
+    {
         if key == term {
             return decode_deltas(packed);
         }

@@ -6,7 +6,7 @@
 //! those that were read last. Any thread may read.
 
 use super::HistoryError;
-use super::block::RecordBlock;
+use super::block_format::RecordBlock;
 use super::segment::Segment;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ impl SegmentSet {
 
     /// Takes the exclusive lock on the files of sealed segments, if no reader holds it. This never
     /// blocks, because readers would queue behind the waiter.
-    pub(super) fn try_lock_files(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+    pub(super) fn try_lock_files_exclusive(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         match self.files.try_write() {
             Ok(guard) => Some(guard),
             Err(TryLockError::Poisoned(guard)) => Some(guard.into_inner()),
@@ -64,22 +64,25 @@ impl SegmentSet {
     }
 
     /// The segment that would hold this record.
-    pub(super) fn segment(&self, index: u64) -> Option<Arc<Segment>> {
+    pub(super) fn segment_for_record(&self, index: u64) -> Option<Arc<Segment>> {
         let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
         let after = segments.partition_point(|segment| segment.first <= index);
         after.checked_sub(1).and_then(|at| segments.get(at)).cloned()
     }
 
     /// The block with this record; `None` if the record is not here.
-    pub(super) fn block(&self, index: u64) -> Result<Option<Arc<RecordBlock>>, HistoryError> {
-        if let Some(block) = self.cached(index) {
+    pub(super) fn block_for_record(
+        &self,
+        index: u64,
+    ) -> Result<Option<Arc<RecordBlock>>, HistoryError> {
+        if let Some(block) = self.cached_block(index) {
             return Ok(Some(block));
         }
         let _reading = self.lock_files_shared();
-        let Some(segment) = self.segment(index) else {
+        let Some(segment) = self.segment_for_record(index) else {
             return Ok(None);
         };
-        match self.read(&segment, index) {
+        match self.read_and_cache_block(&segment, index) {
             // The segment was dropped during the read. Its files are deleted after it leaves the
             // list.
             Err(_) if !self.contains(&segment) => Ok(None),
@@ -87,7 +90,7 @@ impl SegmentSet {
         }
     }
 
-    fn read(
+    fn read_and_cache_block(
         &self,
         segment: &Segment,
         index: u64,
@@ -107,13 +110,13 @@ impl SegmentSet {
 
     /// The record with this index; `None` if it is not here or was pruned.
     pub(super) fn record(&self, index: u64) -> Result<Option<Archived>, HistoryError> {
-        let block = self.block(index)?;
-        Ok(block.and_then(|block| block.stored_record(index)?.archived()))
+        let block = self.block_for_record(index)?;
+        Ok(block.and_then(|block| block.stored_record(index)?.to_archived()))
     }
 
-    fn cached(&self, index: u64) -> Option<Arc<RecordBlock>> {
+    fn cached_block(&self, index: u64) -> Option<Arc<RecordBlock>> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let at = cache.iter().position(|b| b.first <= index && index <= b.last())?;
+        let at = cache.iter().position(|b| b.first <= index && index <= b.last_record_index())?;
         let block = cache.remove(at)?;
         cache.push_front(Arc::clone(&block));
         Some(block)

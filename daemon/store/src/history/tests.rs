@@ -33,7 +33,7 @@ fn archive(thread: &HistoryThread, records: &[Archived]) {
 
 fn wait_until_sealed(thread: &HistoryThread) {
     let library = &thread.history.shared.segment_set;
-    let behind = || library.segments().iter().rev().skip(1).any(|s| s.sealed().is_none());
+    let behind = || library.segments().iter().rev().skip(1).any(|s| s.sealed_index().is_none());
     eventually("the full segments are sealed", || !behind());
 }
 
@@ -49,7 +49,7 @@ fn unsealed_history(count: usize) -> (ScratchFolder, Vec<Archived>) {
 
 fn write_history(count: usize, segment_bytes: u64) -> (ScratchFolder, Vec<Archived>) {
     let folder = ScratchFolder::new();
-    let records = RecordGenerator::new().jobs(count);
+    let records = RecordGenerator::new().next_jobs(count);
     let thread = HistoryOptions { segment_bytes, ..test_options(&folder, None) };
     let thread = HistoryThread::spawn(&thread).unwrap();
     archive(&thread, &records);
@@ -77,9 +77,17 @@ fn assert_all_found(history: &History, records: &[Archived]) {
     for record in records {
         let index = record.link.index;
         assert_eq!(history.record(index).unwrap().as_ref(), Some(record), "{index}");
-        assert_eq!(history.job(&format!("11.{index}")).unwrap().as_ref(), Some(record), "{index}");
+        assert_eq!(
+            history.job_record(&format!("11.{index}")).unwrap().as_ref(),
+            Some(record),
+            "{index}"
+        );
         if index.is_multiple_of(3) {
-            assert_eq!(history.revision(index / 3).unwrap().as_ref(), Some(record), "{index}");
+            assert_eq!(
+                history.revision_record(index / 3).unwrap().as_ref(),
+                Some(record),
+                "{index}"
+            );
         }
     }
 }
@@ -91,7 +99,7 @@ fn indices(page: &SearchPage) -> Vec<u64> {
 #[test]
 fn the_history_works_without_its_index_until_that_can_be_created() {
     let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
-    let records = maker.jobs(40);
+    let records = maker.next_jobs(40);
     // Block the index directory with a file that the history cannot remove.
     let index_path = folder.path().join("index");
     std::fs::write(&index_path, "in the way").unwrap();
@@ -111,7 +119,7 @@ fn the_history_works_without_its_index_until_that_can_be_created() {
 
 #[test]
 fn a_segment_that_cannot_be_sealed_does_not_block_later_ones() {
-    let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().jobs(400));
+    let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().next_jobs(400));
     let thread = spawn(&folder);
     // Block the first segment's index file with a directory. The segment is corrupted further down.
     let index_path = folder.path().join("history/00000000000000000001.idx");
@@ -119,16 +127,16 @@ fn a_segment_that_cannot_be_sealed_does_not_block_later_ones() {
     archive(&thread, &records);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("the later segments are sealed", || {
-        segments().iter().skip(1).rev().skip(1).all(|segment| segment.sealed().is_some())
+        segments().iter().skip(1).rev().skip(1).all(|segment| segment.sealed_index().is_some())
     });
-    assert!(segments()[0].sealed().is_none());
+    assert!(segments()[0].sealed_index().is_none());
     assert_all_found(&thread.history, &records);
     flip_bit(&segment_files(&folder, "seg")[0], 100);
     std::fs::remove_dir(&index_path).unwrap();
     // The unsealed segment is dropped with the other records below the floor. It must not keep
     // later segments from being dropped.
-    let (floor, _) = thread.history.floor_for_size(thread.history.bytes() / 2).unwrap();
-    thread.handle.drop_below(floor);
+    let (floor, _) = thread.history.floor_for_size(thread.history.disk_bytes() / 2).unwrap();
+    thread.handle.drop_segments_below(floor);
     eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
     assert_all_found(&thread.history, &records[floor as usize - 1..]);
     thread.stop().unwrap();
@@ -147,10 +155,10 @@ fn records_in_sealed_segments_are_found_without_the_hot_index() {
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
     let thread = HistoryThread::spawn(&start).unwrap();
     let hash = tiebeam_proto::chain::from_text(&records[399].link.this).unwrap();
-    archive(&thread, &RecordGenerator(Head { index: 400, hash }).jobs(5));
+    archive(&thread, &RecordGenerator(Head { index: 400, hash }).next_jobs(5));
     assert!(thread.handle.metrics().index_out_of_use.load(Relaxed));
-    assert_eq!(thread.history.job("11.7").unwrap().as_ref(), Some(&records[6]));
-    let unsure = thread.history.job("11.405");
+    assert_eq!(thread.history.job_record("11.7").unwrap().as_ref(), Some(&records[6]));
+    let unsure = thread.history.job_record("11.405");
     assert!(matches!(unsure, Err(HistoryError::Index(_))), "it is there: {unsure:?}");
     let found =
         indices(&thread.history.search(&HistoryFilter::default(), None, None, 1000).unwrap());
@@ -162,23 +170,23 @@ fn records_in_sealed_segments_are_found_without_the_hot_index() {
 fn a_panic_in_the_history_thread_is_reported_to_writers() {
     let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
     let thread = spawn(&folder);
-    archive(&thread, &maker.jobs(3));
+    archive(&thread, &maker.next_jobs(3));
     thread.handle.on_synced(3, Box::new(|_| panic!("on purpose")));
     let error = thread.handle.sync_to(4).unwrap_err().to_string();
     assert!(error.contains("its thread panicked"), "{error}");
-    assert!(thread.handle.archive(maker.job()).is_err(), "nobody would write it");
+    assert!(thread.handle.archive(maker.next_job()).is_err(), "nobody would write it");
 }
 
 #[test]
 fn a_record_is_readable_as_soon_as_it_is_archived() {
     let folder = ScratchFolder::new();
-    let (records, thread) = (RecordGenerator::new().jobs(800), spawn(&folder));
+    let (records, thread) = (RecordGenerator::new().next_jobs(800), spawn(&folder));
     std::thread::scope(|scope| {
         let (history, expected) = (&thread.history, &records);
         for reader in 0..3 {
             scope.spawn(move || {
                 for round in 0..400 {
-                    let newest = history.newest();
+                    let newest = history.newest_index();
                     let index = 1 + (newest * (reader * 7 + round) / 401) % newest.max(1);
                     if newest > 0 {
                         assert_all_found(history, &expected[index as usize - 1..index as usize]);
@@ -219,10 +227,10 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
     assert_all_found(&thread.history, &records);
     assert!(thread.history.record(801).unwrap().is_none());
     assert!(
-        thread.history.job("11.801").unwrap().is_none()
-            && thread.history.job("x").unwrap().is_none()
+        thread.history.job_record("11.801").unwrap().is_none()
+            && thread.history.job_record("x").unwrap().is_none()
     );
-    let range = thread.history.range(10, 30).unwrap();
+    let range = thread.history.records_in_range(10, 30).unwrap();
     assert_eq!(range, records[9..30]);
     thread.stop().unwrap();
 }
@@ -280,7 +288,7 @@ fn a_flipped_bit_is_never_silently_dropped() {
     let first = segment_files(&folder, "seg").remove(0);
     flip_bit(&first, 100);
     let thread = spawn(&folder);
-    assert!(matches!(thread.history.job("11.1"), Err(HistoryError::Damaged { .. })));
+    assert!(matches!(thread.history.job_record("11.1"), Err(HistoryError::Damaged { .. })));
     assert_all_found(&thread.history, &records[390..]);
     let report = thread.history.verify(Default::default()).unwrap();
     assert!(report.problem_count > 0 && report.problems[0].path == first, "{report:?}");
@@ -292,16 +300,16 @@ fn blocks_that_were_never_synced_may_be_lost_in_any_order() {
     let (folder, _) = sealed_history(0);
     let mut maker = RecordGenerator::new();
     let (mut segments, _) =
-        append::SegmentWriter::open(&folder.path().join("history"), (None, false), 1 << 20)
+        segment_writer::SegmentWriter::open(&folder.path().join("history"), (None, false), 1 << 20)
             .unwrap();
     let mut offsets = Vec::new();
     for synced in [true, false, false, false] {
         let entries: Vec<_> = maker
-            .jobs(5)
+            .next_jobs(5)
             .iter()
-            .map(|record| append::RecordToAppend::from_archived(record).unwrap())
+            .map(|record| segment_writer::RecordToAppend::from_archived(record).unwrap())
             .collect();
-        offsets.push(segments.open_bytes());
+        offsets.push(segments.open_segment_size());
         segments.append(&entries).unwrap();
         if synced {
             segments.sync().unwrap();
@@ -344,7 +352,7 @@ fn a_missing_or_corrupt_hot_index_is_rebuilt() {
     }
     let thread = spawn(&folder);
     assert!(thread.opened.index_rebuilt.as_deref().is_some_and(|reason| reason.contains("400")));
-    assert!(thread.history.job("11.400").unwrap().is_none());
+    assert!(thread.history.job_record("11.400").unwrap().is_none());
     archive(&thread, &records);
     assert_all_found(&thread.history, &records);
     thread.stop().unwrap();
@@ -383,13 +391,13 @@ fn a_hot_index_that_fails_at_runtime_is_rebuilt() {
     // Use a large segment so that nothing is sealed. Sealing moves rows to an index file and would
     // hit the failing index first.
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
-    let (thread, mut records) = (HistoryThread::spawn(&start).unwrap(), maker.jobs(60));
+    let (thread, mut records) = (HistoryThread::spawn(&start).unwrap(), maker.next_jobs(60));
     archive(&thread, &records);
     let broken =
-        indexer::Indexer { index: Box::new(FailingHotIndex), from: 1, rebuild_reason: None };
+        hot_indexer::Indexer { index: Box::new(FailingHotIndex), from: 1, rebuild_reason: None };
     *thread.history.shared.hot.write().unwrap() = Some(broken);
-    assert!(matches!(thread.history.job("11.7"), Err(HistoryError::Index(_))));
-    records.extend(maker.jobs(60));
+    assert!(matches!(thread.history.job_record("11.7"), Err(HistoryError::Index(_))));
+    records.extend(maker.next_jobs(60));
     archive(&thread, &records[60..]);
     assert_eq!(thread.handle.metrics().index_rebuilds.load(Relaxed), 1);
     assert_all_found(&thread.history, &records);
@@ -406,7 +414,7 @@ fn a_lagging_index_catches_up_and_index_files_are_rebuilt() {
         index: 400,
         hash: tiebeam_proto::chain::from_text(&records[399].link.this).unwrap(),
     });
-    let more = maker.jobs(300);
+    let more = maker.next_jobs(300);
     archive(&thread, &more);
     wait_until_sealed(&thread);
     thread.stop().unwrap();
@@ -429,8 +437,8 @@ fn a_replay_with_another_hash_stops_the_history() {
     let (folder, records) = sealed_history(30);
     let thread = spawn(&folder);
     let mut other = RecordGenerator::new();
-    other.audit();
-    let forged = other.jobs(29).pop().unwrap();
+    other.next_failed_login();
+    let forged = other.next_jobs(29).pop().unwrap();
     thread.handle.archive(records[3].clone()).unwrap();
     thread.handle.archive(forged).unwrap();
     let error = thread.handle.sync_to(31).unwrap_err();
@@ -438,7 +446,7 @@ fn a_replay_with_another_hash_stops_the_history() {
     assert!(thread.handle.archive(records[29].clone()).is_err());
     // A record that skips an index also stops the history.
     let thread = spawn(&folder);
-    let later = RecordGenerator::new().jobs(32).pop().unwrap();
+    let later = RecordGenerator::new().next_jobs(32).pop().unwrap();
     thread.handle.archive(later).unwrap();
     assert!(thread.handle.sync_to(32).unwrap_err().to_string().contains("where 31 is next"));
 }
@@ -471,8 +479,8 @@ fn the_history_is_aligned_with_the_chain_head_of_the_state() {
     assert_eq!(thread.history.gaps(1), [(21, 300)]);
     assert_all_found(&thread.history, &records[300..]);
     assert_all_found(&thread.history, &records[..20]);
-    assert!(thread.history.job("11.100").unwrap().is_none());
-    let ends = thread.history.range(19, 302).unwrap();
+    assert!(thread.history.job_record("11.100").unwrap().is_none());
+    let ends = thread.history.records_in_range(19, 302).unwrap();
     assert_eq!(ends.iter().map(|r| r.link.index).collect::<Vec<_>>(), [19, 20, 301, 302]);
     thread.stop().unwrap();
     let thread = spawn(&folder);
@@ -485,7 +493,7 @@ fn the_history_is_aligned_with_the_chain_head_of_the_state() {
 fn a_watermark_survives_a_restart() {
     let folder = ScratchFolder::new();
     let thread = spawn(&folder);
-    archive(&thread, &RecordGenerator::new().jobs(3));
+    archive(&thread, &RecordGenerator::new().next_jobs(3));
     thread.handle.set_watermark("published", 17);
     thread.stop().unwrap();
     let thread = spawn(&folder);
@@ -499,7 +507,7 @@ fn a_block_of_a_newer_format_is_not_truncated_as_a_torn_tail() {
     let (folder, _) = unsealed_history(1);
     let path = segment_files(&folder, "seg").remove(0);
     let mut bytes = std::fs::read(&path).unwrap();
-    assert_eq!(&bytes[..3], super::block::MAGIC);
+    assert_eq!(&bytes[..3], super::block_format::MAGIC);
     bytes[3] = b'7';
     std::fs::write(&path, &bytes).unwrap();
     let error =

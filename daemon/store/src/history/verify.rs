@@ -4,11 +4,11 @@
 //! record) and the offline check. It reports each corruption with file and offset, and continues
 //! with the next segment. Unreadable records do not count as verified.
 
-use super::block::{RecordBlock, StoredRecord};
-use super::recover;
+use super::block_format::{RecordBlock, StoredRecord};
 use super::segment::{Segment, SegmentExtent, index_path, segment_path};
 use super::segment_index::SegmentIndex;
-use super::{HistoryError, append};
+use super::segment_scan;
+use super::{HistoryError, segment_writer};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{self, Hash, Head};
@@ -188,7 +188,7 @@ pub(super) fn verify_with_lock<T>(
     lock: impl Fn() -> T,
 ) -> Result<HistoryVerifyReport, HistoryError> {
     let mut report = HistoryVerifyReport::default();
-    let firsts = append::segment_starts(folder)?;
+    let firsts = segment_writer::list_segment_starts(folder)?;
     for (nth, first) in firsts.iter().enumerate() {
         if walk.upto.is_some_and(|upto| *first > upto) {
             break;
@@ -197,13 +197,13 @@ pub(super) fn verify_with_lock<T>(
         let _held = lock();
         // Check this before the scan, because a growing segment may be sealed while it is read.
         let is_sealed = index_path(folder, *first).exists();
-        match recover::scan(&path, *first, nth + 1 == firsts.len()) {
+        match segment_scan::scan_segment(&path, *first, nth + 1 == firsts.len()) {
             Ok(scan) => {
                 report.torn_bytes += if walk.upto.is_none() { scan.torn } else { 0 };
                 if is_sealed {
-                    check_index(folder, *first, &scan, &mut report);
+                    verify_index_file(folder, *first, &scan, &mut report);
                 }
-                check_blocks(folder, *first, scan, &mut walk, &mut report);
+                verify_segment_blocks(folder, *first, scan, &mut walk, &mut report);
             }
             // The segment lay below the floor, and was dropped during the check.
             Err(_) if report.from == 0 && !path.exists() => {}
@@ -219,10 +219,10 @@ pub(super) fn verify_with_lock<T>(
     Ok(report)
 }
 
-fn check_index(
+fn verify_index_file(
     folder: &Path,
     first: u64,
-    scan: &recover::SegmentScan,
+    scan: &segment_scan::SegmentScan,
     report: &mut HistoryVerifyReport,
 ) {
     let path = index_path(folder, first);
@@ -247,10 +247,10 @@ fn check_index(
     }
 }
 
-fn check_blocks(
+fn verify_segment_blocks(
     folder: &Path,
     first: u64,
-    scan: recover::SegmentScan,
+    scan: segment_scan::SegmentScan,
     walk: &mut VerifyCursor,
     report: &mut HistoryVerifyReport,
 ) {
@@ -270,7 +270,7 @@ fn check_blocks(
     };
     for location in scan.locations {
         match segment.read_block(&file, location) {
-            Ok(block) => check_block(&segment.path, &block, walk, report),
+            Ok(block) => verify_block_hashes(&segment.path, &block, walk, report),
             Err(error) => {
                 report.add_problem(&segment.path, chain(&error));
                 walk.head = None;
@@ -279,7 +279,7 @@ fn check_blocks(
     }
 }
 
-fn check_block(
+fn verify_block_hashes(
     path: &Path,
     block: &RecordBlock,
     walk: &mut VerifyCursor,

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use tiebeam_proto::time::Time;
 use tiebeam_tests::{Login, Reply, TestNode};
 use tiebeamd::local::ca::{self, CertificateAuthority};
-use tiebeamd::local::identity::Identity;
 use tiebeamd::local::keys::NodeKeys;
-use tiebeamd::local::secret::Secret;
+use tiebeamd::local::node_identity::Identity;
+use tiebeamd::local::secret_wrapper::Secret;
 
 /// The planted secrets and the responses to the requests that carried them.
 pub(super) struct PlantedSecrets {
@@ -261,8 +261,10 @@ impl PlantedSecrets {
         let identity = Identity::read(&node.data).expect("the node's identity");
         let hosts = [node.address.ip().to_string()];
         let now = Time(super::super::principals::now_us());
-        let public = ca::public_key(&Secret::new(pem.clone())).expect("a public key");
-        let cert = authority.expect("an authority").issue_node(&public, &identity, &hosts, now);
+        let public = ca::derive_public_key(&Secret::new(pem.clone())).expect("a public key");
+        let cert = authority
+            .expect("an authority")
+            .issue_node_certificate(&public, &identity, &hosts, now);
         let cert = cert.expect("a certificate");
         let update = json!({"key": pem, "cert": cert});
         let set = self.job(node, "cert_update", update);

@@ -7,11 +7,11 @@ use super::super::linearizability::ObservedCall;
 use super::{CheckResult, job_records, require};
 use memchr::memmem;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::{State, snapshot as state_bytes};
+use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, Stage};
-use tiebeam_replica::env::mem::MemDisk;
+use tiebeam_replica::io_traits::memory_disk::MemDisk;
 
 /// All secrets of the simulation begin like this.
 const SECRET: &[u8] = b"canary";
@@ -36,7 +36,7 @@ pub(in super::super) fn check_node_at_end(
     secrets_are_nowhere(ledger, disk)?;
     let (stored, head) = history::read_all(disk);
     records_are_archived_once(ledger, &stored, head, state)?;
-    let digest = state.digest();
+    let digest = state.state_digest();
     let first = *ledger.digest.get_or_insert(digest);
     require(first == digest, (18, "nodes_are_the_same"), || {
         format!("two nodes differ at entry {}", state.applied)
@@ -115,13 +115,15 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
         let quiet = record.outcome == Some(Outcome::Ok) || record.result.result_revision.is_none();
         require(quiet, name, || format!("{} failed and changed", record.job))?;
         for command in record.commands.iter().filter(|command| command.result == "ok") {
-            let sequence = tiebeam_core::job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
+            let sequence =
+                tiebeam_core::live_job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
             let key = (sequence, command.name.clone(), command.node);
             let ran = command.name == "config_change" || ledger.started.contains(&key);
             require(ran, name, || format!("{key:?} is said to have run and has not"))?;
         }
         for command in record.commands.iter().filter(|command| command.is_definite()) {
-            let sequence = tiebeam_core::job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
+            let sequence =
+                tiebeam_core::live_job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
             let key = (sequence, command.name.clone(), command.node);
             let known = ledger.ended.get(&key).copied();
             let so = !ledger.started.contains(&key) || known == Some(command.result.as_str());
@@ -137,7 +139,8 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
 /// `stopping` has an outcome, and no job is cancelled without a request.
 pub(super) fn cancels_match_outcomes(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (10, "cancels_are_definite");
-    let sequence = |record: &JobRecord| tiebeam_core::job::parse_job_id(&record.job).map(|id| id.1);
+    let sequence =
+        |record: &JobRecord| tiebeam_core::live_job::parse_job_id(&record.job).map(|id| id.1);
     let ended: BTreeMap<u64, &JobRecord> =
         records.iter().filter_map(|record| Some((sequence(record)?, record))).collect();
     for (job, result) in &ledger.cancels {
@@ -201,7 +204,7 @@ fn secrets_are_nowhere(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     if ledger.secrets.is_empty() {
         return Ok(());
     }
-    no_secret(disk.find(|bytes| memmem::find(bytes, SECRET).is_some()))
+    no_secret(disk.find_file_by_content(|bytes| memmem::find(bytes, SECRET).is_some()))
 }
 
 /// Invariant 16, for data written since the last check.
@@ -209,7 +212,9 @@ fn no_secret_in_new_writes(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     if ledger.secrets.is_empty() {
         return Ok(());
     }
-    no_secret(disk.find_new(SECRET.len() - 1, |bytes| memmem::find(bytes, SECRET).is_some()))
+    no_secret(
+        disk.find_in_changed_data(SECRET.len() - 1, |bytes| memmem::find(bytes, SECRET).is_some()),
+    )
 }
 
 fn no_secret(found: Option<String>) -> CheckResult {
@@ -223,7 +228,9 @@ fn replay_matches_state(ledger: &Ledger, state: &State) -> CheckResult {
         apply_entry(&mut again, entry).map_err(super::no_assertion_fails)?;
     }
     let name = (18, "nodes_are_the_same");
-    require(again.digest() == state.digest(), name, || "the whole log leads elsewhere".to_owned())?;
+    require(again.state_digest() == state.state_digest(), name, || {
+        "the whole log leads elsewhere".to_owned()
+    })?;
     let bytes = state_bytes::encode(state);
     let read = state_bytes::decode(&bytes).map(|read| state_bytes::encode(&read));
     require(read.is_ok_and(|read| read == bytes), name, || "a snapshot is not its State".to_owned())

@@ -7,9 +7,9 @@ use super::super::linearizability::AppliedWrite;
 use super::{CheckResult, require};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
-use tiebeam_core::effect::{ApplyResult, Effect, EventBody};
-use tiebeam_core::path::path;
-use tiebeam_core::proposal::{Body, Proposal, Submission};
+use tiebeam_core::apply_effects::{ApplyResult, Effect, EventBody};
+use tiebeam_core::config_path::path;
+use tiebeam_core::raft_proposal::{Body, Proposal, Submission};
 use tiebeam_core::{Path, State};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::chain;
@@ -96,7 +96,7 @@ fn record_writes(ledger: &mut Ledger, applied: &Applied) {
             continue;
         }
         let revision = applied.after.revision;
-        let value = after.value(at).and_then(|value| value["n"].as_u64());
+        let value = after.redacted_value(at).and_then(|value| value["n"].as_u64());
         let written = AppliedWrite { value, revision };
         ledger.registers.entry(name).or_default().record_write(written);
     }
@@ -292,7 +292,7 @@ fn rollbacks_bring_no_login_back(applied: &Applied) -> CheckResult {
 
 fn users(state: &State) -> Vec<String> {
     let at: Path = path(&["users"]);
-    let users = state.config.value(&at);
+    let users = state.config.redacted_value(&at);
     let names = users.as_ref().and_then(|users| users.as_object());
     names.into_iter().flatten().map(|(name, _)| name.clone()).collect()
 }

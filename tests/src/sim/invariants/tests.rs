@@ -6,26 +6,26 @@ use super::entries::{Applied, after_entry};
 use super::*;
 use serde_json::json;
 use std::sync::Arc;
-use tiebeam_core::effect::{ApplyResult, Effect, Event, EventBody};
-use tiebeam_core::fixture::{self, state};
-use tiebeam_core::job::Command;
-use tiebeam_core::path::path;
-use tiebeam_core::proposal::{
+use tiebeam_core::apply_effects::{ApplyResult, Effect, Event, EventBody};
+use tiebeam_core::config_path::path;
+use tiebeam_core::fixture::{self, single_node_state};
+use tiebeam_core::live_job::Command;
+use tiebeam_core::raft_proposal::{
     Body, Cancel, Header, Plan, Proposal, RequiredRights, RunOnce, Submission, Write,
 };
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, CommandRecord, RequestFacts, Stages};
 use tiebeam_proto::{Stage, time::Time};
 use tiebeam_replica::compaction::DurableRange;
-use tiebeam_replica::env::mem::MemDisk;
+use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::node::Halt;
+use tiebeam_replica::raft_node::HaltReason;
 use tiebeam_replica::{Entry, EntryKind};
 
 fn submission(state: &State, name: &str) -> Submission {
     let request =
         Arc::new(RequestFacts { request_id: Some("r1".into()), ..RequestFacts::default() });
-    Submission { name: name.into(), request, ..fixture::submission(state) }
+    Submission { name: name.into(), request, ..fixture::config_set_submission(state) }
 }
 
 /// A job that writes `value` to `app/x`, which is no register.
@@ -77,8 +77,8 @@ impl Step {
 
 /// Returns a ledger with one change, and the State after that change.
 fn seeded_ledger() -> (Ledger, State) {
-    let first = step(&state(), change(&state(), "config_set", 1));
-    let mut ledger = Ledger::new(state());
+    let first = step(&single_node_state(), change(&single_node_state(), "config_set", 1));
+    let mut ledger = Ledger::new(single_node_state());
     first.check(&mut ledger).unwrap();
     (ledger, first.after)
 }
@@ -88,7 +88,7 @@ fn violation_number(checked: CheckResult) -> u32 {
 }
 
 fn record(job: &str, outcome: Outcome) -> JobRecord {
-    let made = step(&state(), change(&state(), "config_set", 1));
+    let made = step(&single_node_state(), change(&single_node_state(), "config_set", 1));
     let ApplyResult::Job { record: Some(record), .. } = made.answer else { panic!("it ended") };
     JobRecord { job: job.into(), outcome: Some(outcome), ..(*record).clone() }
 }
@@ -101,7 +101,7 @@ fn invariant_1_an_acknowledged_change_that_is_gone_is_found() {
     assert_eq!(violation_number(acknowledged_entries_are_there(&ledger, 1)), 1);
     assert_eq!(violation_number(durable_entries_survive(7, 7)), 0);
     assert_eq!(violation_number(durable_entries_survive(7, 6)), 1);
-    let lost = Halt::LogLost { acknowledged: 9, last: 3 };
+    let lost = HaltReason::LogLost { acknowledged: 9, last: 3 };
     assert_eq!(
         (
             violation_number(no_log_is_lost(&lost, true)),
@@ -231,7 +231,7 @@ fn invariant_6_detects_failed_job_with_revision_and_unfounded_indeterminate() {
 
 #[test]
 fn invariant_7_a_job_that_does_not_end_is_found() {
-    let before = state();
+    let before = single_node_state();
     let submitted = step(&before, Body::Submit(Box::new(submission(&before, "config_set"))));
     assert_eq!(violation_number(jobs_end_in_time(std::iter::once(&before), 1)), 0);
     assert_eq!(violation_number(jobs_end_in_time(std::iter::once(&submitted.after), 1)), 7);
@@ -405,7 +405,7 @@ fn invariant_15_detects_a_response_with_another_users_job() {
 #[test]
 fn invariants_18_and_19_nodes_and_runs_that_differ_are_found() {
     let (mut ledger, state) = seeded_ledger();
-    let before = super::tests::state();
+    let before = super::tests::single_node_state();
     let again = step(&before, change(&before, "config_set", 1));
     assert_eq!(violation_number(again.check(&mut ledger)), 0, "another node applies it too");
     let mut other = step(&before, change(&before, "config_set", 1));
@@ -435,7 +435,7 @@ fn invariants_20_to_22_detect_history_gaps_double_replies_and_restored_logins() 
     assert_eq!(violation_number(history_is_complete(11, Some(5))), 20);
     let voters = [1, 2, 3].into();
     let held = |of_2: (u64, u64)| {
-        let mut ledger = Ledger::new(state());
+        let mut ledger = Ledger::new(single_node_state());
         let all = [(1, (1, 9)), (2, of_2), (3, (1, 8)), (4, (1, 9))];
         ledger.held = all.map(|(id, (from, to))| (id, DurableRange { from, to })).into();
         violation_number(what_is_dropped_is_in_histories(&ledger, 1, &voters, 9))
@@ -458,7 +458,7 @@ fn invariants_20_to_22_detect_history_gaps_double_replies_and_restored_logins() 
     let mut back = step(&state, change(&state, "config_rollback", 2));
     assert_eq!(violation_number(back.check(&mut ledger_without_requests())), 0);
     let root = path(&["users", "ghost"]);
-    let entry = tiebeam_core::genesis::user_entry(7, "exausers", &[]);
+    let entry = tiebeam_core::initial_state::user_config_entry(7, "exausers", &[]);
     back.after.config = back.after.config.set(&root, &entry, back.after.revision).unwrap();
     assert_eq!(violation_number(back.check(&mut ledger)), 22);
 }
@@ -488,13 +488,13 @@ fn invariants_23_and_24_detect_invalid_membership() {
 
 #[test]
 fn invariant_8_detects_an_open_command_on_a_non_member() {
-    let before = state();
+    let before = single_node_state();
     let mut call = submission(&before, "command_run");
     call.inputs = Some("sealed".into());
     let submitted = step(&before, Body::Submit(Box::new(call))).after;
-    let schedule = tiebeam_core::proposal::Schedule { job: 1, time: Time(1) };
+    let schedule = tiebeam_core::raft_proposal::Schedule { job: 1, time: Time(1) };
     let running = step(&submitted, Body::Schedule(schedule)).after;
-    let intent = tiebeam_core::proposal::Intent {
+    let intent = tiebeam_core::raft_proposal::Intent {
         terms: Default::default(),
         job: 1,
         key: "run".into(),

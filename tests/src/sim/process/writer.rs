@@ -2,7 +2,7 @@
 
 use super::{Batch, Halt, Process, WriterTask, chain_head};
 use crate::sim::injected_bugs::InjectedBug;
-use tiebeam_core::snapshot as state_bytes;
+use tiebeam_core::state_snapshot as state_bytes;
 use tiebeam_replica::compaction::SnapshotPosition;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
@@ -64,10 +64,10 @@ impl Process {
                 return Err(Halt::Exits(format!("the log failed: {error}")));
             }
         } else {
-            self.durable_index = self.log.last().index;
+            self.durable_index = self.log.last_position().index;
         }
         if group.must_sync {
-            self.promised = self.log.last().index;
+            self.promised = self.log.last_position().index;
         }
         Ok(())
     }

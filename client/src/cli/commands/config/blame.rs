@@ -1,9 +1,9 @@
 //! `tiebeam config blame`: shows the job and the user that set each value.
 
-use super::{params, run_job};
+use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
@@ -18,33 +18,38 @@ pub struct Blame {
 
 impl Blame {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let params = params([("path", json!(self.path.unwrap_or_default()))]);
+        let params = params_without_nulls([("path", json!(self.path.unwrap_or_default()))]);
         let result = run_job(session, "config_blame", params, &StartOptions::default())?;
-        session.print(&render(&result.result_output.unwrap_or_default(), &session.screen))?;
+        session.print(&render_blame_table(
+            &result.result_output.unwrap_or_default(),
+            &session.screen,
+        ))?;
         Ok(Exit::Ok)
     }
 }
 
 /// Renders a table from a list of `{path, revision, job, user, time}`, or from a map of such
 /// entries by path.
-pub fn render(blame: &Value, screen: &Screen) -> String {
+pub fn render_blame_table(blame: &Value, screen: &Screen) -> String {
     let rows: Vec<Vec<_>> = match blame {
         _ if screen.json => return screen.render_value(blame),
         Value::Array(list) => list
             .iter()
-            .map(|leaf| row(leaf["path"].as_str().unwrap_or_default(), leaf, screen))
+            .map(|leaf| blame_row(leaf["path"].as_str().unwrap_or_default(), leaf, screen))
             .collect(),
-        Value::Object(map) => map.iter().map(|(path, leaf)| row(path, leaf, screen)).collect(),
+        Value::Object(map) => {
+            map.iter().map(|(path, leaf)| blame_row(path, leaf, screen)).collect()
+        }
         other => return screen.render_value(other),
     };
-    let time = format!("time ({})", screen.time_zone());
+    let time = format!("time ({})", screen.time_zone_name());
     screen.render_table(&["path", "revision", "job", "user", &time], &rows)
 }
 
-fn row(path: &str, leaf: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn blame_row(path: &str, leaf: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let cell = |key: &str| match &leaf[key] {
         Value::Null => String::new(),
-        value => screen.inline(value),
+        value => screen.render_inline(value),
     };
     let time = screen.format_time(leaf["time"].as_str().unwrap_or_default());
     [path.to_owned(), cell("revision"), cell("job"), cell("user"), time]

@@ -1,9 +1,9 @@
 //! `tiebeam config delete`: deletes a path, after a preview.
 
-use super::confirm::PendingChange;
-use super::params;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::confirm_change::PendingChange;
+use super::params_without_nulls;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::json;
 
@@ -32,7 +32,7 @@ impl Delete {
             base_revision: None,
         };
         change.confirm_and_run(session, |expected| {
-            params([("path", json!(self.path)), ("expect_revision", expected)])
+            params_without_nulls([("path", json!(self.path)), ("expect_revision", expected)])
         })
     }
 }

@@ -1,9 +1,9 @@
 //! `tiebeam config diff`: shows the difference between two revisions.
 
-use super::{params, run_job, set};
+use super::{params_without_nulls, run_job, set};
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 
@@ -27,9 +27,9 @@ impl Diff {
             Some(from) => json!(from),
             None => previous_revision(session)?,
         };
-        let params = params([("from", from), ("to", json!(self.to))]);
+        let params = params_without_nulls([("from", from), ("to", json!(self.to))]);
         let result = run_job(session, "config_diff", params, &StartOptions::default())?;
-        session.print(&set::render(&result, &session.screen))?;
+        session.print(&set::render_change_diff(&result, &session.screen))?;
         Ok(Exit::Ok)
     }
 }
@@ -37,8 +37,12 @@ impl Diff {
 /// The revision before the newest one. It is read from the log, because revision numbers may have
 /// gaps.
 fn previous_revision(session: &mut Session) -> Result<Value, Failure> {
-    let log =
-        run_job(session, "config_log", params([("limit", json!(2))]), &StartOptions::default())?;
+    let log = run_job(
+        session,
+        "config_log",
+        params_without_nulls([("limit", json!(2))]),
+        &StartOptions::default(),
+    )?;
     let revision = log.result_output.map(|log| log[1]["revision"].clone()).unwrap_or_default();
     match revision {
         Value::Null => Err(Failure::usage("there is one revision: nothing has changed yet")),

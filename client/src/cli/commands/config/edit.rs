@@ -1,10 +1,10 @@
 //! `tiebeam config edit`: opens a subtree in an editor, then previews and applies the change.
 
-use super::confirm::{PendingChange, last_change};
-use super::{params, run_job};
+use super::confirm_change::{PendingChange, last_change_revision};
+use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -30,21 +30,21 @@ pub struct Edit {
 
 impl Edit {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let base_revision = Some(last_change(session, &self.path)?);
-        let query = params([("path", json!(self.path))]);
+        let base_revision = Some(last_change_revision(session, &self.path)?);
+        let query = params_without_nulls([("path", json!(self.path))]);
         let found = run_job(session, "config_get", query, &StartOptions::default())?;
         let before = jobfile::yaml(&found.result_output.unwrap_or(json!({})));
         let file = write_temp_file(&before)?;
         let after = run_editor(&file)?;
         if after == before {
-            remove(&file);
-            session.note("nothing to change");
+            remove_temp_file(&file);
+            session.print_note("nothing to change");
             return Ok(Exit::Ok);
         }
         let file_hint = format!("your text is kept in {}", file.display());
         let value: Value = yaml::from_str(&after)
-            .map_err(|error| Failure::usage_hint(error.to_string(), &file_hint))?;
-        session.warn(super::ambiguous_numbers(&after));
+            .map_err(|error| Failure::usage_with_hint(error.to_string(), &file_hint))?;
+        session.print_warnings(super::ambiguous_number_warnings(&after));
         let change = PendingChange {
             job: "config_set",
             path: &self.path,
@@ -54,14 +54,15 @@ impl Edit {
             base_revision,
         };
         let result = change.confirm_and_run(session, |expected| {
-            let mut params = params([("path", json!(self.path)), ("expect_revision", expected)]);
+            let mut params =
+                params_without_nulls([("path", json!(self.path)), ("expect_revision", expected)]);
             // Set `value` directly, because null is a valid value and `params` drops nulls.
             params["value"] = value.clone();
             params
         });
         match result {
-            Ok(Exit::Ok) => remove(&file),
-            _ => session.note(&file_hint),
+            Ok(Exit::Ok) => remove_temp_file(&file),
+            _ => session.print_note(&file_hint),
         }
         result
     }
@@ -101,7 +102,7 @@ fn run_editor(path: &Path) -> Result<String, Failure> {
     })
 }
 
-fn remove(path: &Path) {
+fn remove_temp_file(path: &Path) {
     // Ignore errors, because a leftover file in the temporary directory is harmless.
     let _ = std::fs::remove_file(path);
 }

@@ -1,9 +1,9 @@
 //! `tiebeam config get`: prints the tree or a subtree, now or at a revision.
 
-use super::{params, run_job};
+use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::json;
 
@@ -23,7 +23,8 @@ pub struct Get {
 
 impl Get {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let params = params([("path", json!(self.path)), ("revision", json!(self.revision))]);
+        let params =
+            params_without_nulls([("path", json!(self.path)), ("revision", json!(self.revision))]);
         let result = run_job(session, "config_get", params, &StartOptions::default())?;
         session.print_value(&result.result_output.unwrap_or_default())?;
         Ok(Exit::Ok)

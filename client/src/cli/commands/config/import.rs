@@ -1,10 +1,10 @@
 //! `tiebeam config import`: merges a file below `app`, after a preview.
 
-use super::confirm::PendingChange;
-use super::params;
-use crate::cli::args::file_values::{CachedFiles, FileSource};
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::confirm_change::PendingChange;
+use super::params_without_nulls;
+use crate::cli::args::file_placeholders::{CachedFiles, FileSource};
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -36,12 +36,13 @@ pub struct Import {
 impl Import {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let content = CachedFiles::default().read(&self.file.to_string_lossy())?;
-        let (path, value, left_out) = select_import(&self.file, &content, self.path.as_deref())?;
+        let (path, value, left_out) =
+            parse_import_file(&self.file, &content, self.path.as_deref())?;
         if let Ok(text) = yaml::decode(&content) {
-            session.warn(super::ambiguous_numbers(&text));
+            session.print_warnings(super::ambiguous_number_warnings(&text));
         }
         if !left_out.is_empty() {
-            session.note(&format!("not imported: {}", left_out.join(", ")));
+            session.print_note(&format!("not imported: {}", left_out.join(", ")));
         }
         // Send `nulls` only when needed, because an older master does not know this parameter.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
@@ -56,7 +57,12 @@ impl Import {
         change.confirm_and_run(session, |expected| {
             let (value, nulls) = (value.clone(), nulls.clone());
             let path = ("path", json!(path));
-            params([path, ("value", value), ("expect_revision", expected), ("nulls", nulls)])
+            params_without_nulls([
+                path,
+                ("value", value),
+                ("expect_revision", expected),
+                ("nulls", nulls),
+            ])
         })
     }
 }
@@ -71,7 +77,7 @@ fn contains_null(value: &Value) -> bool {
 }
 
 /// Returns the target path, the value to merge, and the sections of the file that are left out.
-fn select_import(
+fn parse_import_file(
     file: &Path,
     content: &[u8],
     path: Option<&str>,
@@ -80,7 +86,7 @@ fn select_import(
     let invalid = |error: YamlError| Failure::usage(format!("{name}: {error}"));
     let document = yaml::decode(content).and_then(|text| yaml::read(&text)).map_err(invalid)?;
     let document = document.ok_or_else(|| {
-        Failure::usage_hint(
+        Failure::usage_with_hint(
             format!("{name} is empty: there is nothing to import"),
             "`tiebeam config rollback` takes a change back",
         )
@@ -92,7 +98,7 @@ fn select_import(
         return Ok((path.to_owned(), Value::Object(content), Vec::new()));
     }
     let app = content.remove("app").filter(Value::is_object).ok_or_else(|| {
-        Failure::usage_hint(
+        Failure::usage_with_hint(
             format!("{name} has no section `app`"),
             "--path app/NAME merges the whole file there",
         )
@@ -107,14 +113,17 @@ mod tests {
     #[test]
     fn only_app_is_taken_from_a_published_file() {
         let text = "# revision: 18\napp: {web: {port: 80}}\nusers: {alice: {id: 1}}\n";
-        let (path, value, left) = select_import(Path::new("f"), text.as_bytes(), None).unwrap();
+        let (path, value, left) = parse_import_file(Path::new("f"), text.as_bytes(), None).unwrap();
         assert_eq!((path.as_str(), value), ("app", json!({"web": {"port": 80}})));
         assert_eq!(left, ["users"]);
         let (path, value, left) =
-            select_import(Path::new("f"), b"port: 80", Some("app/web")).unwrap();
+            parse_import_file(Path::new("f"), b"port: 80", Some("app/web")).unwrap();
         assert_eq!((path.as_str(), value, left.len()), ("app/web", json!({"port": 80}), 0));
         for nothing in ["users: {}", "", "# nothing\n", "- a", "app: ~"] {
-            assert!(select_import(Path::new("f"), nothing.as_bytes(), None).is_err(), "{nothing}");
+            assert!(
+                parse_import_file(Path::new("f"), nothing.as_bytes(), None).is_err(),
+                "{nothing}"
+            );
         }
     }
 
@@ -151,6 +160,10 @@ mod tests {
         ];
         let app = json!({"list": texts, "in": {"map": texts.map(|text| json!({text: text}))}});
         let text = tiebeam_proto::jobfile::yaml(&json!({"app": app}));
-        assert_eq!(select_import(Path::new("f"), text.as_bytes(), None).unwrap().1, app, "{text}");
+        assert_eq!(
+            parse_import_file(Path::new("f"), text.as_bytes(), None).unwrap().1,
+            app,
+            "{text}"
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! `tiebeam config log`: lists revisions with their authors.
 
-use super::{params, run_job};
+use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
@@ -26,35 +26,38 @@ impl Log {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let since = match &self.since {
             Some(text) if text.parse::<u64>().is_err() => {
-                Some(crate::cli::args::time::parse_time(text)?)
+                Some(crate::cli::args::time_parsing::parse_time(text)?)
             }
             since => since.clone(),
         };
-        let params = params([
+        let params = params_without_nulls([
             ("path", json!(self.path)),
             ("since", json!(since)),
             ("limit", json!(self.limit)),
         ]);
         let result = run_job(session, "config_log", params, &StartOptions::default())?;
-        session.print(&render(&result.result_output.unwrap_or_default(), &session.screen))?;
+        session.print(&render_revision_table(
+            &result.result_output.unwrap_or_default(),
+            &session.screen,
+        ))?;
         Ok(Exit::Ok)
     }
 }
 
 /// Renders a list of `{revision, time, user, job, reason, summary}` as a table.
-pub fn render(log: &Value, screen: &Screen) -> String {
+pub fn render_revision_table(log: &Value, screen: &Screen) -> String {
     let Some(list) = log.as_array().filter(|_| !screen.json) else {
         return screen.render_value(log);
     };
-    let rows: Vec<Vec<_>> = list.iter().map(|entry| row(entry, screen)).collect();
-    let time = format!("time ({})", screen.time_zone());
+    let rows: Vec<Vec<_>> = list.iter().map(|entry| revision_row(entry, screen)).collect();
+    let time = format!("time ({})", screen.time_zone_name());
     screen.render_table(&["revision", &time, "user", "job", "reason", "summary"], &rows)
 }
 
-fn row(entry: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn revision_row(entry: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let cell = |key: &str| match &entry[key] {
         Value::Null => String::new(),
-        value => screen.inline(value),
+        value => screen.render_inline(value),
     };
     let time = screen.format_time(entry["time"].as_str().unwrap_or_default());
     [cell("revision"), time, cell("user"), cell("job"), cell("reason"), cell("summary")]

@@ -1,7 +1,7 @@
 //! `tiebeam config`: reads and changes the configuration. Each subcommand has its own file.
 
 pub mod blame;
-mod confirm;
+mod confirm_change;
 pub mod delete;
 pub mod diff;
 pub mod edit;
@@ -12,10 +12,10 @@ pub mod rollback;
 pub mod set;
 pub mod undo;
 
-use super::execute::Execute;
-use super::job_result;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::result_printer;
+use super::subcommand_trait::Execute;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::Screen;
 use crate::cli::output::screen::print_stderr;
 use crate::cli::session::Session;
@@ -73,13 +73,13 @@ fn run_job(
     options: &StartOptions,
 ) -> Result<ResultObject, Failure> {
     let result = session.client()?.run(job, params, options)?;
-    print_stderr(&job_result::render_notes(&result, &Screen::for_stderr(false)));
+    print_stderr(&result_printer::render_warnings_and_error(&result, &Screen::for_stderr(false)));
     Ok(result)
 }
 
 /// Repeats the dry run just before a change is applied, and fails if the diff differs from the one
 /// shown. A concurrent change between this check and the real call is not detected.
-fn recheck_plan(
+fn recheck_dry_run_diff(
     session: &mut Session,
     job: &str,
     params: Value,
@@ -118,21 +118,21 @@ fn without_new_secrets(diff: &Value) -> Value {
 }
 
 /// Builds a JSON object from the members that are not null.
-fn params<const N: usize>(members: [(&str, Value); N]) -> Value {
+fn params_without_nulls<const N: usize>(members: [(&str, Value); N]) -> Value {
     let given = members.into_iter().filter(|(_, value)| !value.is_null());
     Value::Object(given.map(|(key, value)| (key.to_owned(), value)).collect::<Map<_, _>>())
 }
 
 /// Prints the new revision on standard error.
-fn note_revision(session: &Session, result: &ResultObject) {
+fn print_new_revision(session: &Session, result: &ResultObject) {
     match result.result_revision {
-        Some(revision) => session.note(&format!("revision {revision}")),
-        None => session.note("nothing to change"),
+        Some(revision) => session.print_note(&format!("revision {revision}")),
+        None => session.print_note("nothing to change"),
     }
 }
 
 /// Warnings for the words of a YAML document that were probably meant as numbers.
-fn ambiguous_numbers(text: &str) -> Vec<String> {
+fn ambiguous_number_warnings(text: &str) -> Vec<String> {
     let document = tiebeam_proto::yaml::read(text).ok().flatten();
     document.map(|node| node.ambiguous_numbers(text, &[] as &[&str])).unwrap_or_default()
 }

@@ -1,9 +1,9 @@
 //! `tiebeam config rollback`: restores an old revision as a new one.
 
-use super::confirm::confirm_and_apply;
-use super::params;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::confirm_change::confirm_and_apply;
+use super::params_without_nulls;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::json;
 
@@ -32,7 +32,8 @@ pub struct Rollback {
 
 impl Rollback {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let params = params([("revision", json!(self.revision)), ("path", json!(self.path))]);
+        let params =
+            params_without_nulls([("revision", json!(self.revision)), ("path", json!(self.path))]);
         let question = (!self.yes).then_some("Roll back?");
         confirm_and_apply(session, "config_rollback", params, question, self.reason)
     }

@@ -1,12 +1,12 @@
 //! `tiebeam config set`: sets one value below `app`.
 
-use super::{note_revision, params, run_job};
+use super::{params_without_nulls, print_new_revision, run_job};
 use crate::StartOptions;
-use crate::cli::args::file_values::{self, CachedFiles};
-use crate::cli::args::params;
-use crate::cli::output::diff;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use crate::cli::args::file_placeholders::{self, CachedFiles};
+use crate::cli::args::job_params;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::config_diff;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
@@ -40,35 +40,37 @@ pub struct Set {
 
 impl Set {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let given = params::parse_value("VALUE", &self.value)?;
-        session.warn(given.ambiguous_numbers(&[]));
-        let mut parameters = params::Parameters::from([("value".to_owned(), given)]);
-        file_values::expand_files(&mut parameters, &mut CachedFiles::default())?;
+        let given = job_params::parse_value("VALUE", &self.value)?;
+        session.print_warnings(given.ambiguous_number_warnings(&[]));
+        let mut parameters = job_params::Parameters::from([("value".to_owned(), given)]);
+        file_placeholders::expand_file_placeholders(&mut parameters, &mut CachedFiles::default())?;
         let value = parameters.remove("value").map(|given| given.into_value("VALUE"));
-        let mut params =
-            params([("path", json!(self.path)), ("expect_revision", json!(self.expect_revision))]);
+        let mut params = params_without_nulls([
+            ("path", json!(self.path)),
+            ("expect_revision", json!(self.expect_revision)),
+        ]);
         // Set `value` directly, because null is a valid value and `params` drops nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
         let options =
             StartOptions { reason: self.reason, dry_run: self.dry_run, ..StartOptions::default() };
         let result = run_job(session, "config_set", params, &options)?;
-        session.print_result(&render(&result, &session.screen))?;
+        session.print_result(&render_change_diff(&result, &session.screen))?;
         if !self.dry_run {
-            note_revision(session, &result);
+            print_new_revision(session, &result);
         }
         Ok(Exit::Ok)
     }
 }
 
 /// The diff of a change, or of its dry run.
-pub fn render(result: &ResultObject, screen: &Screen) -> String {
+pub fn render_change_diff(result: &ResultObject, screen: &Screen) -> String {
     let planned = result.result_plan.as_ref().map(|plan| &plan["diff"]);
     let diff = result.result_output.as_ref().or(planned).unwrap_or(&Value::Null);
     match diff {
         Value::Null if !screen.json => String::new(),
         // Some jobs return the diff as one field of their output.
         diff if screen.json => screen.render_value(diff),
-        diff if diff["diff"].is_array() => diff::render(&diff["diff"], screen),
-        diff => diff::render(diff, screen),
+        diff if diff["diff"].is_array() => config_diff::render_config_diff(&diff["diff"], screen),
+        diff => config_diff::render_config_diff(diff, screen),
     }
 }

@@ -1,9 +1,9 @@
 //! `tiebeam config undo`: reverts the change of one revision.
 
-use super::confirm::confirm_and_apply;
-use super::params;
-use crate::cli::output::exit::Exit;
-use crate::cli::output::failure::Failure;
+use super::confirm_change::confirm_and_apply;
+use super::params_without_nulls;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::exit_status::Exit;
 use crate::cli::session::Session;
 use serde_json::json;
 
@@ -30,15 +30,15 @@ impl Undo {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let revision = match self.change.parse::<u64>() {
             Ok(revision) => revision,
-            Err(_) => revision_of(session, &self.change)?,
+            Err(_) => fetch_job_revision(session, &self.change)?,
         };
         let question = (!self.yes).then_some("Take it back?");
-        let params = params([("revision", json!(revision))]);
+        let params = params_without_nulls([("revision", json!(revision))]);
         confirm_and_apply(session, "config_undo", params, question, self.reason)
     }
 }
 
-fn revision_of(session: &mut Session, job: &str) -> Result<u64, Failure> {
+fn fetch_job_revision(session: &mut Session, job: &str) -> Result<u64, Failure> {
     let revision = session.client()?.result(job)?.result_revision;
     revision.ok_or_else(|| Failure::usage(format!("job {job} did not change the configuration")))
 }

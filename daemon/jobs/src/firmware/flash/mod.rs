@@ -1,26 +1,26 @@
 //! Flashes one image on one target, as short requests with polls between them.
 //!
-//! The steps are `preflight`, `write` (the BMC writes the image), `restart` (if needed) and
-//! `confirm` (check the version). `operation` holds the state that they share.
+//! The steps are `preflight`, `write_image` (the BMC writes the image), `restart` (if needed) and
+//! `confirm_version` (check the version). `operation` holds the state that they share.
 
-mod confirm;
+mod confirm_version;
 mod operation;
 mod preflight;
 mod restart;
-mod write;
+mod write_image;
 
-pub use operation::parse_response;
-pub use preflight::first_poll;
+pub use operation::parse_update_response;
+pub use preflight::poll_full_inventory;
 
-use super::options::{self, ACT_PARAMS};
-use super::references;
-use crate::devices::act::device_handle::{Delivery, DeviceHandle, GAVE_UP_KEY, RESTORE_POLICY};
-use crate::firmware::row_result::RowResult;
+use super::lookups;
+use super::update_options::{self, ACT_PARAMS};
+use crate::devices::action::device_handle::{Delivery, DeviceHandle, GAVE_UP_KEY, RESTORE_POLICY};
+use crate::firmware::target_result::RowResult;
 use crate::{JobError, Run};
 use operation::FlashOperation;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_devices::act::{DeviceRequest, UpdateRequest};
+use tiebeam_devices::action_request::{DeviceRequest, UpdateRequest};
 use tiebeam_devices::firmware::image::Restart;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -44,23 +44,25 @@ struct WriteAttempts {
 }
 
 /// The function of `firmware_flash`.
-pub async fn run(run: Run) -> Result<Value, JobError> {
-    let (mut registry, device) = options::resolve_device(&run.state(), run.params())?;
-    let image = references::find_image(&run.state(), run.params())?;
-    if image.restart() == Restart::Outlet {
+pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
+    let (mut registry, device) = update_options::resolve_device(&run.state(), run.params())?;
+    let image = lookups::find_image(&run.state(), run.params())?;
+    if image.required_restart() == Restart::Outlet {
         registry = DeviceRegistry::from_config(&run.state().config).retain_pdu_neighbors(&device);
     }
     let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
     let mut output = FlashOutput { to: image.version.clone(), ..FlashOutput::default() };
     let ended = async {
-        let ends_s = machine.memoize_time("began").await? + options::limit_s(run.params());
-        let before = machine.memoize("before", preflight::preflight(&machine, &image)).await?;
+        let ends_s =
+            machine.memoize_time("began").await? + update_options::flash_limit_s(run.params());
+        let before =
+            machine.memoize("before", preflight::run_preflight_checks(&machine, &image)).await?;
         output.from = Some(before.item.version.clone());
         if image.matches_version(&before.item.version) && !run.bool_param("same", false) {
             return Ok(RowResult::Already);
         }
         let mut operation = FlashOperation::new(&machine, &image, before, ends_s);
-        let ended = match Box::pin(run_steps(&mut operation)).await {
+        let ended = match Box::pin(write_restart_and_confirm(&mut operation)).await {
             Ok(version) => Ok(version),
             Err(error) => Err(abort_flash(&operation, error).await?),
         };
@@ -72,26 +74,27 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         Ok(result) => return Ok(json!(FlashOutput { result, ..output })),
         Err(error) => error,
     };
-    let (outcome, result) = match (error.outcome(), machine.current_job()?.has_acted()) {
-        (Outcome::Indeterminate, true) => (Outcome::Indeterminate, RowResult::Unknown),
-        (_, true) => (Outcome::Failed, RowResult::Failed),
-        (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => (stop, RowResult::NotRun),
-        (Outcome::Conflict, _) => (Outcome::Conflict, RowResult::Declined),
-        _ => (Outcome::Declined, RowResult::Declined),
-    };
+    let (outcome, result) =
+        match (error.outcome(), machine.current_job()?.has_device_request_intent()) {
+            (Outcome::Indeterminate, true) => (Outcome::Indeterminate, RowResult::Unknown),
+            (_, true) => (Outcome::Failed, RowResult::Failed),
+            (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => (stop, RowResult::NotRun),
+            (Outcome::Conflict, _) => (Outcome::Conflict, RowResult::Declined),
+            _ => (Outcome::Declined, RowResult::Declined),
+        };
     let output = json!(FlashOutput { result, ..output });
     Err(JobError::Partly { outcome, text: error.to_string(), output })
 }
 
-async fn run_steps(operation: &mut FlashOperation<'_>) -> Result<String, JobError> {
-    Box::pin(write::write_image(operation)).await?;
-    Box::pin(restart::restart(operation)).await?;
-    let version = match Box::pin(confirm::confirm_version(operation)).await {
+async fn write_restart_and_confirm(operation: &mut FlashOperation<'_>) -> Result<String, JobError> {
+    Box::pin(write_image::write_image(operation)).await?;
+    Box::pin(restart::restart_if_needed(operation)).await?;
+    let version = match Box::pin(confirm_version::confirm_version(operation)).await {
         Err(error) if error.outcome() != Outcome::Failed => return Err(error),
         definite => definite,
     };
     operation.may_write = false;
-    Box::pin(confirm::wait_for_vcenter(operation)).await?;
+    Box::pin(confirm_version::wait_for_vcenter_reconnect(operation)).await?;
     if let Err(error) = Box::pin(restart::restore_power_state(operation)).await {
         operation.machine.run.warn(error.to_string());
     }
@@ -120,8 +123,9 @@ async fn abort_flash(
         operation.task.clone().filter(|_| operation.is_staged || is_stopped && !operation.was_down)
     {
         let step = DeviceRequest::Update(UpdateRequest::Withdraw { task });
-        let answer =
-            machine.send("withdraw", (step, RESTORE_POLICY), machine.sending_member()).await?;
+        let answer = machine
+            .send_at_most_once("withdraw", (step, RESTORE_POLICY), machine.choose_sender_node())
+            .await?;
         if answer.sent == Delivery::Complete {
             let text = format!("{why}; the task that waited in the BMC is deleted");
             return Ok(if (operation.may_be_off || operation.may_go_down) && !is_definite {
@@ -132,7 +136,7 @@ async fn abort_flash(
         }
         // The probe sends the deletion only for a waiting task, so an HTTP status means that the
         // image is staged.
-        let receipt = operation::parse_response(&answer);
+        let receipt = operation::parse_update_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }
     Ok(JobError::Indeterminate(match is_staged {

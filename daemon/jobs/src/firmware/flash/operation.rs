@@ -1,23 +1,23 @@
 //! The state that the steps of one update share: progress, deadline and polling.
 
 use super::super::inventory::{self, FirmwareStatus};
-use super::super::options::limit_s;
 use super::super::poll_timer::PollTimer;
+use super::super::update_options::flash_limit_s;
 use super::preflight::Preflight;
 use crate::JobError;
-use crate::devices::act::device_handle::{DeviceHandle, RequestResult};
-use crate::devices::act::{preconditions, quorum_guard};
-use crate::world::{ChildJob, ChildOptions};
+use crate::devices::action::device_handle::{DeviceHandle, DeviceRequestResult};
+use crate::devices::action::{preconditions, quorum_guard};
+use crate::world_traits::{ChildJob, ChildOptions};
 use serde_json::json;
-use tiebeam_devices::act::UpdateResponse;
-use tiebeam_devices::check::Check;
+use tiebeam_devices::action_request::UpdateResponse;
+use tiebeam_devices::check_kind::Check;
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::image::{Component, Image};
-use tiebeam_devices::firmware::inventory::PollDepth;
-use tiebeam_devices::firmware::write_outcome::{
+use tiebeam_devices::firmware::bmc_inventory::PollDepth;
+use tiebeam_devices::firmware::flash_outcome::{
     RunningVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
 };
+use tiebeam_devices::firmware::image::{Component, Image};
 use tiebeam_devices::probe_protocol::SurveyKind;
 
 /// The key under which the job records the BMC's new pin.
@@ -52,7 +52,7 @@ pub struct FlashOperation<'a> {
 }
 
 /// Parses the BMC's response to an update request.
-pub fn parse_response(answer: &RequestResult) -> UpdateResponse {
+pub fn parse_update_response(answer: &DeviceRequestResult) -> UpdateResponse {
     serde_json::from_str(&answer.output).unwrap_or_else(|_| UpdateResponse {
         said: answer.message.clone(),
         ..UpdateResponse::default()
@@ -87,12 +87,12 @@ impl<'a> FlashOperation<'a> {
     }
 
     /// Starts a new poll timer.
-    pub fn start_timer(&self) -> PollTimer<'a> {
+    pub fn start_poll_timer(&self) -> PollTimer<'a> {
         PollTimer::new(self.machine)
     }
 
     /// Reports `state` as progress and sleeps until the next poll. Fails if `limit_s` has expired.
-    pub async fn pause(
+    pub async fn sleep_until_next_poll(
         &self,
         wait: PollTimer<'_>,
         percent: u8,
@@ -105,10 +105,12 @@ impl<'a> FlashOperation<'a> {
         // entry is lost.
         let run = self.machine.run;
         let now_s = self.machine.now_s();
-        if now_s > run.world().latest_state().clock_us / 1_000_000 + limit_s(run.params()) / 16 {
+        if now_s
+            > run.world().latest_state().clock_us / 1_000_000 + flash_limit_s(run.params()) / 16
+        {
             self.machine.memoize_time(&format!("alive-{now_s}")).await?;
         }
-        wait.pause(
+        wait.report_and_sleep(
             percent,
             &format!("{} {}: {state}", self.machine.name(), self.before.item.target),
         )
@@ -131,15 +133,15 @@ impl<'a> FlashOperation<'a> {
         if takes_down {
             quorum_guard::prepare_node_outage(self.machine).await?;
         }
-        let sender = self.machine.sending_member().await?;
+        let sender = self.machine.choose_sender_node().await?;
         self.machine.ensure_not_stopped()?;
-        preconditions::check_hold(self.machine)?;
+        preconditions::check_device_not_held(self.machine)?;
         Ok(sender)
     }
 
     /// The BMC's new pin, if the job has accepted one.
-    pub fn new_pin(&self) -> Option<String> {
-        Some(self.machine.run.world().recorded(REPIN_KEY)?.as_str()?.to_owned())
+    pub fn accepted_bmc_pin(&self) -> Option<String> {
+        Some(self.machine.run.world().recorded_value(REPIN_KEY)?.as_str()?.to_owned())
     }
 
     fn bmc_may_restart(&self) -> bool {
@@ -147,7 +149,7 @@ impl<'a> FlashOperation<'a> {
     }
 
     /// Whether the image is to be applied at once.
-    pub fn is_immediate(&self) -> bool {
+    pub fn applies_immediately(&self) -> bool {
         self.machine.run.str_param("when") == Some("now")
     }
 
@@ -161,55 +163,61 @@ impl<'a> FlashOperation<'a> {
     }
 
     /// Polls the BMC, and retries until it responds.
-    pub async fn poll(&self) -> Result<FirmwareStatus, JobError> {
+    pub async fn poll_bmc(&self) -> Result<FirmwareStatus, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
-        let wait = self.start_timer();
+        let wait = self.start_poll_timer();
         let mut denied = None;
         loop {
-            let pinned = self.device_with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
+            let pinned =
+                self.device_with_pin(self.accepted_bmc_pin().or(device.target.pins.bmc.clone()));
             let machine = DeviceHandle::new(run, registry, call, &pinned);
-            let mut failure =
-                match inventory::poll_machine(&machine, PollDepth::Watch(self.task.clone())).await?
-                {
-                    Ok(polled) => {
-                        self.store_pin().await?;
-                        return Ok(polled);
-                    }
-                    Err(failure) => failure,
-                };
-            if failure.fault == CheckFailureKind::Changed && self.may_repin() {
-                let Some(next) = self.repin().await? else { continue };
+            let mut failure = match inventory::poll_firmware_status(
+                &machine,
+                PollDepth::Watch(self.task.clone()),
+            )
+            .await?
+            {
+                Ok(polled) => {
+                    self.store_bmc_pin().await?;
+                    return Ok(polled);
+                }
+                Err(failure) => failure,
+            };
+            if failure.fault == CheckFailureKind::Changed && self.may_accept_new_key() {
+                let Some(next) = self.accept_new_bmc_key().await? else { continue };
                 failure = next;
             }
             // A BMC that is booting rejects correct passwords for some minutes.
-            let is_starting = failure.is_denial()
+            let is_starting = failure.is_login_denied()
                 && self.bmc_may_restart()
-                && !denied.get_or_insert(self.start_timer()).polls_elapsed(STALE_VERSION_POLLS);
-            if inventory::is_permanent(&failure) && !is_starting
-                || wait.polls_elapsed(UNRESPONSIVE_POLLS)
+                && !denied
+                    .get_or_insert(self.start_poll_timer())
+                    .has_lasted_polls(STALE_VERSION_POLLS);
+            if inventory::is_permanent_failure(&failure) && !is_starting
+                || wait.has_lasted_polls(UNRESPONSIVE_POLLS)
             {
                 return Err(JobError::Indeterminate(format!("nothing can be read: {failure}")));
             }
-            self.pause(wait, 70, &format!("its BMC is away ({failure})")).await?;
+            self.sleep_until_next_poll(wait, 70, &format!("its BMC is away ({failure})")).await?;
         }
     }
 
-    fn may_repin(&self) -> bool {
+    fn may_accept_new_key(&self) -> bool {
         let entry = &self.machine.device.entry;
         entry.repin.is_some()
             && entry.is.uuid.as_ref().or(entry.is.serial.as_ref()).is_some()
             && self.bmc_may_restart()
-            && self.new_pin().is_none()
+            && self.accepted_bmc_pin().is_none()
     }
 
     /// Accepts the BMC's new key if it still identifies the same machine. Otherwise returns the
     /// failure.
-    async fn repin(&self) -> Result<Option<CheckFailure>, JobError> {
+    async fn accept_new_bmc_key(&self) -> Result<Option<CheckFailure>, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
         let mut unpinned = self.device_with_pin(None);
         unpinned.target.ssh = None;
         let found = DeviceHandle::new(run, registry, call, &unpinned)
-            .poll(SurveyKind::Trust, &[Check::Bmc])
+            .probe_once(SurveyKind::Trust, &[Check::Bmc])
             .await?;
         let identity = &device.entry.is;
         let is_same = found
@@ -217,7 +225,7 @@ impl<'a> FlashOperation<'a> {
             .iter()
             .any(|one| (&one.is.uuid, &one.is.serial) == (&identity.uuid, &identity.serial));
         let mismatch = (!is_same).then(|| {
-            CheckFailureKind::Changed.with_reason("another machine answers; see device_trust")
+            CheckFailureKind::Changed.into_failure("another machine answers; see device_trust")
         });
         match found.failures().next().cloned().or(mismatch) {
             None => {
@@ -230,11 +238,11 @@ impl<'a> FlashOperation<'a> {
 
     /// Stores the new pin in the registry. A child job does this, because this job's changes are
     /// discarded if it fails.
-    async fn store_pin(&self) -> Result<(), JobError> {
-        let Some(pin) = self.new_pin() else { return Ok(()) };
+    async fn store_bmc_pin(&self) -> Result<(), JobError> {
+        let Some(pin) = self.accepted_bmc_pin() else { return Ok(()) };
         let paid = self.machine.current_job()?.record.permit();
         let params = json!({"device": self.machine.name(), "pin": pin});
-        let child = ChildJob::config_write(
+        let child = ChildJob::for_config_write(
             "device_repin",
             params,
             &ChildOptions { charged_permit: paid, ..ChildOptions::default() },

@@ -2,17 +2,17 @@
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::poll_timer::PollTimer;
-use super::super::{options, preconditions};
+use super::super::{preconditions, update_options};
 use crate::JobError;
-use crate::devices::act::device_handle::DeviceHandle;
-use crate::devices::act::preconditions::{self as acts, decline_if};
-use crate::devices::act::quorum_guard;
+use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::action::preconditions::{self as acts, decline_if};
+use crate::devices::action::quorum_guard;
 use serde::{Deserialize, Serialize};
 use tiebeam_devices::escalation_step::LadderStep;
-use tiebeam_devices::firmware::image::{Image, Restart, images};
-use tiebeam_devices::firmware::inventory::{FirmwareItem, PollDepth};
-use tiebeam_devices::firmware::selection::{ImageSelector, SelectionOptions};
-use tiebeam_devices::firmware::write_outcome::STALE_VERSION_POLLS;
+use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, PollDepth};
+use tiebeam_devices::firmware::flash_outcome::STALE_VERSION_POLLS;
+use tiebeam_devices::firmware::image::{Image, Restart, images_from_config};
+use tiebeam_devices::firmware::image_selection::{ImageSelector, SelectionOptions};
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_devices::probe_protocol::SurveyKind;
 
@@ -27,34 +27,38 @@ pub struct Preflight {
 }
 
 /// Reads the full inventory. An unresponsive BMC is retried for a limited time.
-pub async fn first_poll(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, JobError> {
+pub async fn poll_full_inventory(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, JobError> {
     let mut failure_timer = None;
     loop {
-        let failure = match inventory::poll_machine(machine, PollDepth::Full).await? {
+        let failure = match inventory::poll_firmware_status(machine, PollDepth::Full).await? {
             Ok(polled) => return Ok(polled),
             Err(failure) => failure,
         };
         // The timeout starts at the first failed poll, so that one slow poll does not use it up.
         let wait = *failure_timer.get_or_insert_with(|| PollTimer::new(machine));
-        if inventory::is_permanent(&failure) || wait.polls_elapsed(STALE_VERSION_POLLS) {
+        if inventory::is_permanent_failure(&failure) || wait.has_lasted_polls(STALE_VERSION_POLLS) {
             return Err(JobError::Declined(failure.to_string()));
         }
-        wait.pause(0, &format!("{}: {failure}", machine.name())).await?;
+        wait.report_and_sleep(0, &format!("{}: {failure}", machine.name())).await?;
     }
 }
 
 /// Polls the machine. Declines unless the image is already running or may be written.
-pub async fn preflight(machine: &DeviceHandle<'_>, image: &Image) -> Result<Preflight, JobError> {
+pub async fn run_preflight_checks(
+    machine: &DeviceHandle<'_>,
+    image: &Image,
+) -> Result<Preflight, JobError> {
     let run = machine.run;
     let unheld =
         || "the device is not on hold; run device_hold first, or use firmware_update".to_owned();
-    decline_if(machine.device.entry.held.is_none().then(unheld)).and(acts::check_hold(machine))?;
-    let seen = first_poll(machine).await?;
-    let item = find_target(&seen, run.str_param("target").unwrap_or_default())
+    decline_if(machine.device.entry.held.is_none().then(unheld))
+        .and(acts::check_device_not_held(machine))?;
+    let seen = poll_full_inventory(machine).await?;
+    let item = find_firmware_target(&seen, run.str_param("target").unwrap_or_default())
         .map_err(JobError::Declined)?
         .clone();
-    let before = Preflight { seen, item, sight: machine.status().await? };
-    let request = options::selection_options(run.params());
+    let before = Preflight { seen, item, sight: machine.probe_status().await? };
+    let request = update_options::image_selection_options(run.params());
     let running = &before.item.version;
     if image.matches_version(running) && !request.same {
         return Ok(before);
@@ -62,28 +66,37 @@ pub async fn preflight(machine: &DeviceHandle<'_>, image: &Image) -> Result<Pref
     if let Some(from) = run.str_param("from").filter(|from| from != running) {
         return Err(JobError::Conflict(format!("it runs {running}, not {from}; plan again")));
     }
-    let images = images(&run.state().config);
+    let images = images_from_config(&run.state().config);
     let choice = ImageSelector { images: &images, system: &before.seen.system, item: &before.item };
     let request = SelectionOptions { to: run.str_param("image").map(str::to_owned), ..request };
     decline_if(
-        preconditions::bmc_blocker(&before.seen, run.params())
+        preconditions::bmc_refusal_reason(&before.seen, run.params())
             .or(choice.select_image(&request).err())
-            .or(choice.refusal_reason(image, &request)),
+            .or(choice.flash_refusal_reason(image, &request)),
     )?;
     if image.restarts_host() {
-        check_restart(machine, image, &before).await?;
+        check_restart_allowed(machine, image, &before).await?;
     }
-    preconditions::check_required(machine).await?;
+    preconditions::check_requirements_met(machine).await?;
     Ok(before)
 }
 
-fn find_target<'a>(polled: &'a FirmwareStatus, target: &str) -> Result<&'a FirmwareItem, String> {
+fn find_firmware_target<'a>(
+    polled: &'a FirmwareStatus,
+    target: &str,
+) -> Result<&'a FirmwareItem, String> {
     let named = Vec::from_iter(
-        polled.firmware.items.iter().filter(|item| item.is_named_by(&[target.to_owned()])),
+        polled
+            .firmware
+            .items
+            .iter()
+            .filter(|item| item.matches_name_patterns(&[target.to_owned()])),
     );
-    match (polled.firmware.item(target), &named[..]) {
+    match (polled.firmware.find_item_by_target(target), &named[..]) {
         (Some(item), _) | (None, &[item]) => Ok(item),
-        (None, []) => Err(polled.firmware.obstacle.clone().unwrap_or(polled.no_such_target())),
+        (None, []) => {
+            Err(polled.firmware.obstacle.clone().unwrap_or(polled.unknown_target_message()))
+        }
         (None, [first, ..]) => {
             Err(format!("several targets have that name; give one, such as {}", first.target))
         }
@@ -91,22 +104,27 @@ fn find_target<'a>(polled: &'a FirmwareStatus, target: &str) -> Result<&'a Firmw
 }
 
 /// An image must not be written if its restart is certain to be declined.
-async fn check_restart(
+async fn check_restart_allowed(
     machine: &DeviceHandle<'_>,
     image: &Image,
     before: &Preflight,
 ) -> Result<(), JobError> {
-    if image.restart() == Restart::Outlet {
+    if image.required_restart() == Restart::Outlet {
         decline_if(
-            LadderStep::Outlet.to_request(machine.registry, machine.device, &before.sight).err(),
+            LadderStep::Outlet
+                .to_device_request(machine.registry, machine.device, &before.sight)
+                .err(),
         )?;
     } else if before.seen.system.system.is_none() {
         return decline_if(Some(
             "it has no system to restart; set the image's `restart`".to_owned(),
         ));
     }
-    quorum_guard::check_node_declared(machine, &machine.poll(SurveyKind::Machine, &[]).await?)?;
-    machine.wait_briefly_until(|| quorum_guard::check_majority(machine, &[]).is_ok()).await;
-    quorum_guard::check_majority(machine, &[])?;
+    quorum_guard::check_cluster_node_declared(
+        machine,
+        &machine.probe_once(SurveyKind::Machine, &[]).await?,
+    )?;
+    machine.wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok()).await;
+    quorum_guard::check_quorum_survives(machine, &[])?;
     decline_if(acts::in_use_reason(machine).await?.map(|why| format!("{why}; see `busy`")))
 }

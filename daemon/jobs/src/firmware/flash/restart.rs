@@ -3,17 +3,19 @@
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::preconditions;
-use super::operation::{FlashOperation, parse_response};
-use super::write;
+use super::operation::{FlashOperation, parse_update_response};
+use super::write_image;
 use crate::JobError;
-use crate::devices::act::device_handle::{DEVICE_POLICY, Delivery, DeviceHandle, RequestResult};
-use crate::devices::act::{preconditions as acts, quorum_guard};
-use tiebeam_devices::act::{DeviceRequest, PowerRequest, UpdateRequest};
+use crate::devices::action::device_handle::{
+    DEVICE_POLICY, Delivery, DeviceHandle, DeviceRequestResult,
+};
+use crate::devices::action::{preconditions as acts, quorum_guard};
+use tiebeam_devices::action_request::{DeviceRequest, PowerRequest, UpdateRequest};
 use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::firmware::bmc_inventory::PollDepth;
+use tiebeam_devices::firmware::bmc_task::{BmcTask, TaskPhase};
+use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, RunningVersion};
 use tiebeam_devices::firmware::image::Restart;
-use tiebeam_devices::firmware::inventory::PollDepth;
-use tiebeam_devices::firmware::update_task::{BmcTask, TaskPhase};
-use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, RunningVersion};
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_proto::Outcome;
 
@@ -23,7 +25,7 @@ const TASK_FAILED: &str = "the BMC has given the image up";
 const TRIES: u32 = 3;
 
 /// Requests a restart if one is needed, and waits until the machine has gone down.
-pub async fn restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
+pub async fn restart_if_needed(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     match Box::pin(perform_restart(operation)).await {
         // A staged image is withdrawn. Any other image stays on the BMC, and the error says so.
         Err(error) if error.outcome() == Outcome::Declined && !operation.was_down => {
@@ -38,7 +40,7 @@ pub async fn restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError>
 
 async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
-    let kind = operation.image.restart();
+    let kind = operation.image.required_restart();
     if kind == Restart::None && operation.is_staged {
         return Err(JobError::failed(
             "the BMC asks for a restart, and the image says `restart: none`",
@@ -48,12 +50,12 @@ async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
         return Ok(());
     }
     if kind == Restart::Host
-        && operation.is_immediate()
+        && operation.applies_immediately()
         && operation.before.seen.firmware.restarts_host_itself
     {
         return await_auto_restart(operation).await;
     }
-    let needed = machine.memoize("restart", prepare_restart(operation)).await;
+    let needed = machine.memoize("restart", wait_until_restart_ready(operation)).await;
     if matches!(&needed, Err(JobError::Failed(why)) if why.starts_with(TASK_FAILED)) {
         operation.is_staged = false;
     }
@@ -65,18 +67,19 @@ async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
         let answer =
             send_with_retry(operation, "restart", DeviceRequest::Update(UpdateRequest::RestartBmc))
                 .await?;
-        if answer.sent == Delivery::NotSent || parse_response(&answer).is_accepted() == Some(false)
+        if answer.sent == Delivery::NotSent
+            || parse_update_response(&answer).is_accepted() == Some(false)
         {
-            return Err(restart_refused(
+            return Err(restart_refused_error(
                 "the BMC's restart is refused",
-                &parse_response(&answer).said,
+                &parse_update_response(&answer).said,
             ));
         }
         operation.is_staged = false;
         return Ok(());
     }
-    let is_off =
-        status.has_power("off") && kind != Restart::Outlet || shut_down(operation, &status).await?;
+    let is_off = status.has_power_state("off") && kind != Restart::Outlet
+        || shut_down_or_reboot(operation, &status).await?;
     (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, status.boot);
     operation.may_go_down = false;
     if is_off {
@@ -91,19 +94,19 @@ async fn await_auto_restart(operation: &mut FlashOperation<'_>) -> Result<(), Jo
     let machine = operation.machine;
     operation.may_go_down = true;
     let has_begun = async {
-        let wait = operation.start_timer();
+        let wait = operation.start_poll_timer();
         while operation
-            .poll()
+            .poll_bmc()
             .await?
             .firmware
             .tasks
             .iter()
             .any(|task| task.phase == TaskPhase::Staged)
         {
-            if wait.has_lasted_s(machine.device.entry.up_s()) {
+            if wait.has_lasted_s(machine.device.entry.boot_timeout_s()) {
                 return Ok(false);
             }
-            operation.pause(wait, 65, "its BMC restarts it").await?;
+            operation.sleep_until_next_poll(wait, 65, "its BMC restarts it").await?;
         }
         Ok(true)
     };
@@ -117,59 +120,63 @@ async fn await_auto_restart(operation: &mut FlashOperation<'_>) -> Result<(), Jo
     Ok(())
 }
 
-fn restart_refused(what: &str, message: &str) -> JobError {
+fn restart_refused_error(what: &str, message: &str) -> JobError {
     JobError::Failed(format!("the image is in the BMC, but {what} ({message})"))
 }
 
 /// Waits until the machine is ready for its restart, and returns its status. Returns `None` if no
 /// restart is needed.
-async fn prepare_restart(
+async fn wait_until_restart_ready(
     operation: &FlashOperation<'_>,
 ) -> Result<Option<MachineStatus>, JobError> {
     let image = operation.image;
     let before = &operation.before.sight;
-    let wait = operation.start_timer();
+    let wait = operation.start_poll_timer();
     while !wait.has_lasted_s(image.wait_s) {
-        operation.pause(wait, 60, "waits before the restart (wait_s)").await?;
+        operation.sleep_until_next_poll(wait, 60, "waits before the restart (wait_s)").await?;
     }
-    while image.restart() != Restart::None {
-        let polled = operation.poll().await?;
+    while image.required_restart() != Restart::None {
+        let polled = operation.poll_bmc().await?;
         check_task_failure(operation, &polled)?;
         let is_starting = polled.system.starting.is_some()
             && polled.system.starting != operation.before.seen.system.starting
-            && !wait.has_lasted_s(operation.machine.device.entry.up_s());
+            && !wait.has_lasted_s(operation.machine.device.entry.boot_timeout_s());
         let is_new = matches!(operation.running_version(&polled), Some(RunningVersion::New(_)))
             && polled.firmware.busy_reason().is_none();
         let state = if polled.firmware.tasks.iter().any(|task| task.phase == TaskPhase::Running) {
             "its BMC writes"
-        } else if image.restart() == Restart::Bmc {
+        } else if image.required_restart() == Restart::Bmc {
             match () {
-                () if is_new && image.restart.is_none() || operation.new_pin().is_some() => break,
-                () if wait.polls_elapsed(AGREEING_POLLS) => return Ok(Some(before.clone())),
+                () if is_new && image.restart.is_none()
+                    || operation.accepted_bmc_pin().is_some() =>
+                {
+                    break;
+                }
+                () if wait.has_lasted_polls(AGREEING_POLLS) => return Ok(Some(before.clone())),
                 () => "its BMC may restart by itself",
             }
         } else {
-            let status = operation.machine.status().await?;
+            let status = operation.machine.probe_status().await?;
             let has_restarted =
                 before.boot.as_ref().zip(status.boot.as_ref()).is_some_and(|(a, b)| a != b);
-            let is_done = has_restarted && image.restart() == Restart::Host
-                || before.has_power("off") && image.restart() != Restart::Outlet;
+            let is_done = has_restarted && image.required_restart() == Restart::Host
+                || before.has_power_state("off") && image.required_restart() != Restart::Outlet;
             match () {
                 () if is_new && is_done => break,
-                () if status.has_power("off") => return Ok(Some(status)),
+                () if status.has_power_state("off") => return Ok(Some(status)),
                 () if is_starting && !status.is_up() => "it is in its self-test",
-                () if status.has_power("on") && (status.is_up() || !before.is_up()) => {
+                () if status.has_power_state("on") && (status.is_up() || !before.is_up()) => {
                     let Some(why) = acts::in_use_reason(operation.machine).await? else {
                         recheck_health(operation.machine).await?;
                         return Ok(Some(status));
                     };
-                    operation.pause(wait, 60, &why).await?;
+                    operation.sleep_until_next_poll(wait, 60, &why).await?;
                     continue;
                 }
                 () => "it is not up, and may restart by itself",
             }
         };
-        operation.pause(wait, 60, state).await?;
+        operation.sleep_until_next_poll(wait, 60, state).await?;
     }
     Ok(None)
 }
@@ -188,7 +195,7 @@ fn check_task_failure(
         Some(_) if matches!(operation.running_version(polled), Some(RunningVersion::New(_))) => {
             Ok(())
         }
-        Some(task) if task.is_unclear => Err(write::unclear_task_error(task)),
+        Some(task) if task.is_unclear => Err(write_image::unclear_task_error(task)),
         Some(task) => Err(JobError::Failed(format!("{TASK_FAILED}: {}", task.said))),
         None => Ok(()),
     }
@@ -196,11 +203,11 @@ fn check_task_failure(
 
 /// Checks the machine's health again, because it may have degraded while the image was written.
 async fn recheck_health(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    let seen = inventory::poll_machine(machine, PollDepth::Full).await?.ok();
+    let seen = inventory::poll_firmware_status(machine, PollDepth::Full).await?.ok();
     acts::decline_if(
-        seen.and_then(|seen| preconditions::health_blocker(&seen, machine.run.params())),
+        seen.and_then(|seen| preconditions::health_refusal_reason(&seen, machine.run.params())),
     )?;
-    preconditions::check_required(machine).await
+    preconditions::check_requirements_met(machine).await
 }
 
 /// Sends a request to the device. If it could not be sent, retries once the BMC responds.
@@ -208,20 +215,20 @@ pub async fn send_with_retry(
     operation: &FlashOperation<'_>,
     key: &str,
     step: DeviceRequest,
-) -> Result<RequestResult, JobError> {
+) -> Result<DeviceRequestResult, JobError> {
     let takes_down =
         !matches!(step, DeviceRequest::Update(_) | DeviceRequest::Power(PowerRequest::On));
     let mut nth = 1;
     loop {
         let sender = async {
             if nth > 1 {
-                operation.poll().await?;
+                operation.poll_bmc().await?;
             }
             operation.choose_sender(takes_down).await
         };
         let answer = operation
             .machine
-            .send(&format!("{key}-{nth}"), (step.clone(), DEVICE_POLICY), sender)
+            .send_at_most_once(&format!("{key}-{nth}"), (step.clone(), DEVICE_POLICY), sender)
             .await?;
         if answer.sent != Delivery::NotSent
             || answer.output.starts_with("refused: the BMC")
@@ -235,15 +242,15 @@ pub async fn send_with_retry(
 
 /// Shuts the machine down or restarts it. Returns true if it is left off, and false if it boots by
 /// itself.
-async fn shut_down(
+async fn shut_down_or_reboot(
     operation: &mut FlashOperation<'_>,
     status: &MachineStatus,
 ) -> Result<bool, JobError> {
     let machine = operation.machine;
     let request_for = |rung: LadderStep| {
-        rung.to_request(machine.registry, machine.device, status).map_err(JobError::Failed)
+        rung.to_device_request(machine.registry, machine.device, status).map_err(JobError::Failed)
     };
-    let mut step = match operation.image.restart() {
+    let mut step = match operation.image.required_restart() {
         Restart::Outlet => request_for(LadderStep::Outlet)?,
         Restart::Host if status.boot.is_some() => DeviceRequest::Ssh,
         _ => DeviceRequest::Power(PowerRequest::SoftOff),
@@ -255,7 +262,7 @@ async fn shut_down(
     }
     match &step {
         _ if answer.sent == Delivery::NotSent || answer.output.contains("never read off") => {
-            Err(restart_refused("the restart is refused", &answer.message))
+            Err(restart_refused_error("the restart is refused", &answer.message))
         }
         DeviceRequest::Cycle { feeds, .. }
             if answer.sent != Delivery::Complete && !feeds.is_empty() =>
@@ -281,7 +288,7 @@ async fn shut_down(
             match is_down {
                 true => Ok(boot.is_none()),
                 false if boot.is_none() && has_client_error(&answer) => {
-                    Err(restart_refused("the restart is refused", &answer.message))
+                    Err(restart_refused_error("the restart is refused", &answer.message))
                 }
                 // The request was sent, so the machine may still go down at any time.
                 false => Err(JobError::Indeterminate(format!(
@@ -296,13 +303,13 @@ async fn shut_down(
 /// Whether no BMC task is running. A machine that was off only between two polls may already be
 /// writing its flash.
 async fn is_bmc_idle(operation: &FlashOperation<'_>) -> Result<bool, JobError> {
-    let polled = operation.poll().await?;
+    let polled = operation.poll_bmc().await?;
     Ok(polled.firmware.tasks.iter().all(|task| task.phase != TaskPhase::Running))
 }
 
 /// Whether the BMC rejected a power request with a 4xx status. The output has the form `sent KIND:
 /// STATUS …`.
-fn has_client_error(answer: &RequestResult) -> bool {
+fn has_client_error(answer: &DeviceRequestResult) -> bool {
     let status = answer.output.split_once(": ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
     matches!(status, Some(400..500_u16))
 }
@@ -314,16 +321,19 @@ async fn wait_until_down(
     boot: Option<&String>,
 ) -> Result<bool, JobError> {
     let entry = &operation.machine.device.entry;
-    let wait = operation.start_timer();
+    let wait = operation.start_poll_timer();
     loop {
         let (is_down, timeout_s) = match boot {
-            Some(_) => (operation.machine.status().await?.boot.as_ref() != boot, entry.down_s()),
-            None => (operation.poll().await?.has_power("off"), entry.up_s()),
+            Some(_) => (
+                operation.machine.probe_status().await?.boot.as_ref() != boot,
+                entry.shutdown_timeout_s(),
+            ),
+            None => (operation.poll_bmc().await?.has_power_state("off"), entry.boot_timeout_s()),
         };
         if is_down || wait.has_lasted_s(timeout_s) {
             return Ok(is_down);
         }
-        operation.pause(wait, 65, "it shuts down").await?;
+        operation.sleep_until_next_poll(wait, 65, "it shuts down").await?;
     }
 }
 
@@ -331,7 +341,7 @@ async fn wait_until_down(
 /// node, waits for that node.
 pub async fn restore_power_state(operation: &FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
-    match operation.before.seen.has_power("off") {
+    match operation.before.seen.has_power_state("off") {
         true if operation.was_down => {
             let answer =
                 send_with_retry(operation, "off", DeviceRequest::Power(PowerRequest::SoftOff))
@@ -343,7 +353,9 @@ pub async fn restore_power_state(operation: &FlashOperation<'_>) -> Result<(), J
             }
             Ok(())
         }
-        false if operation.image.restarts_host() => quorum_guard::await_member_state(machine).await,
+        false if operation.image.restarts_host() => {
+            quorum_guard::wait_for_node_state(machine).await
+        }
         _ => Ok(()),
     }
 }

@@ -2,11 +2,11 @@
 //! certificate and expired certificates.
 
 use super::*;
-use crate::cluster::peer::link::is_same_key;
+use crate::cluster::peer::connection_state::is_same_key;
 use crate::program::damaged_mode::DamagedService;
 use tiebeam_proto::report;
 use tiebeamd_front::Front;
-use tiebeamd_front::tls::{ClientCertMode, TlsState};
+use tiebeamd_front::tls_config::{ClientCertMode, TlsState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The greeting that opens a stream in the current protocol version.
@@ -23,7 +23,7 @@ async fn is_admitted(
     if stream.write_all(greeting).await.is_err() {
         return false;
     }
-    let mut answer = [0; wire::Greeting::BYTES];
+    let mut answer = [0; wire_format::Greeting::BYTES];
     stream.read_exact(&mut answer).await.is_ok()
 }
 
@@ -37,8 +37,12 @@ async fn only_a_member_with_its_own_key_is_admitted() {
     let unknown = Identity { node_id: 3, ..two.identity.clone() };
     let itself = node.seed.identity.clone();
     let strange = Pki::new();
-    let public = public_key(&two.key).expect("a public key");
-    let user = site.0.authority().issue_user(&public, CLUSTER, "admin", now()).expect("a user's");
+    let public = derive_public_key(&two.key).expect("a public key");
+    let user = site
+        .0
+        .authority()
+        .issue_user_certificate(&public, CLUSTER, "admin", now())
+        .expect("a user's");
     let issue = |identity: &Identity, key| site.issue(identity, key, now());
     let other_ca = PeerTestCa(strange).issue(&two.identity, &two.key, now());
     let other_key = Pki::new().node_key;
@@ -69,7 +73,10 @@ async fn only_a_member_with_its_own_key_is_admitted() {
     assert!(!is_admitted(&site, node.seed.address, member, b"R\x02\x00\x01").await, "version 2");
     assert!(!is_admitted(&site, node.seed.address, member, b"Z\x01\x00\x01").await, "no such kind");
     eventually_async("another version", async || node.refused_count() == 10).await;
-    assert_eq!((node.inbox.frame_count(), node.peers.format(two.identity.raft_id())), (0, Some(1)));
+    assert_eq!(
+        (node.inbox.frame_count(), node.peers.wire_format(two.identity.raft_id())),
+        (0, Some(1))
+    );
 }
 
 #[tokio::test]
@@ -92,7 +99,7 @@ async fn peers_connect_on_the_client_port_and_survive_its_drain() {
         one.peers.is_connected(two.id) && two.peers.is_connected(one.id)
     })
     .await;
-    front.drain().await;
+    front.shut_down_gracefully().await;
     assert!(one.peers.is_connected(two.id) && two.peers.is_connected(one.id));
 }
 
@@ -122,13 +129,13 @@ async fn a_removed_member_is_disconnected_and_cannot_reconnect() {
     let (to, request) = (one.id, ask("/never"));
     let open = tokio::spawn(async move { peers.request(to, request).await });
     eventually_async("the request's connection", async || {
-        one.peers.0.links.load().get(&two.id).is_some_and(|link| link.slots_taken() == 2)
+        one.peers.0.links.load().get(&two.id).is_some_and(|link| link.open_connection_count() == 2)
     })
     .await;
     let link = one.peers.0.links.load().get(&two.id).cloned().expect("a link");
     one.set_members(vec![three.seed.peer_address()]);
     assert!(open.await.expect("no panic").is_err(), "its open request");
-    eventually_async("their end", async || link.slots_taken() == 0).await;
+    eventually_async("their end", async || link.open_connection_count() == 0).await;
     eventually_async("word of it", async || two.inbox.outages().contains(&one.id)).await;
     assert!(!one.peers.send(two.id, 1, vec![1]));
     let before = one.refused_count();
@@ -183,7 +190,7 @@ async fn a_failure_at_another_address_does_not_clear_a_denial() {
     // Add a former address at which nothing listens.
     link.record_good_address("127.0.0.1:1");
     one.set_members(Vec::new());
-    eventually_async("word of it", async || two.peers.denying_nodes() == [1]).await;
-    let again = dial::connect(&two.peers.0, &link, wire::ConnectionPurpose::Requests).await;
-    assert!(again.is_err() && two.peers.denying_nodes() == [1]);
+    eventually_async("word of it", async || two.peers.nodes_denying_membership() == [1]).await;
+    let again = dial::connect(&two.peers.0, &link, wire_format::ConnectionPurpose::Requests).await;
+    assert!(again.is_err() && two.peers.nodes_denying_membership() == [1]);
 }

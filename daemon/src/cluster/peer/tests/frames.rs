@@ -1,7 +1,7 @@
 //! Tests of frame streams: ordering under load, reconnection after an outage, and idle timeouts.
 
 use super::*;
-use crate::cluster::peer::wire::ConnectionPurpose;
+use crate::cluster::peer::wire_format::ConnectionPurpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Number of frames that each member sends to each peer.
@@ -42,7 +42,7 @@ async fn three_members_exchange_frames_in_order_under_load() {
             let expected = (0..FRAMES).map(|n| (7, Bytes::from(numbered_frame(n))));
             assert!(theirs.map(|(_, kind, frame)| (*kind, frame.clone())).eq(expected));
             assert!(node.peers.last_contact(from).is_some());
-            assert_eq!(node.peers.format(from), Some(FORMAT));
+            assert_eq!(node.peers.wire_format(from), Some(FORMAT));
         }
     }
     for node in &nodes {
@@ -79,8 +79,10 @@ async fn a_restarting_member_is_reported_once_and_reconnected() {
     let mut nodes = site.start_cluster(2).await;
     let known: Vec<PeerAddress> = nodes.iter().map(|node| node.seed.peer_address()).collect();
     let (two, one) = (nodes.pop().expect("two"), nodes.pop().expect("one"));
-    one.peers.note_left(two.id);
-    assert!(one.peers.has_left(two.id) && !one.peers.has_left(99 << 16 | 1));
+    one.peers.record_shutdown_notice(two.id);
+    assert!(
+        one.peers.has_announced_shutdown(two.id) && !one.peers.has_announced_shutdown(99 << 16 | 1)
+    );
     let (id, seed) = (two.id, two.shut_down().await);
     eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     for _ in 0..100 {
@@ -97,7 +99,7 @@ async fn a_restarting_member_is_reported_once_and_reconnected() {
         one.peers.last_contact(id).is_some_and(|at| at > before)
     })
     .await;
-    eventually_async("that it is back", async || !one.peers.has_left(id)).await;
+    eventually_async("that it is back", async || !one.peers.has_announced_shutdown(id)).await;
     let (id, _) = (two.id, two.shut_down().await);
     eventually_async("the next outage", async || one.inbox.outages() == [id, id]).await;
 }
@@ -135,16 +137,18 @@ async fn a_silent_stream_is_closed() {
     let mut silent = connect_raw(&site, node.seed.address, Some((&two.certificate, &two.key)))
         .await
         .expect("TLS");
-    let greeting = wire::Greeting { purpose: ConnectionPurpose::Stream, format: 9 };
+    let greeting = wire_format::Greeting { purpose: ConnectionPurpose::Stream, format: 9 };
     silent.write_all(&greeting.to_bytes()).await.expect("a greeting");
-    let mut answer = [0; wire::Greeting::BYTES];
+    let mut answer = [0; wire_format::Greeting::BYTES];
     silent.read_exact(&mut answer).await.expect("an answer");
-    assert_eq!(node.peers.format(two.identity.raft_id()), Some(9));
+    assert_eq!(node.peers.wire_format(two.identity.raft_id()), Some(9));
     let mut received = Vec::new();
     let ended = tokio::time::timeout(TEST_TIMEOUT, silent.read_to_end(&mut received)).await;
     assert!(ended.is_ok(), "it is still open");
     assert!(
-        received.chunks(wire::HEAD_BYTES).all(|chunk| chunk == wire::encode_header(KEEPALIVE, 0))
+        received
+            .chunks(wire_format::HEAD_BYTES)
+            .all(|chunk| chunk == wire_format::encode_header(KEEPALIVE, 0))
     );
     assert!(!received.is_empty());
 }

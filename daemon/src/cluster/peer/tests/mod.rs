@@ -10,16 +10,16 @@ mod requests;
 
 use super::*;
 use crate::local::ca::tests::{CLUSTER, Pki};
-use crate::local::ca::{key_hash, public_key};
-use crate::local::identity::Identity;
-use crate::local::secret::Secret;
+use crate::local::ca::{derive_public_key, public_key_hash};
+use crate::local::node_identity::Identity;
+use crate::local::secret_wrapper::Secret;
 use http_body_util::BodyExt;
 use std::net::SocketAddr;
 use std::time::SystemTime;
 use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually_async;
-use tiebeamd_front::handshake::PeerAcceptor;
+use tiebeamd_front::tls_handshake::PeerAcceptor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -46,7 +46,7 @@ impl TestPeerConfig {
     pub fn peer_address(&self) -> PeerAddress {
         PeerAddress {
             raft_id: self.identity.raft_id(),
-            key_hash: key_hash(&self.key).expect("a hash"),
+            key_hash: public_key_hash(&self.key).expect("a hash"),
             address: self.address.to_string(),
         }
     }
@@ -63,8 +63,11 @@ impl PeerTestCa {
     /// A node's certificate, issued at `at`.
     pub fn issue(&self, identity: &Identity, key: &Secret<String>, at: Time) -> String {
         let hosts = ["127.0.0.1".to_owned()];
-        let public = public_key(key).expect("a public key");
-        self.0.authority().issue_node(&public, identity, &hosts, at).expect("a certificate")
+        let public = derive_public_key(key).expect("a public key");
+        self.0
+            .authority()
+            .issue_node_certificate(&public, identity, &hosts, at)
+            .expect("a certificate")
     }
 
     /// Creates a member with its own key, certificate and port.
@@ -272,7 +275,7 @@ pub async fn connect_raw(
             config.with_client_cert_resolver(key)
         }
     };
-    config.alpn_protocols = vec![tiebeamd_front::tls::ALPN_PEER.to_vec()];
+    config.alpn_protocols = vec![tiebeamd_front::tls_config::ALPN_PEER.to_vec()];
     let name = rustls::pki_types::ServerName::try_from("127.0.0.1").expect("a name");
     let tcp = TcpStream::connect(address).await?;
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await

@@ -35,7 +35,7 @@ async fn many_requests_at_once_share_one_connection() {
     let answers = join_all(asked).await;
     assert!(answers.iter().map(Bytes::as_ref).eq((0..200_u32).map(u32::to_be_bytes)));
     let link = two.peers.0.links.load().get(&one.id).cloned().expect("a link");
-    assert_eq!(link.slots_taken(), 2, "one stream, one for requests");
+    assert_eq!(link.open_connection_count(), 2, "one stream, one for requests");
 }
 
 #[tokio::test]

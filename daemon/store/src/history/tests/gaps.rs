@@ -23,7 +23,7 @@ fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> HistoryThread {
 }
 
 fn read_batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
-    RecordBatch::decode(&source.batch(from, to).unwrap()).unwrap()
+    RecordBatch::decode(&source.encode_backfill_batch(from, to).unwrap()).unwrap()
 }
 
 /// Backfills all gaps in batches of `step` records.
@@ -98,7 +98,7 @@ fn a_history_is_copied_through_any_number_of_crashes() {
     };
     loop {
         let thread = spawn_from_snapshot(&folder, head_at(&records, 5_000));
-        assert_eq!(thread.history.newest(), 5_000);
+        assert_eq!(thread.history.newest_index(), 5_000);
         let (mut parts, mut made) = (Vec::new(), Vec::new());
         for _ in 0..1 + next(25) {
             let Some((from, to)) = thread.handle.next_missing_range().unwrap() else { break };
@@ -124,7 +124,7 @@ fn a_history_is_copied_through_any_number_of_crashes() {
     assert_complete(&thread, &records);
     assert!(segment_files(&folder, "part").is_empty() && segment_files(&folder, "tmp").is_empty());
     // About 1.5 MB of blocks go into 60 KB segments. There must not be one segment per batch.
-    let bytes = thread.history.bytes() / 60_000;
+    let bytes = thread.history.disk_bytes() / 60_000;
     assert!((segment_files(&folder, "seg").len() as u64) < bytes + 5 * round);
     thread.stop().unwrap();
     source.stop().unwrap();
@@ -139,7 +139,7 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     archive(&thread, &records[..120]);
     // A snapshot arrives, and the node stops before it writes the next record.
     thread.handle.skip_to(head_at(&records, 400)).unwrap();
-    assert_eq!((thread.history.newest(), thread.history.gaps(1)), (400, vec![(121, 400)]));
+    assert_eq!((thread.history.newest_index(), thread.history.gaps(1)), (400, vec![(121, 400)]));
     assert_eq!((thread.handle.sync_to(400).unwrap(), thread.history.contiguous_from()), (400, 401));
     thread.stop().unwrap();
     let thread = spawn_from_snapshot(&folder, head_at(&records, 400));
@@ -152,8 +152,8 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     archive(&thread, &records[600..650]);
     assert_eq!(thread.handle.next_missing_range().unwrap(), Some((421, 600)), "the newest first");
     assert_eq!(thread.history.gaps(1), [(121, 389), (421, 600)], "what was collected is kept");
-    assert_eq!((thread.history.contiguous_from(), thread.history.oldest()), (601, Some(1)));
-    assert!(thread.history.job("11.500").unwrap().is_none());
+    assert_eq!((thread.history.contiguous_from(), thread.history.oldest_index()), (601, Some(1)));
+    assert!(thread.history.job_record("11.500").unwrap().is_none());
     std::thread::scope(|scope| {
         scope.spawn(|| archive(&thread, &records[650..]));
         fill_all(&thread, &source.history, 37);
@@ -176,8 +176,8 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     assert_eq!(thread.handle.metrics().repeated.load(Relaxed), 600);
     assert_complete(&thread, &records);
     let mut other = RecordGenerator::new();
-    other.audit();
-    thread.handle.archive(other.jobs(300).pop().unwrap()).unwrap();
+    other.next_failed_login();
+    thread.handle.archive(other.next_jobs(300).pop().unwrap()).unwrap();
     let error = thread.handle.sync_to(701).unwrap_err();
     assert!(error.to_string().contains("record 301 is in the history with another"), "{error}");
     source.stop().unwrap();
@@ -222,10 +222,10 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     // Simulate a crash after the segment is renamed and before its index file is written.
     let files = folder.path().join("history");
     std::fs::remove_file(files.join("00000000000000000121.idx")).unwrap();
-    let (segments, _) = append::SegmentWriter::open(&files, (None, false), 60_000).unwrap();
-    let index = indexer::open(&folder.path().join("index"), &segments).unwrap();
+    let (segments, _) = segment_writer::SegmentWriter::open(&files, (None, false), 60_000).unwrap();
+    let index = hot_indexer::open(&folder.path().join("index"), &segments).unwrap();
     assert_eq!(index.rebuild_reason, None);
-    assert!(segments.unsealed().is_empty());
+    assert!(segments.segments_to_seal().is_empty());
 }
 
 #[test]
@@ -239,16 +239,16 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
         other => panic!("{other:?}"),
     };
     let entries: Vec<_> =
-        records.iter().map(|r| append::RecordToAppend::from_archived(r).unwrap()).collect();
+        records.iter().map(|r| segment_writer::RecordToAppend::from_archived(r).unwrap()).collect();
     let build_batch = |change: &dyn Fn(u64) -> Option<&'static [u8]>, pruned: u64| {
         let range = &entries[250..];
-        let to_stored = |entry: &append::RecordToAppend| {
+        let to_stored = |entry: &segment_writer::RecordToAppend| {
             let bytes = change(entry.index).map_or_else(|| entry.canonical.to_vec(), Vec::from);
             (entry.this, (entry.index != pruned).then_some(bytes))
         };
         let stored: Vec<_> = range.iter().map(to_stored).collect();
         let stored = stored.iter().map(|(this, bytes)| (*this, bytes.as_deref()));
-        RecordBatch(block::RecordBlock::from_records(251, range[0].previous, stored))
+        RecordBatch(block_format::RecordBlock::from_records(251, range[0].previous, stored))
     };
     let edited: &[u8] = b"{}";
     assert_eq!(
@@ -258,24 +258,25 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     assert_eq!(refused(&build_batch(&|_| None, 270)), BackfillError::Pruned(270));
     // Another chain that has the same length.
     let mut other = RecordGenerator::new();
-    other.audit();
-    let (other_folder, mut forged) = (ScratchFolder::new(), vec![RecordGenerator::new().audit()]);
-    forged.extend(other.jobs(299));
+    other.next_failed_login();
+    let (other_folder, mut forged) =
+        (ScratchFolder::new(), vec![RecordGenerator::new().next_failed_login()]);
+    forged.extend(other.next_jobs(299));
     let liar = spawn(&other_folder);
     archive(&liar, &forged);
     assert_eq!(refused(&read_batch(&liar.history, (280, 300))), BackfillError::EndMismatch(300));
     // A batch that was not requested is ignored, and a missing range yields an empty batch.
     let early = read_batch(&source.history, (200, 299));
     assert_eq!(thread.handle.backfill(&early).unwrap(), BackfillOutcome::NotWanted);
-    assert!(thread.history.batch(1, 300).unwrap().is_empty());
-    assert!(source.history.batch(1, 301).unwrap().is_empty());
+    assert!(thread.history.encode_backfill_batch(1, 300).unwrap().is_empty());
+    assert!(source.history.encode_backfill_batch(1, 301).unwrap().is_empty());
     assert_eq!(thread.history.missing_record_count(), 300);
 
     // Once State allows pruning, a pruned record is accepted as a hash and leaves no gap.
-    thread.handle.set_reads_below(271);
+    thread.handle.hide_read_jobs_below(271);
     thread.handle.backfill(&build_batch(&|_| None, 270)).unwrap();
     // The floor rises into the gap. All records above it are fetched, so the gap is closed.
-    thread.handle.set_floor(255);
+    thread.handle.set_retention_floor(255);
     assert_eq!(thread.handle.next_missing_range().unwrap(), None);
     assert_eq!((thread.history.contiguous_from(), thread.history.missing_record_count()), (255, 0));
     assert!(thread.history.record(270).unwrap().is_none());

@@ -18,7 +18,7 @@ fn assert_reads_hidden(history: &History, records: &[Archived], below: u64) {
     for record in &gone {
         let index = record.link.index;
         assert_eq!(history.record(index).unwrap(), None, "{index}");
-        assert_eq!(history.job(&format!("11.{index}")).unwrap(), None, "{index}");
+        assert_eq!(history.job_record(&format!("11.{index}")).unwrap(), None, "{index}");
     }
     assert_eq!(search_all(history, &HistoryFilter::default()), newest_first(&visible));
     let alice = HistoryFilter { user: Some("alice".into()), ..HistoryFilter::default() };
@@ -51,7 +51,7 @@ fn search_all(history: &History, filter: &HistoryFilter) -> Vec<u64> {
 /// Counts the sealed segments that lie entirely below `index`.
 fn count_segments_below(thread: &HistoryThread, index: u64) -> u64 {
     let segments = thread.history.shared.segment_set.segments();
-    segments.iter().filter(|s| s.sealed().is_some() && s.last() < index).count() as u64
+    segments.iter().filter(|s| s.sealed_index().is_some() && s.last_index() < index).count() as u64
 }
 
 fn prune(thread: &HistoryThread, index: u64) {
@@ -59,7 +59,9 @@ fn prune(thread: &HistoryThread, index: u64) {
     thread.handle.allow_pruning_to(800);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("all due segments are pruned", || {
-        !segments().iter().any(|segment| super::super::prune::needs_pruning(segment, index))
+        !segments()
+            .iter()
+            .any(|segment| super::super::read_job_pruning::needs_pruning(segment, index))
     });
 }
 
@@ -76,19 +78,19 @@ fn assert_verifies(history: &History, reads_below: u64) -> HistoryVerifyReport {
 fn reads_are_hidden_at_once_and_deleted_after_release() {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
-    thread.handle.set_reads_below(601);
+    thread.handle.hide_read_jobs_below(601);
     assert_reads_hidden(&thread.history, &records, 601);
     thread.handle.prune_below(601);
     thread.handle.sync_to(800).unwrap();
     assert_eq!(assert_verifies(&thread.history, 601).pruned, 0, "the lines are not released");
     wait_until_sealed(&thread);
-    let before = thread.history.bytes();
+    let before = thread.history.disk_bytes();
     prune(&thread, 601);
     assert!(count_segments_below(&thread, 601) > 2);
     assert_reads_hidden(&thread.history, &records, 601);
     let mut report = assert_verifies(&thread.history, 601);
     assert!(report.pruned > 200 && report.pruned_to < 601, "{report:?}");
-    let after = thread.history.bytes();
+    let after = thread.history.disk_bytes();
     println!("{before} bytes, {after} without {} reads", report.pruned);
     assert!(after < before * 3 / 4, "{before} {after}");
     // Verification fails if a read is missing that State does not allow to be pruned.
@@ -98,7 +100,7 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
 
     let thread = spawn(&folder);
     assert_eq!(thread.opened, HistoryOpenReport { last: 800, ..HistoryOpenReport::default() });
-    assert_eq!(thread.history.bytes(), after);
+    assert_eq!(thread.history.disk_bytes(), after);
     // The replay delivers the same records again, and the pruned ones stay pruned.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     eventually("all records are replayed", || {
@@ -125,7 +127,11 @@ fn a_failed_segment_prune_is_retried_when_the_threshold_rises() {
     thread.handle.allow_pruning_to(800);
     let segments = || thread.history.shared.segment_set.segments();
     eventually("the other segments are pruned", || {
-        segments().iter().filter(|own| super::super::prune::needs_pruning(own, 601)).count() <= 1
+        segments()
+            .iter()
+            .filter(|own| super::super::read_job_pruning::needs_pruning(own, 601))
+            .count()
+            <= 1
     });
     std::fs::remove_dir(&draft).unwrap();
     prune(&thread, 701);
@@ -178,7 +184,7 @@ fn a_crash_at_any_step_leaves_the_old_segment_or_the_new_one() {
         assert_eq!(thread.opened.last, 800, "{step}");
         assert!(drafts.iter().all(|path| !path.exists()), "{step}");
         assert_verifies(&thread.history, 601);
-        thread.handle.set_reads_below(601);
+        thread.handle.hide_read_jobs_below(601);
         assert_reads_hidden(&thread.history, &records, 601);
         prune(&thread, 601);
         assert_reads_hidden(&thread.history, &records, 601);
@@ -191,7 +197,7 @@ fn a_crash_at_any_step_leaves_the_old_segment_or_the_new_one() {
 fn concurrent_readers_never_see_a_partial_prune() {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
-    thread.handle.set_reads_below(700);
+    thread.handle.hide_read_jobs_below(700);
     let ended = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&ended);
@@ -223,22 +229,23 @@ fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
     let begin = chain::from_text(&records[99].link.this).unwrap();
-    thread.handle.set_second_chain(101, begin);
+    thread.handle.set_second_chain_start(101, begin);
     let digests = records[100..].iter().map(|record| proof::digest(&record.canonical));
     let head = digests.fold(begin, |link, digest| proof::link(&link, &digest));
     let proven = SecondChainBounds { first: 101, begin, last: 800, head };
     wait_until_sealed(&thread);
-    let before = thread.history.link_before(601).unwrap();
+    let before = thread.history.second_chain_link_before(601).unwrap();
     prune(&thread, 601);
     let report = thread.history.verify(proven).unwrap();
     assert_eq!((report.problem_count, report.computed_from), (0, 101), "{report:?}");
     assert!(report.pruned > 200);
-    assert!(before.is_some() && thread.history.link_before(601).unwrap() == before);
+    assert!(before.is_some() && thread.history.second_chain_link_before(601).unwrap() == before);
     let other = thread.history.verify(SecondChainBounds { head: [7; 32], ..proven }).unwrap();
     assert!(other.problems[0].what.contains("record 800 has another link"), "{other:?}");
     // A batch for a peer includes the digests too.
-    let batch = RecordBatch::decode(&thread.history.batch(150, 180).unwrap()).unwrap();
-    let lacks = |stored: super::super::block::StoredRecord<'_>| {
+    let batch =
+        RecordBatch::decode(&thread.history.encode_backfill_batch(150, 180).unwrap()).unwrap();
+    let lacks = |stored: super::super::block_format::StoredRecord<'_>| {
         stored.canonical.is_none() && stored.digest.is_none()
     };
     assert!(!batch.0.records().any(lacks));

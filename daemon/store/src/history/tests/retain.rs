@@ -8,7 +8,7 @@ use serde_json::json;
 fn history_with_floor() -> (ScratchFolder, Vec<Archived>, u64) {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
-    let bytes = thread.history.bytes();
+    let bytes = thread.history.disk_bytes();
     let files = ["seg", "idx"].iter().flat_map(|kind| segment_files(&folder, kind));
     let on_disk: u64 = files.map(|path| std::fs::metadata(path).unwrap().len()).sum();
     assert_eq!(bytes, on_disk);
@@ -25,12 +25,15 @@ fn assert_hidden_below(history: &History, records: &[Archived], floor: u64) {
     assert_all_found(history, &records[floor as usize - 1..]);
     for index in [1, 3, floor / 3 * 3 - 3, floor - 1] {
         assert!(history.record(index).unwrap().is_none(), "{index}");
-        assert!(history.job(&format!("11.{index}")).unwrap().is_none(), "{index}");
-        assert!(history.revision(index / 3).unwrap().is_none(), "{index}");
+        assert!(history.job_record(&format!("11.{index}")).unwrap().is_none(), "{index}");
+        assert!(history.revision_record(index / 3).unwrap().is_none(), "{index}");
     }
-    assert_eq!(history.oldest(), Some(floor));
+    assert_eq!(history.oldest_index(), Some(floor));
     assert!(history.gaps(floor).is_empty());
-    assert_eq!(history.range(1, floor + 1).unwrap().first(), records.get(floor as usize - 1));
+    assert_eq!(
+        history.records_in_range(1, floor + 1).unwrap().first(),
+        records.get(floor as usize - 1)
+    );
     let (mut found, mut cursor) = (Vec::new(), None);
     loop {
         let page = history.search(&HistoryFilter::default(), None, cursor.as_deref(), 300).unwrap();
@@ -52,10 +55,10 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
     let (folder, records, floor) = history_with_floor();
     let before = segment_files(&folder, "seg").len();
     let thread = spawn(&folder);
-    thread.handle.set_floor(floor);
+    thread.handle.set_retention_floor(floor);
     assert_hidden_below(&thread.history, &records, floor);
     assert_eq!(segment_files(&folder, "seg").len(), before, "the files are still needed");
-    thread.handle.drop_below(floor);
+    thread.handle.drop_segments_below(floor);
     wait_for_drop(&thread);
     assert_hidden_below(&thread.history, &records, floor);
     let left = segment_files(&folder, "seg");
@@ -80,9 +83,9 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
         index: 800,
         hash: tiebeam_proto::chain::from_text(&records[799].link.this).unwrap(),
     });
-    let more = maker.jobs(50);
+    let more = maker.next_jobs(50);
     archive(&thread, &more);
-    thread.handle.drop_below(850);
+    thread.handle.drop_segments_below(850);
     thread.handle.sync_to(850).unwrap();
     assert_all_found(&thread.history, &more[49..]);
     thread.stop().unwrap();
@@ -107,13 +110,13 @@ fn segment_removal_resumes_after_a_crash() {
         thread.handle.metrics().repeated.load(Relaxed) >= 800
     });
     // The cut's log entry is then applied again, and a snapshot follows.
-    thread.handle.drop_below(floor);
+    thread.handle.drop_segments_below(floor);
     wait_for_drop(&thread);
     assert_hidden_below(&thread.history, &records, floor);
     thread.stop().unwrap();
     let thread = spawn(&folder);
     assert!(thread.opened.index_rebuilt.is_none() && thread.opened.last == 800);
-    thread.handle.drop_below(floor);
+    thread.handle.drop_segments_below(floor);
     assert_hidden_below(&thread.history, &records, floor);
     thread.stop().unwrap();
 }
@@ -122,21 +125,21 @@ fn segment_removal_resumes_after_a_crash() {
 fn a_full_tree_is_found_after_the_record_of_its_revision() {
     let folder = ScratchFolder::new();
     let mut maker = RecordGenerator::new();
-    let mut records = maker.jobs(300);
+    let mut records = maker.next_jobs(300);
     let tree = |revision: u64| {
         let config = json!({"app": {"n": revision}});
         let tree = json!({"revision": revision, "root": "sha256:00", "config": config});
         json!({"format": 1, "time": "2026-11-20T04:05:06Z", "tree": tree})
     };
-    records.push(maker.link(&tree(100)));
-    records.extend(maker.jobs(299));
-    records.push(maker.link(&tree(200)));
-    records.extend(maker.jobs(10));
+    records.push(maker.chain_record(&tree(100)));
+    records.extend(maker.next_jobs(299));
+    records.push(maker.chain_record(&tree(200)));
+    records.extend(maker.next_jobs(10));
     let thread = spawn(&folder);
     let trees = |history: &History| {
         for (revision, there) in [(100, true), (99, false), (200, true), (101, false), (999, false)]
         {
-            let found = history.full_tree(revision).unwrap();
+            let found = history.full_config_at(revision).unwrap();
             assert_eq!(found.is_some(), there, "{revision}");
             let config = found.map(|record| record.tree.config["app"]["n"].clone());
             assert_eq!(config, there.then(|| json!(revision)));

@@ -10,13 +10,13 @@ use tiebeam_proto::time::Time;
 fn pagination_is_stable_while_records_arrive() {
     let folder = ScratchFolder::new();
     let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
-    archive(&thread, &maker.jobs(300));
+    archive(&thread, &maker.next_jobs(300));
     let filter = HistoryFilter { user: Some("alice".into()), ..HistoryFilter::default() };
     let (mut found, mut cursor) = (Vec::new(), None);
     loop {
         let page = thread.history.search(&filter, None, cursor.as_deref(), 17).unwrap();
         found.extend(indices(&page));
-        archive(&thread, &maker.jobs(31));
+        archive(&thread, &maker.next_jobs(31));
         if page.cursor.is_none() {
             break;
         }
@@ -60,15 +60,16 @@ fn filters_return_the_same_records_as_a_full_scan() {
     let folder = ScratchFolder::new();
     let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
     for _ in 0..40 {
-        archive(&thread, &maker.jobs(8));
-        archive(&thread, &[maker.audit(), maker.addendum("11.3")]);
+        archive(&thread, &maker.next_jobs(8));
+        archive(&thread, &[maker.next_failed_login(), maker.next_addendum("11.3")]);
     }
     wait_until_sealed(&thread);
     let history = &thread.history;
     let all = history.search(&HistoryFilter::default(), None, None, 1000).unwrap();
     assert_eq!(indices(&all), (1..=400).rev().collect::<Vec<_>>());
     for (text, visible_to, keep) in CASES {
-        let filter = HistoryRequest::read(&serde_json::from_str(text).unwrap()).unwrap().filter;
+        let filter =
+            HistoryRequest::from_json(&serde_json::from_str(text).unwrap()).unwrap().filter;
         let (mut found, mut cursor) = (Vec::new(), None);
         loop {
             let page = history.search(&filter, visible_to, cursor.as_deref(), 23).unwrap();
@@ -81,7 +82,7 @@ fn filters_return_the_same_records_as_a_full_scan() {
         let expected: Vec<_> = all.records.iter().filter(|s| keep(s)).cloned().collect();
         assert_eq!(found, expected, "{text} {visible_to:?}");
     }
-    assert_eq!(history.addenda("11.3").unwrap().len(), 40);
+    assert_eq!(history.job_addenda("11.3").unwrap().len(), 40);
     let refused = HistoryFilter { text: Some("x".into()), ..HistoryFilter::default() };
     let page = history.search(&refused, None, None, 5);
     assert!(matches!(page, Err(HistoryError::NotInThisVersion("text"))));
@@ -90,7 +91,7 @@ fn filters_return_the_same_records_as_a_full_scan() {
 
 #[test]
 fn a_request_names_the_key_that_is_wrong() {
-    let read = |text: &str| HistoryRequest::read(&serde_json::from_str(text).unwrap());
+    let read = |text: &str| HistoryRequest::from_json(&serde_json::from_str(text).unwrap());
     let request = read(r#"{"node":"12","outcome":"ok","since":"2026-11-20T04:05:06Z","limit":5}"#);
     let request = request.unwrap();
     assert_eq!((request.filter.node, request.limit), (Some(12), 5));
@@ -112,11 +113,11 @@ fn a_request_names_the_key_that_is_wrong() {
 fn revisions_are_walked_by_path_and_time() {
     let folder = ScratchFolder::new();
     let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
-    archive(&thread, &maker.jobs(300));
-    let page = thread.history.revisions(u64::MAX, None, None, 30).unwrap();
+    archive(&thread, &maker.next_jobs(300));
+    let page = thread.history.revision_page(u64::MAX, None, None, 30).unwrap();
     let made: Vec<u64> = page.records.iter().map(|(revision, _)| *revision).collect();
     assert_eq!((made, page.next), ((71..=100).rev().collect(), Some(70)));
-    let revisions_for = |path| thread.history.revisions(100, Some(path), None, 200).unwrap();
+    let revisions_for = |path| thread.history.revision_page(100, Some(path), None, 200).unwrap();
     assert_eq!(revisions_for("app/p30").records.len(), 1);
     assert_eq!(revisions_for("app/p30/below").records[0].0, 10);
     assert_eq!(
@@ -124,7 +125,7 @@ fn revisions_are_walked_by_path_and_time() {
         (100, 0)
     );
     let since = Some(Time(BASE_TIME_US + 290 * 1_000_000));
-    let late = thread.history.revisions(100, None, since, 200).unwrap();
+    let late = thread.history.revision_page(100, None, since, 200).unwrap();
     assert_eq!(late.records.iter().map(|(made, _)| *made).collect::<Vec<_>>(), [100, 99, 98, 97]);
     thread.stop().unwrap();
 }

@@ -22,7 +22,7 @@ fn history_speed() {
         if round % 50 == 0 {
             println!("{round} {} {:?}", memory(), thread.handle.metrics().sealed);
         }
-        let group = maker.jobs(1000);
+        let group = maker.next_jobs(1000);
         bytes += group.iter().map(|record| record.canonical.len()).sum::<usize>();
         let begun = std::time::Instant::now();
         group.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
@@ -38,7 +38,7 @@ fn history_speed() {
     let begun = std::time::Instant::now();
     for at in 0..2000 {
         let id = format!("11.{}", 1 + at * 7919 % count);
-        assert!(thread.history.job(&id).unwrap().is_some());
+        assert!(thread.history.job_record(&id).unwrap().is_some());
     }
     println!("look-up of a job at random: {:?}", begun.elapsed() / 2000);
     let rare = HistoryFilter { name: Some("none".into()), ..HistoryFilter::default() };

@@ -1,0 +1,52 @@
+//! Formats a job's example parameters as a command line. It is the reverse of `params`.
+
+use serde_json::Value;
+
+/// Words that YAML reads as a boolean or null.
+const YAML_KEYWORDS: [&str; 7] = ["true", "false", "yes", "no", "on", "off", "null"];
+
+/// Returns `tiebeam exec JOB name: value …`, quoted for a POSIX shell.
+pub fn format_exec_command(job: &str, params: &Value) -> String {
+    let mut line = format!("tiebeam exec {job}");
+    for (name, value) in params.as_object().into_iter().flatten() {
+        line.push_str(&format!(" {name}: {}", shell_quote(&to_flow_yaml(value))));
+    }
+    line
+}
+
+fn to_flow_yaml(value: &Value) -> String {
+    match value {
+        Value::String(text) => quote_yaml_string(text),
+        Value::Array(items) => {
+            format!("[{}]", Vec::from_iter(items.iter().map(to_flow_yaml)).join(", "))
+        }
+        Value::Object(map) => {
+            let pair = |(key, value): (&String, _)| {
+                format!("{}: {}", quote_yaml_string(key), to_flow_yaml(value))
+            };
+            format!("{{{}}}", Vec::from_iter(map.iter().map(pair)).join(", "))
+        }
+        scalar => scalar.to_string(),
+    }
+}
+
+/// Quotes a string unless YAML is sure to read it back as that string.
+fn quote_yaml_string(text: &str) -> String {
+    let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
+        && text.chars().all(|c| c == ' ' || is_shell_safe(c))
+        && !text.ends_with([':', ' '])
+        && !text.contains(": ")
+        && !YAML_KEYWORDS.contains(&text.to_lowercase().as_str());
+    if is_plain { text.to_owned() } else { Value::from(text).to_string() }
+}
+
+fn is_shell_safe(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "_-./:@%".contains(letter)
+}
+
+fn shell_quote(word: &str) -> String {
+    if word.chars().all(is_shell_safe) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}

@@ -1,0 +1,409 @@
+//! Parses a job's parameters: inline YAML, `-a '<yaml mapping>'` or `-A '<json object>'`.
+//!
+//! `confd_client` accepts `user_create username: alice userid: 1001`, which is not valid YAML
+//! because it has two pairs on one line. These rules apply:
+//!
+//! * If the first word begins with `{`, or holds several lines, all words together are one YAML
+//!   mapping.
+//! * Else a word `name:` begins a pair, and the words up to the next such word are its value,
+//!   joined by spaces. Within brackets or quotes that the value itself opened, no word begins a
+//!   pair: `owner: [a, b]` and `labels: {rack: 7, row: b}` need no quotes of the shell. A pair
+//!   may also be one word: `'username: alice'`.
+//! * A value that begins with `{`, `[`, `"` or `'` is YAML. Any other value of one line is a YAML
+//!   plain scalar: number, boolean, null or text. A text with `: `, ` #` or several lines (a
+//!   certificate) is taken as it is; give it as one word.
+//! * A name without a value is null; an empty word is the empty text.
+//!
+//! Parsing reads no files and does not contact the cluster. `file_values` and `coerce` run
+//! afterwards.
+
+use crate::cli::output::cli_error::Failure;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use tiebeam_proto::yaml::{self, Content, Node};
+
+/// A parameter's value.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ParamValue {
+    /// The value as parsed from YAML or JSON.
+    pub value: Value,
+    /// The spelling of a plain scalar. For `8.10`, `value` is the number 8.1 and this is `8.10`.
+    pub text: Option<String>,
+    /// The parsed YAML node, which keeps the spelling, and its source text.
+    source: Option<(Node, Rc<str>)>,
+    /// The error to report unless the parameter is a string, such as an integer with 25 digits.
+    pub error: Option<String>,
+}
+
+impl ParamValue {
+    /// Wraps a JSON value that has no source text.
+    pub fn from_json(value: Value) -> ParamValue {
+        ParamValue { value, text: None, source: None, error: None }
+    }
+
+    fn from_node(node: Node, source: Rc<str>) -> ParamValue {
+        let text = node.typed().map(str::to_owned);
+        let (value, wrong) = match node.to_value() {
+            Ok(value) => (value, None),
+            Err(error) => (Value::Null, Some(error.to_string())),
+        };
+        ParamValue { value, text, source: Some((node, source)), error: wrong }
+    }
+
+    /// Converts the scalars at and below these JSON pointers to strings, with their typed spelling.
+    pub fn preserve_strings_at(&mut self, pointers: &[String]) {
+        if let Some((mut node, source)) = self.source.take_if(|_| !pointers.is_empty()) {
+            node.keep_strings(pointers);
+            *self = ParamValue::from_node(node, source);
+        }
+    }
+
+    /// Warnings for words such as `1e5`, except at and below these JSON pointers.
+    pub fn ambiguous_number_warnings(&self, strings: &[String]) -> Vec<String> {
+        let warnings = |(node, source): &(Node, Rc<str>)| node.ambiguous_numbers(source, strings);
+        self.source.as_ref().map(warnings).unwrap_or_default()
+    }
+
+    /// Returns the value without coercion. `name` is used in the error message.
+    ///
+    /// # Errors
+    /// The value cannot be represented as it was typed.
+    pub fn into_value(self, name: &str) -> Result<Value, Failure> {
+        match self.error {
+            Some(reason) => Err(Failure::usage(format!("`{name}`: {reason}"))),
+            None => Ok(self.value),
+        }
+    }
+}
+
+/// Parameters by name.
+pub type Parameters = BTreeMap<String, ParamValue>;
+
+/// Parses inline parameters from command-line words.
+///
+/// # Errors
+/// The words do not follow the rules in the module documentation.
+pub fn parse_inline_params(words: &[String]) -> Result<Parameters, Failure> {
+    match words.first() {
+        None => Ok(Parameters::new()),
+        Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
+        Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
+        // Only the first word selects the syntax, so `nodes: rack=r1` is a single parameter.
+        Some(first) if split_assignment(first).is_some() => parse_assignments(words),
+        Some(_) => parse_pairs(words),
+    }
+}
+
+fn parse_pairs(words: &[String]) -> Result<Parameters, Failure> {
+    let mut pairs: Vec<(String, Vec<String>)> = Vec::new();
+    for word in words {
+        let open = pairs.last().is_some_and(|(_, value)| has_unclosed_delimiter(&value.join(" ")));
+        let after_name = pairs.last().is_some_and(|(_, value)| value.is_empty());
+        let pair = if open { None } else { parse_pair(word, after_name) };
+        match (pair, pairs.last_mut()) {
+            (Some((name, value)), _) => {
+                pairs.push((name, value.into_iter().map(str::to_owned).collect()));
+            }
+            (None, Some((_, value))) => value.push(word.clone()),
+            (None, None) => {
+                return Err(Failure::usage_with_hint(
+                    format!("{word:?} is no parameter"),
+                    "parameters are written `name: value name: value`",
+                ));
+            }
+        }
+    }
+    let mut parameters = Parameters::new();
+    for (name, value) in pairs {
+        let given = parse_value(&name, &value)?;
+        insert_unique_param(&mut parameters, name, given)?;
+    }
+    Ok(parameters)
+}
+
+/// Parses `name:`, or `name: value` in one word. The second form does not apply right after a name,
+/// where the word is that name's value.
+fn parse_pair(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
+    if let Some(name) = word.strip_suffix(':').filter(|name| is_param_name(name)) {
+        return Some((name.to_owned(), None));
+    }
+    let (name, value) = word.split_once(": ")?;
+    (!after_name && is_param_name(name)).then(|| (name.to_owned(), Some(value.trim_start())))
+}
+
+/// Whether a word begins a pair.
+pub fn is_param_key(word: &str) -> bool {
+    word.strip_suffix(':').is_some_and(is_param_name)
+}
+
+/// Whether the last value has an unclosed bracket or quote. If so, the next word always belongs to
+/// that value.
+pub fn ends_in_unclosed_value(words: &[String]) -> bool {
+    let mut value: Option<String> = None;
+    for word in words {
+        let open = value.as_deref().is_some_and(has_unclosed_delimiter);
+        let pair = if open { None } else { parse_pair(word, value.as_deref() == Some("")) };
+        value = Some(match (pair, value) {
+            (Some((_, begun)), _) => begun.unwrap_or_default().to_owned(),
+            (None, Some(before)) if !before.is_empty() => format!("{before} {word}"),
+            (None, _) => word.clone(),
+        });
+    }
+    value.as_deref().is_some_and(has_unclosed_delimiter)
+}
+
+fn is_param_name(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
+}
+
+/// Whether the value starts with a bracket or quote that is not closed yet.
+fn has_unclosed_delimiter(value: &str) -> bool {
+    let Some(first) = value.chars().next() else { return false };
+    if !matches!(first, '[' | '{' | '"' | '\'') || value.starts_with("{<") {
+        return false;
+    }
+    let (mut depth, mut quote, mut escaped) = (0_i32, None, false);
+    for c in value.chars() {
+        match (quote, c) {
+            (Some('"'), '\\') if !escaped => {
+                escaped = true;
+                continue;
+            }
+            (Some(open), c) if c == open && !escaped => quote = None,
+            (Some(_), _) => {}
+            (None, '"' | '\'') => quote = Some(c),
+            (None, '[' | '{') => depth += 1,
+            (None, ']' | '}') => depth -= 1,
+            (None, _) => {}
+        }
+        escaped = false;
+    }
+    depth > 0 || quote.is_some()
+}
+
+/// Reads the words of one value.
+///
+/// # Errors
+/// The value starts like YAML but is not valid YAML.
+pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> {
+    if words.is_empty() {
+        return Ok(ParamValue::from_json(Value::Null));
+    }
+    let text = words.join(" ");
+    let node = yaml::read_value(&text).map_err(|error| {
+        Failure::usage_with_hint(
+            format!("the value of `{name}` is no YAML: {error}"),
+            "quote a string that begins with a bracket or quote: '\"[a\"'",
+        )
+    })?;
+    let Content::Scalar { value, text: typed } = node.content.clone() else {
+        return Ok(ParamValue::from_node(node, text.into()));
+    };
+    if typed != text {
+        return Ok(ParamValue::from_node(node, text.into()));
+    }
+    // A bare word keeps its spelling, in case the job expects a string.
+    let given = ParamValue::from_node(node, text.as_str().into());
+    Ok(ParamValue { text: Some(text), error: value.err(), ..given })
+}
+
+/// Reads one YAML mapping.
+///
+/// # Errors
+/// The input is not valid YAML, is not a mapping, or names a parameter twice.
+pub fn parse_yaml(text: &str) -> Result<Parameters, Failure> {
+    let bad = |error: String| {
+        Failure::usage_with_hint(
+            format!("the parameters are no YAML mapping: {error}"),
+            "write `name: value`, or {name: value, name: value}",
+        )
+    };
+    match yaml::read(text).map_err(|error| bad(error.to_string()))? {
+        None => Ok(Parameters::new()),
+        Some(node) => {
+            mapping_to_params(node, text).ok_or_else(|| bad("it is something else".to_owned()))
+        }
+    }
+}
+
+fn mapping_to_params(node: Node, source: &str) -> Option<Parameters> {
+    let Content::Map(members) = node.content else { return None };
+    let source = Rc::<str>::from(source);
+    let given = members
+        .into_iter()
+        .map(|(name, node)| (name.text, ParamValue::from_node(node, source.clone())));
+    Some(given.collect())
+}
+
+/// Reads one JSON object.
+///
+/// # Errors
+/// The input is not a JSON object.
+pub fn parse_json(text: &str) -> Result<Parameters, Failure> {
+    let bad = |error: &str| Failure::usage(format!("-A takes a JSON object: {error}"));
+    let node = yaml::read_json(text).map_err(|error| bad(&error.to_string()))?;
+    mapping_to_params(node, text).ok_or_else(|| bad("this is something else"))
+}
+
+/// Adds the parameters in `more` to `into`.
+///
+/// # Errors
+/// A parameter is given twice.
+pub fn merge_params(into: &mut Parameters, more: Parameters) -> Result<(), Failure> {
+    more.into_iter().try_for_each(|(name, given)| insert_unique_param(into, name, given))
+}
+
+fn insert_unique_param(
+    into: &mut Parameters,
+    name: String,
+    given: ParamValue,
+) -> Result<(), Failure> {
+    if into.contains_key(&name) {
+        return Err(Failure::usage(format!("the parameter `{name}` is given twice")));
+    }
+    into.insert(name, given);
+    Ok(())
+}
+
+fn split_assignment(word: &str) -> Option<(&str, &str)> {
+    word.split_once('=').filter(|(name, _)| is_param_name(name))
+}
+
+/// Parses `name=value name=value`. Pairs of the form `name: value` may be mixed in.
+fn parse_assignments(words: &[String]) -> Result<Parameters, Failure> {
+    let mut pairs: Vec<String> = Vec::new();
+    for word in words {
+        let is_value =
+            ends_in_unclosed_value(&pairs) || pairs.last().is_some_and(|last| is_param_key(last));
+        pairs.push(
+            split_assignment(word)
+                .filter(|_| !is_value)
+                .map_or(word.clone(), |(name, value)| format!("{name}: {value}")),
+        );
+    }
+    parse_pairs(&pairs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn read(line: &[&str]) -> Value {
+        let words: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
+        let map = parse_inline_params(&words)
+            .unwrap()
+            .into_iter()
+            .map(|(name, given)| (name, given.value));
+        Value::Object(map.collect())
+    }
+
+    fn as_strings(given: &ParamValue) -> Value {
+        let mut given = given.clone();
+        given.preserve_strings_at(&[String::new()]);
+        given.into_value("p").unwrap()
+    }
+
+    #[test]
+    fn every_form_of_confd_client() {
+        for (line, means) in [
+            (&["db_name:", "Exasol"][..], json!({"db_name": "Exasol"})),
+            (
+                &["username:", "alice", "userid:", "1001", "login_enabled:", "true"],
+                json!({"username": "alice", "userid": 1001, "login_enabled": true}),
+            ),
+            (
+                &["nodes:", "[11,", "12,", "13]", "size:", "5 GiB"],
+                json!({"nodes": [11, 12, 13], "size": "5 GiB"}),
+            ),
+            (
+                &["nodes:", "[11, 12]", "owner:", "[a,", "b:c]"],
+                json!({"nodes": [11, 12], "owner": ["a", "b:c"]}),
+            ),
+            (
+                &["labels:", "{rack:", "7,", "row:", "b}"],
+                json!({"labels": {"rack": 7, "row": "b"}}),
+            ),
+            (&["text:", "several", "words", "n:", "-5"], json!({"text": "several words", "n": -5})),
+            (&["username: alice", "userid: 1001"], json!({"username": "alice", "userid": 1001})),
+            (&["{username: alice, userid: 1001}"], json!({"username": "alice", "userid": 1001})),
+            (
+                &["{username:", "alice,", "userid:", "1001}"],
+                json!({"username": "alice", "userid": 1001}),
+            ),
+            (&["username: alice\nnodes:\n- 11\n"], json!({"username": "alice", "nodes": [11]})),
+            (&["reason:", "see: ticket 4711"], json!({"reason": "see: ticket 4711"})),
+            (&["a:", "b:", "x"], json!({"a": null, "b": "x"})),
+            (&["a:", "", "b:", "\"5\""], json!({"a": "", "b": "5"})),
+            (
+                &["cert:", "{< /tmp/a b.pem}", "key:", "\"{< -}\""],
+                json!({"cert": "{< /tmp/a b.pem}", "key": "{< -}"}),
+            ),
+            (&["pem:", "-----BEGIN X-----\na: b\n"], json!({"pem": "-----BEGIN X-----\na: b\n"})),
+            (&["params:", "-x=1 -y"], json!({"params": "-x=1 -y"})),
+            (
+                &["url:", "https://h:1/x", "t:", "12:30"],
+                json!({"url": "https://h:1/x", "t": "12:30"}),
+            ),
+            (&["pattern:", "*"], json!({"pattern": "*"})),
+            (&["v:", "null", "w:", "~"], json!({"v": null, "w": null})),
+            (&["mode:", "0644", "modes:", "[0755]"], json!({"mode": 420, "modes": [493]})),
+            (&["a:", "n", "b:", "Y", "c:", "off"], json!({"a": "n", "b": "Y", "c": false})),
+            (&["a:", "0099", "b:", "1.5e+3"], json!({"a": "0099", "b": 1500.0})),
+            (
+                &["a:", "#ff0000", "b:", "!x", "c:", "&y"],
+                json!({"a": "#ff0000", "b": "!x", "c": "&y"}),
+            ),
+            (&["a:", "[y, 1234e56]", "b:", "*.log"], json!({"a": ["y", "1234e56"], "b": "*.log"})),
+            (&[], json!({})),
+        ] {
+            assert_eq!(read(line), means, "{line:?}");
+        }
+    }
+
+    #[test]
+    fn a_scalar_remembers_how_it_was_typed() {
+        let words = ["version:", "8.10", "mode:", "0644"].map(str::to_owned);
+        let read = parse_inline_params(&words).unwrap();
+        assert_eq!(read["version"].text.as_deref(), Some("8.10"));
+        assert_eq!(read["mode"].text.as_deref(), Some("0644"));
+        let read = parse_yaml("{version: 8.10, nodes: [1], flag: True}").unwrap();
+        assert_eq!(read["version"].text.as_deref(), Some("8.10"));
+        assert_eq!(read["flag"].text.as_deref(), Some("True"));
+        assert_eq!((&read["nodes"].text, &read["nodes"].value), (&None, &json!([1])));
+        let typed = ["/bin/deploy", "1.10", "True"].map(str::to_owned);
+        for read in [
+            parse_inline_params(&["argv:", "[/bin/deploy,", "1.10,", "True]"].map(str::to_owned)),
+            parse_yaml("{n: 5, argv: [/bin/deploy, 1.10, 'True']}"),
+        ] {
+            assert_eq!(as_strings(&read.unwrap()["argv"]), json!(typed));
+        }
+    }
+
+    #[test]
+    fn oversized_integer_stays_usable_as_string() {
+        let long = "89490200001234567890";
+        let words = ["a:".to_owned(), long.to_owned(), "b:".to_owned(), format!("[{long}]")];
+        let read = parse_inline_params(&words).unwrap();
+        assert_eq!(read["a"].text.as_deref(), Some(long));
+        assert_eq!(as_strings(&read["b"]), json!([long]));
+        for name in ["a", "b"] {
+            let error = read[name].clone().into_value(name).unwrap_err().to_string();
+            assert!(error.contains(&format!("`{name}`")) && error.contains("64 bits"), "{error}");
+        }
+        let json = parse_json(&format!(r#"{{"a": {{"b": {long}}}}}"#)).unwrap().remove("a");
+        assert!(json.unwrap().into_value("a").is_err());
+    }
+
+    #[test]
+    fn malformed_parameters_are_rejected() {
+        for line in [&["alice"][..], &["a:", "1", "a:", "2"], &["a:", "[1"], &["{a: 1"]] {
+            let words: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
+            assert!(parse_inline_params(&words).is_err(), "{line:?}");
+        }
+        assert!(parse_yaml("- a").is_err() && parse_yaml("{a: 1, a: 2}").is_err());
+        assert!(parse_json("[1]").is_err());
+    }
+}

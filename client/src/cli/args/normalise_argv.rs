@@ -1,0 +1,239 @@
+//! Normalises the argument list before clap parses it.
+//!
+//! Handles three cases that clap cannot express. The program acts as `tiebeam exec` if it is
+//! invoked as `confd_client`. A job name may replace the subcommand (`tiebeam node_list`). After
+//! `exec` and `start`, options may appear between the words of inline YAML (`-j` at any position).
+//!
+//! The options of these two commands are therefore moved to the front, and the other words after a
+//! `--`. A word right after `name:` is always a value, unless it is `-j` or `--json`. So is every
+//! word inside brackets or quotes that the value opened: `argv: [/bin/sh, -c, date]`.
+
+use super::job_params::{ends_in_unclosed_value, is_param_key};
+use crate::cli::output::cli_error::Failure;
+use std::ffi::OsString;
+use std::path::Path;
+use tiebeam_proto::nearest::nearest;
+
+/// Commands that take inline YAML.
+const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
+/// The name under which the program behaves as `exec`.
+const CONFD_CLIENT: &str = "confd_client";
+
+/// Rewrites the arguments into the form that clap parses.
+///
+/// # Errors
+/// An argument is no UTF-8.
+pub fn normalise_arguments(
+    arguments: impl IntoIterator<Item = OsString>,
+    root: &clap::Command,
+) -> Result<Vec<String>, Failure> {
+    let mut words = Vec::new();
+    for argument in arguments {
+        let word = argument.into_string().map_err(|bad| {
+            Failure::usage(format!("the argument {:?} is no UTF-8", bad.to_string_lossy()))
+        })?;
+        words.push(word);
+    }
+    let program = words.first().map(|name| Path::new(name).file_name().unwrap_or_default());
+    if program.is_some_and(|name| name == CONFD_CLIENT) {
+        words.insert(1, "exec".to_owned());
+    }
+    let Some(at) = subcommand_index(&words, root) else { return Ok(words) };
+    join_job_name(&mut words, at, root);
+    // Every job name contains an underscore, and no command name does.
+    let is_job = |word: &String| word.contains('_') && root.find_subcommand(word).is_none();
+    if words.get(at).is_some_and(is_job) {
+        words.insert(at, "exec".to_owned());
+    }
+    let rest = words.split_off(at + 1);
+    let command = words.last().and_then(|name| root.find_subcommand(name));
+    let Some(command) = command.filter(|command| INLINE_COMMANDS.contains(&command.get_name()))
+    else {
+        words.extend(rest);
+        return Ok(words);
+    };
+    let (options, inline) = split_options(rest, &[root, command]);
+    let is_help = |word: &String| word == "--help" || word == "-h";
+    if let Some(job) = inline.first().filter(|job| job.contains('_'))
+        && options.iter().any(is_help)
+    {
+        words.truncate(at);
+        words.extend(["help".to_owned(), job.clone()]);
+        words
+            .extend(filter_global_options(options.into_iter().filter(|word| !is_help(word)), root));
+        return Ok(words);
+    }
+    words.extend(options);
+    words.push("--".to_owned());
+    words.extend(inline);
+    Ok(words)
+}
+
+/// Turns `node list` into `node_list`. A mistyped command is left to clap, which suggests one.
+fn join_job_name(words: &mut Vec<String>, at: usize, root: &clap::Command) {
+    let Some([noun, verb]) = words.get(at..at + 2) else { return };
+    let is_word = |word: &str| {
+        word.starts_with(|c: char| c.is_ascii_lowercase())
+            && word.chars().all(|c| c.is_ascii_lowercase() || c == '_' || c == '-')
+    };
+    let commands = root.get_subcommands().map(clap::Command::get_name);
+    // `device` and `job` begin the names of both commands and jobs.
+    let is_command = nearest(noun, commands)
+        .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
+    if is_word(noun) && !noun.contains('_') && is_word(verb) && !is_command {
+        let name = format!("{noun}_{}", verb.replace('-', "_"));
+        words.splice(at..at + 2, [name]);
+    }
+}
+
+/// Keeps the options that every command takes, with their values.
+fn filter_global_options(
+    mut words: impl Iterator<Item = String>,
+    root: &clap::Command,
+) -> Vec<String> {
+    let mut options = Vec::new();
+    while let Some(word) = words.next() {
+        match option_arity(&word, &[root]) {
+            Some(OptionArity::NextWord) => options.extend([word].into_iter().chain(words.next())),
+            Some(_) => options.push(word),
+            None => {}
+        }
+    }
+    options
+}
+
+/// The index of the subcommand: the first argument that is neither an option nor an option's value.
+fn subcommand_index(words: &[String], root: &clap::Command) -> Option<usize> {
+    let mut at = 1;
+    while let Some(word) = words.get(at) {
+        if !word.starts_with('-') {
+            return Some(at);
+        }
+        at += match option_arity(word, &[root]) {
+            Some(OptionArity::NextWord) => 2,
+            _ => 1,
+        };
+    }
+    None
+}
+
+enum OptionArity {
+    Nothing,
+    NextWord,
+}
+
+fn split_options(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<String>) {
+    let (mut options, mut inline) = (Vec::new(), Vec::<String>::new());
+    let mut rest = rest.into_iter();
+    while let Some(word) = rest.next() {
+        if word == "--" {
+            inline.extend(rest);
+            break;
+        }
+        let is_json = word == "-j" || word == "--json";
+        let is_value = ends_in_unclosed_value(&inline)
+            || inline.last().is_some_and(|last| is_param_key(last)) && !is_json
+            || is_dash_o_value(&word, &inline);
+        if is_value || !word.starts_with('-') {
+            inline.push(word);
+            continue;
+        }
+        match option_arity(&word, known) {
+            Some(OptionArity::NextWord) => {
+                options.push(word);
+                options.extend(rest.next());
+            }
+            Some(OptionArity::Nothing) => options.push(word),
+            // Leave an unknown long option for clap to reject. `-5` or `-x` is part of a value.
+            None if word.starts_with("--") || inline.is_empty() => options.push(word),
+            None => inline.push(word),
+        }
+    }
+    (options, inline)
+}
+
+/// Looks up `word` among the known options, and returns whether it consumes the next word.
+fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
+    let arguments = || known.iter().flat_map(|command| command.get_arguments());
+    let takes = |argument: &clap::Arg, attached: bool| {
+        if argument.get_action().takes_values() && !attached {
+            OptionArity::NextWord
+        } else {
+            OptionArity::Nothing
+        }
+    };
+    if let Some(long) = word.strip_prefix("--") {
+        let name = long.split('=').next().unwrap_or(long);
+        if name == "help" {
+            return Some(OptionArity::Nothing);
+        }
+        let argument = arguments().find(|argument| argument.get_long() == Some(name))?;
+        return Some(takes(argument, long.contains('=')));
+    }
+    let mut letters = word.strip_prefix('-')?.chars();
+    let letter = letters.next()?;
+    if letter == 'h' && letters.as_str().is_empty() {
+        return Some(OptionArity::Nothing);
+    }
+    let argument = arguments().find(|argument| argument.get_short() == Some(letter))?;
+    Some(takes(argument, !letters.as_str().is_empty()))
+}
+
+/// Whether `word` is a `-o` inside a parameter value. Scripts pass `-o` in values, so only
+/// `--output` counts as an option there.
+fn is_dash_o_value(word: &str, inline: &[String]) -> bool {
+    word.starts_with("-o") && inline.iter().any(|word| is_param_key(word) || word.contains(": "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::commands;
+
+    fn normalised(line: &str) -> String {
+        let words = line.split('|').map(OsString::from);
+        normalise_arguments(words, &commands::root_command()).unwrap().join("|")
+    }
+
+    #[test]
+    fn options_go_in_front_and_words_behind_two_dashes() {
+        for (line, means) in [
+            ("tiebeam|exec|user_list|-j", "tiebeam|exec|-j|--|user_list"),
+            ("tiebeam|exec|x|a:|1|-j|b:|2", "tiebeam|exec|-j|--|x|a:|1|b:|2"),
+            ("tiebeam|-j|exec|x|n:|-5", "tiebeam|-j|exec|--|x|n:|-5"),
+            ("tiebeam|exec|x|t:|-a|-A|{}", "tiebeam|exec|-A|{}|--|x|t:|-a"),
+            (
+                "tiebeam|exec|x|a:|--reason|--reason|why",
+                "tiebeam|exec|--reason|why|--|x|a:|--reason",
+            ),
+            ("tiebeam|exec|x|a:|-j", "tiebeam|exec|-j|--|x|a:"),
+            (
+                "tiebeam|exec|x|argv:|[/bin/sh,|-c,|date -u]|-j",
+                "tiebeam|exec|-j|--|x|argv:|[/bin/sh,|-c,|date -u]",
+            ),
+            ("tiebeam|--url|exec|exec|x", "tiebeam|--url|exec|exec|--|x"),
+            ("tiebeam|exec|x|--|-j", "tiebeam|exec|--|x|-j"),
+            ("tiebeam|exec|--nonsense|x", "tiebeam|exec|--nonsense|--|x"),
+            ("tiebeam|wait|11.2|-j", "tiebeam|wait|11.2|-j"),
+            ("tiebeam", "tiebeam"),
+            ("tiebeam|node_list|-j", "tiebeam|exec|-j|--|node_list"),
+            ("tiebeam|-j|user_info|username:|a", "tiebeam|-j|exec|--|user_info|username:|a"),
+            ("tiebeam|__complete|--|x", "tiebeam|__complete|--|x"),
+            ("tiebeam|nodelist", "tiebeam|nodelist"),
+        ] {
+            assert_eq!(normalised(line), means, "{line}");
+        }
+    }
+
+    #[test]
+    fn confd_client_is_exec() {
+        for (line, means) in [
+            ("/usr/bin/confd_client|-c|db_list|-j", "/usr/bin/confd_client|exec|-c|db_list|-j|--"),
+            ("confd_client|-a|{x: 1}|-c|f", "confd_client|exec|-a|{x: 1}|-c|f|--"),
+            ("confd_client|db_info|db_name:|X|-j", "confd_client|exec|-j|--|db_info|db_name:|X"),
+            ("confd_client|-c|help|-a|f", "confd_client|exec|-c|help|-a|f|--"),
+        ] {
+            assert_eq!(normalised(line), means, "{line}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Converts typed values to the types that the job declares for its parameters.
+//!
+//! Users type `version: 8.10` for a string and `enabled: yes` for a boolean, but YAML may read
+//! other types. The job's declaration decides which type was meant. A value that fits no declared
+//! type is sent unchanged, because the daemon's error names the field and the type more precisely.
+
+use super::job_params::{ParamValue, Parameters};
+use crate::cli::output::cli_error::Failure;
+use crate::job_description::{JobDescription, Parameter};
+use serde_json::{Map, Value, json};
+
+/// The position of the JSON Schema among a job's details.
+const SCHEMA_INDEX: usize = 9;
+
+/// Preserves the typed spelling wherever the job expects strings inside a list or map. Returns
+/// warnings for ambiguous words whose type is not declared.
+pub fn preserve_declared_strings(parameters: &mut Parameters, job: &JobDescription) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, given) in parameters {
+        let Some(declared) = job.parameters.get(name) else { continue };
+        let pointers = string_field_pointers(job, name, declared);
+        given.preserve_strings_at(&pointers);
+        let is_container = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
+        if is_container && !declared.secret {
+            let found = given.ambiguous_number_warnings(&pointers);
+            warnings.extend(found.into_iter().map(|warning| format!("`{name}`: {warning}")));
+        }
+    }
+    warnings
+}
+
+fn string_field_pointers(job: &JobDescription, name: &str, declared: &Parameter) -> Vec<String> {
+    // An older daemon's schema has no `x-strings`.
+    if declared.texts {
+        return vec![String::new()];
+    }
+    let schema = job.details.get(SCHEMA_INDEX).unwrap_or(&Value::Null);
+    serde_json::from_value(schema["properties"][name]["x-strings"].clone()).unwrap_or_default()
+}
+
+/// Converts the parameters to their declared types, and returns the JSON `params` to send.
+///
+/// # Errors
+/// A value cannot be represented as typed, and the job does not accept a string for it.
+pub fn coerce_params(given: Parameters, job: &JobDescription) -> Result<Value, Failure> {
+    let mut params = Map::new();
+    for (name, given) in given {
+        let value = match job.parameters.get(&name) {
+            Some(declared) => coerce_value(given, declared, &name)?,
+            None => given.into_value(&name)?,
+        };
+        params.insert(name, value);
+    }
+    Ok(Value::Object(params))
+}
+
+fn coerce_value(given: ParamValue, declared: &Parameter, name: &str) -> Result<Value, Failure> {
+    let types = &declared.types;
+    if given.error.is_some() {
+        let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_string_type(wanted)));
+        return text.map_or_else(|| given.into_value(name), |text| Ok(text.into()));
+    }
+    if given.value.is_null()
+        || types.is_empty()
+        || types.iter().any(|t| matches_type(&given.value, t))
+    {
+        return Ok(trim_secret_newline(given.value, declared));
+    }
+    let converted = types.iter().find_map(|wanted| convert_to_type(&given, wanted));
+    Ok(converted.unwrap_or(given.value))
+}
+
+fn is_string_type(wanted: &str) -> bool {
+    matches!(wanted, "str" | "string")
+}
+
+/// Strips one trailing newline from a secret, because a secret read from a file usually has one.
+fn trim_secret_newline(value: Value, declared: &Parameter) -> Value {
+    match value {
+        Value::String(text) if declared.secret => {
+            let line = text.strip_suffix('\n').unwrap_or(&text);
+            json!(line.strip_suffix('\r').unwrap_or(line))
+        }
+        other => other,
+    }
+}
+
+fn matches_type(value: &Value, wanted: &str) -> bool {
+    match wanted {
+        "str" | "string" => value.is_string(),
+        "int" | "integer" => value.is_i64() || value.is_u64(),
+        "float" | "number" => value.is_number(),
+        "bool" | "boolean" => value.is_boolean(),
+        "list" | "tuple" | "array" => value.is_array(),
+        "dict" => value.is_object(),
+        "bytes" => value.is_string() || value.get("base64").is_some(),
+        // In ConfD, `object` means any type. Unknown types from a newer daemon are accepted too.
+        _ => true,
+    }
+}
+
+fn convert_to_type(given: &ParamValue, wanted: &str) -> Option<Value> {
+    match (wanted, &given.value) {
+        ("str" | "string", Value::Bool(_) | Value::Number(_)) => {
+            Some(json!(given.text.clone().unwrap_or_else(|| given.value.to_string())))
+        }
+        ("int" | "integer", Value::String(text)) => {
+            text.trim().parse::<i64>().ok().map(Value::from)
+        }
+        ("float" | "number", Value::String(text)) => {
+            text.trim().parse::<f64>().ok().filter(|n| n.is_finite()).map(Value::from)
+        }
+        ("bool" | "boolean", Value::String(text)) => match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" => Some(json!(true)),
+            "false" | "no" | "off" => Some(json!(false)),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::job_params::parse_inline_params;
+    use super::*;
+
+    fn sent(line: &[&str], types: &[&str]) -> Value {
+        let words: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
+        let declared = Parameter {
+            types: types.iter().map(|t| (*t).to_owned()).collect(),
+            ..Parameter::default()
+        };
+        let mut job = JobDescription::default();
+        job.parameters.insert("p".to_owned(), declared);
+        coerce_params(parse_inline_params(&words).unwrap(), &job).unwrap()["p"].take()
+    }
+
+    #[test]
+    fn values_get_their_declared_type() {
+        for (word, types, means) in [
+            ("8.10", &["str"][..], json!("8.10")),
+            ("0644", &["str"], json!("0644")),
+            ("true", &["str"], json!("true")),
+            ("11", &["int", "str"], json!(11)),
+            ("n11", &["int", "str"], json!("n11")),
+            ("\"11\"", &["int"], json!(11)),
+            ("yes", &["bool"], json!(true)),
+            ("Off", &["bool"], json!(false)),
+            ("5", &["float"], json!(5)),
+            ("abc", &["int"], json!("abc")),
+            ("null", &["int"], Value::Null),
+            ("5", &[], json!(5)),
+            ("[1]", &["list"], json!([1])),
+            ("8.10", &["integer", "string"], json!("8.10")),
+            ("89490200001234567890", &["str"], json!("89490200001234567890")),
+            ("1e3", &["float"], json!(1000.0)),
+            ("5", &["object"], json!(5)),
+        ] {
+            assert_eq!(sent(&["p:", word], types), means, "{word} as {types:?}");
+        }
+    }
+
+    #[test]
+    fn words_stay_as_typed_where_the_schema_wants_strings() {
+        let schema = json!({"properties": {
+            "argv": {"type": "array", "items": {"type": "string"}},
+            "as": {"type": "object", "x-strings": ["/labels"]},
+            "value": {},
+        }});
+        let names = json!({"argv": {}, "as": {}, "value": {}});
+        let details = json!(["", {}, names, {}, [], [], [], "", "", schema]);
+        let job = JobDescription::from_details("job", &details);
+        for (name, word, sent, warnings) in [
+            ("argv", "[/bin/deploy, 1.10, 60]", json!(["/bin/deploy", "1.10", "60"]), 0),
+            ("argv", "010", json!("010"), 0),
+            ("argv", "[1e5]", json!(["1e5"]), 0),
+            ("as", "{labels: {a: 010}, b: 010}", json!({"labels": {"a": "010"}, "b": 8}), 0),
+            ("as", "{labels: {a: 1e5}, b: 1e5}", json!({"labels": {"a": "1e5"}, "b": "1e5"}), 1),
+            ("value", "[1.10, 60]", json!([1.1, 60]), 0),
+            ("value", "1e-3", json!("1e-3"), 1),
+            ("value", "'1e-3'", json!("1e-3"), 0),
+        ] {
+            let mut given = parse_inline_params(&[format!("{name}:"), word.to_owned()]).unwrap();
+            assert_eq!(preserve_declared_strings(&mut given, &job).len(), warnings, "{word}");
+            assert_eq!(coerce_params(given, &job).unwrap()[name], sent, "{word}");
+        }
+    }
+
+    #[test]
+    fn a_secret_loses_the_line_end_of_its_file() {
+        let declared =
+            Parameter { types: vec!["str".into()], secret: true, ..Parameter::default() };
+        let given = ParamValue::from_json(json!("pw\n"));
+        assert_eq!(coerce_value(given, &declared, "p").unwrap(), json!("pw"));
+    }
+}

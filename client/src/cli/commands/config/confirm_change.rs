@@ -1,0 +1,142 @@
+//! Previews a change as a diff, asks for confirmation, and applies exactly that change. The
+//! subcommands that write share it.
+
+use super::{
+    conflict_error, params_without_nulls, print_new_revision, recheck_dry_run_diff, run_job, set,
+};
+use crate::StartOptions;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::config_diff;
+use crate::cli::output::exit_status::Exit;
+use crate::cli::output::prompt;
+use crate::cli::output::screen::Screen;
+use crate::cli::output::screen::print_stderr;
+use crate::cli::session::Session;
+use serde_json::{Value, json};
+
+/// A change that awaits confirmation.
+pub(super) struct PendingChange<'a> {
+    /// The job that makes the change.
+    pub job: &'a str,
+    /// The path that changes.
+    pub path: &'a str,
+    /// The prompt.
+    pub question: String,
+    /// The reason, for the record.
+    pub reason: Option<String>,
+    /// Skips the confirmation.
+    pub yes: bool,
+    /// The [`last_change_revision`] at the time the user read the old value, if that was in an earlier step.
+    pub base_revision: Option<Value>,
+}
+
+impl PendingChange<'_> {
+    /// Shows the diff, asks for confirmation, and applies the change unless the path has changed
+    /// meanwhile. `params` builds the job's parameters from the value for `expect_revision`.
+    pub(super) fn confirm_and_run(
+        self,
+        session: &mut Session,
+        params: impl Fn(Value) -> Value,
+    ) -> Result<Exit, Failure> {
+        let last_change = last_change_revision(session, self.path)?;
+        if self.base_revision.is_some_and(|base| base != last_change) {
+            let text = format!("{} was changed while the editor was open", self.path);
+            let hint = format!("`tiebeam config log {}` names the change; edit again", self.path);
+            return Err(conflict_error(&text, &hint));
+        }
+        let diff = &dry_run_diff(session, self.job, params(Value::Null))?;
+        if diff.as_array().is_some_and(Vec::is_empty) {
+            session.print_note("nothing to change");
+            return Ok(Exit::Ok);
+        }
+        let expected = expected_revision(diff, self.path, last_change);
+        if !self.yes {
+            if !confirm_diff(diff, &self.question)? {
+                return Ok(Exit::JobFailed);
+            }
+            if expected.is_null() {
+                recheck_dry_run_diff(session, self.job, params(Value::Null), diff)?;
+            }
+        }
+        apply_change(session, self.job, params(expected), self.reason)
+    }
+}
+
+/// Runs a job that has no `expect_revision` parameter. If `question` is set, shows the diff and
+/// asks for confirmation first.
+pub(super) fn confirm_and_apply(
+    session: &mut Session,
+    job: &str,
+    params: Value,
+    question: Option<&str>,
+    reason: Option<String>,
+) -> Result<Exit, Failure> {
+    if let Some(question) = question {
+        let diff = dry_run_diff(session, job, params.clone())?;
+        if !confirm_diff(&diff, question)? {
+            return Ok(Exit::JobFailed);
+        }
+        recheck_dry_run_diff(session, job, params.clone(), &diff)?;
+    }
+    apply_change(session, job, params, reason)
+}
+
+/// The diff that a job would make.
+fn dry_run_diff(session: &mut Session, job: &str, params: Value) -> Result<Value, Failure> {
+    let dry = StartOptions { dry_run: true, ..StartOptions::default() };
+    let plan = run_job(session, job, params, &dry)?.result_plan.unwrap_or_default();
+    Ok(plan["diff"].clone())
+}
+
+fn confirm_diff(diff: &Value, question: &str) -> Result<bool, Failure> {
+    print_stderr(&config_diff::render_config_diff(diff, &Screen::for_stderr(false)));
+    prompt::ask_confirmation(question)
+}
+
+/// Runs the job and prints what it changed.
+fn apply_change(
+    session: &mut Session,
+    job: &str,
+    params: Value,
+    reason: Option<String>,
+) -> Result<Exit, Failure> {
+    let options = StartOptions { reason, ..StartOptions::default() };
+    let result = run_job(session, job, params, &options)?;
+    session.print_result(&set::render_change_diff(&result, &session.screen))?;
+    print_new_revision(session, &result);
+    Ok(Exit::Ok)
+}
+
+/// The revision of the last change at or below a path, or null if the log does not reach back that
+/// far. Call it before computing the diff, so that a change in between causes a conflict.
+pub(super) fn last_change_revision(session: &mut Session, path: &str) -> Result<Value, Failure> {
+    let params = params_without_nulls([("path", json!(path)), ("limit", json!(1))]);
+    let log = run_job(session, "config_log", params, &StartOptions::default())?;
+    Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
+}
+
+/// The value for `expect_revision`: 0 if the diff shows that the path is new.
+fn expected_revision(diff: &Value, path: &str, last_change: Value) -> Value {
+    let added = |change: &Value| {
+        let below = change["path"].as_str().and_then(|added| path.strip_prefix(added));
+        change["op"] == "add" && below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let absent = diff.as_array().is_some_and(|list| list.iter().any(added));
+    if absent { json!(0) } else { last_change }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_path_expects_revision_zero() {
+        let below = json!([{"op": "add", "path": "app/web/port", "value": 80}]);
+        assert_eq!(expected_revision(&below, "app/web", json!(17)), json!(17));
+        let exact = json!([{"op": "add", "path": "app/web", "value": {"port": 80}}]);
+        assert_eq!(expected_revision(&exact, "app/web", json!(17)), json!(0));
+        let above = json!([{"op": "add", "path": "app/new", "value": {"web": {"port": 80}}}]);
+        assert_eq!(expected_revision(&above, "app/new/web", json!(17)), json!(0));
+        assert_eq!(expected_revision(&above, "app/newer", json!(17)), json!(17));
+    }
+}

@@ -1,0 +1,129 @@
+//! The arguments that `exec` and `start` share: the job, its parameters and its options.
+
+use crate::StartOptions;
+use crate::cli::args::file_placeholders::{self, CachedFiles};
+use crate::cli::args::job_params::{self, Parameters};
+use crate::cli::args::param_coercion;
+use crate::cli::output::cli_error::Failure;
+use crate::cli::session::Session;
+use clap::Args;
+use serde_json::Value;
+use std::time::Duration;
+
+/// A job and how it is to run.
+#[derive(Args, Clone, Debug, Default)]
+pub struct JobInvocation {
+    /// The job, unless it is the first word
+    #[arg(short = 'c', long = "job", value_name = "JOB")]
+    pub job: Option<String>,
+    /// Parameters as one YAML mapping
+    #[arg(short = 'a', long = "args", value_name = "YAML", allow_hyphen_values = true)]
+    pub yaml: Option<String>,
+    /// Parameters as one JSON object
+    #[arg(short = 'A', long = "json-args", value_name = "JSON", conflicts_with = "yaml")]
+    pub json_args: Option<String>,
+    /// Why this is done; kept in the job's record
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+    /// Stop the job if it has not finished in this many seconds
+    #[arg(long, value_name = "SECONDS")]
+    pub deadline: Option<u64>,
+    /// Only show what would be done
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Keep no record (reading jobs only)
+    #[arg(long)]
+    pub volatile: bool,
+    /// Idempotency key: the same key never runs twice. One is generated unless you give one
+    #[arg(long, value_name = "KEY")]
+    pub request_id: Option<String>,
+    /// Begin at this time: 2026-11-22T01:00:00+01:00
+    #[arg(long, value_name = "TIME")]
+    pub not_before: Option<String>,
+    /// Give up if the job cannot begin within this many seconds of that time [default: 3600]
+    #[arg(long, value_name = "SECONDS", requires = "not_before")]
+    pub start_within: Option<u64>,
+    /// Undo the change unless `config_confirm` comes in this many seconds
+    #[arg(long, value_name = "SECONDS", hide = true)]
+    pub confirm_within: Option<u64>,
+    /// Apply exactly the plan that a dry run returned with this token
+    #[arg(long, value_name = "TOKEN", hide = true)]
+    pub plan: Option<String>,
+    /// The job and its parameters: `JOB name: value name: value …`
+    #[arg(value_name = "JOB [NAME: VALUE …]")]
+    pub words: Vec<String>,
+}
+
+impl JobInvocation {
+    /// Splits the arguments into the job's name and its inline parameters.
+    ///
+    /// # Errors
+    /// No job is named.
+    pub fn split_job_name(&self) -> Result<(&str, &[String]), Failure> {
+        match (&self.job, self.words.split_first()) {
+            (Some(job), _) => Ok((job, &self.words)),
+            (None, Some((job, rest))) => Ok((job, rest)),
+            (None, None) => Err(Failure::usage_with_hint(
+                "no job is named",
+                "`tiebeam jobs` lists them, `tiebeam help JOB` explains one",
+            )),
+        }
+    }
+
+    /// The options for starting the job.
+    pub fn start_options(&self) -> StartOptions {
+        StartOptions {
+            reason: self.reason.clone(),
+            deadline: self.deadline.map(Duration::from_secs),
+            dry_run: self.dry_run,
+            volatile: self.volatile,
+            request_id: self.request_id.clone(),
+            not_before: self.not_before.clone().map(|time| match self.start_within {
+                Some(seconds) => format!("{time}/PT{seconds}S"),
+                None => time,
+            }),
+            confirm_within: self.confirm_within.map(Duration::from_secs),
+            plan: self.plan.clone(),
+        }
+    }
+
+    /// Parses and merges the parameters from inline words, `-a` and `-A`.
+    ///
+    /// # Errors
+    /// The parameters cannot be parsed, or one is given twice.
+    pub fn parameters(&self) -> Result<Parameters, Failure> {
+        let (_, inline) = self.split_job_name()?;
+        let mut parameters = job_params::parse_inline_params(inline)?;
+        if let Some(yaml) = &self.yaml {
+            job_params::merge_params(&mut parameters, job_params::parse_yaml(yaml)?)?;
+        }
+        if let Some(json) = &self.json_args {
+            job_params::merge_params(&mut parameters, job_params::parse_json(json)?)?;
+        }
+        Ok(parameters)
+    }
+
+    /// Returns the job's name and the `params` to send, with files expanded and values converted to
+    /// their declared types.
+    ///
+    /// # Errors
+    /// As [`parameters`](Self::parameters); a file cannot be read; the job does not exist.
+    pub fn resolve_name_and_params(
+        &self,
+        session: &mut Session,
+    ) -> Result<(String, Value), Failure> {
+        let (name, _) = self.split_job_name()?;
+        let mut parameters = self.parameters()?;
+        if parameters.is_empty() {
+            return Ok((name.to_owned(), Value::Null));
+        }
+        let mut contents = CachedFiles::default();
+        // Read the files first, so that an unreadable one is reported before the cluster is
+        // contacted.
+        file_placeholders::expand_file_placeholders(&mut parameters.clone(), &mut contents)?;
+        let job = session.client()?.job_desc(name)?;
+        session.print_warnings(param_coercion::preserve_declared_strings(&mut parameters, &job));
+        file_placeholders::expand_file_placeholders(&mut parameters, &mut contents)?;
+        Ok((name.to_owned(), param_coercion::coerce_params(parameters, &job)?))
+    }
+}

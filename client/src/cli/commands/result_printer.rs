@@ -1,0 +1,117 @@
+//! Prints a job's result: the output on standard output, and notes and warnings on standard error.
+//!
+//! Standard output gets `result_output` (or a dry run's plan) and nothing else, so that it can be
+//! read by programs; warnings, lagging nodes and a job's error go to standard error.
+
+use crate::cli::output::cli_error::Failure;
+use crate::cli::output::config_diff;
+use crate::cli::output::exit_status::Exit;
+use crate::cli::output::screen::print_stderr;
+use crate::cli::output::screen::{Screen, Tone, status_tone, warning_line};
+use crate::cli::session::Session;
+use serde_json::Value;
+use std::fmt::Write as _;
+use tiebeam_proto::ResultObject;
+use tiebeam_proto::outcome::UNFINISHED;
+
+/// Renders the job's output, or the plan of a dry run, for standard output.
+pub fn render_job_output(result: &ResultObject, screen: &Screen) -> String {
+    match (&result.result_output, &result.result_plan) {
+        (Some(output), _) => screen.render_value(output),
+        (None, Some(plan)) => render_dry_run_plan(plan, screen),
+        (None, None) if screen.json => screen.render_value(&Value::Null),
+        (None, None) => String::new(),
+    }
+}
+
+/// Renders the warnings, the pending nodes and the job's error for standard error.
+pub fn render_warnings_and_error(result: &ResultObject, screen: &Screen) -> String {
+    let mut text = String::new();
+    for warning in &result.result_warnings {
+        text.push_str(&warning_line(warning, screen));
+    }
+    if let [first, rest @ ..] = result.result_nodes_pending.as_slice() {
+        let mut nodes = first.to_string();
+        rest.iter().for_each(|node| nodes.push_str(&format!(", {node}")));
+        let _ = writeln!(
+            text,
+            "{} not yet applied on: {nodes}",
+            screen.colourize("pending:", Tone::Warning)
+        );
+    }
+    let job = screen.escape_line(&result.result_jobid);
+    if result.result_code == UNFINISHED {
+        let _ = writeln!(text, "job {job} still runs; `tiebeam follow {job}` shows it");
+    } else if result.result_code != 0 {
+        let word = screen
+            .colourize(&screen.escape_line(&result.result_name), status_tone(&result.result_name));
+        let _ =
+            writeln!(text, "job {job} ended {word}: {}", screen.escape_text(&result.result_desc));
+    }
+    text
+}
+
+/// Prints the job's output and notes, and returns the exit status.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub fn print_job_result(result: &ResultObject, session: &mut Session) -> Result<Exit, Failure> {
+    let listed = result.result_output.as_ref().and_then(|all| {
+        crate::cli::output::list_formats::render_job_listing(
+            all,
+            session.options.output,
+            &session.screen,
+        )
+    });
+    let shown = listed.unwrap_or_else(|| render_job_output(result, &session.screen));
+    session.print_result(&shown)?;
+    let screen = Screen::for_stderr(false);
+    print_stderr(&render_warnings_and_error(result, &screen));
+    if screen.terminal && !session.screen.json {
+        print_stderr(&render_terminal_notes(result, shown.is_empty(), session));
+    }
+    Ok(Exit::from_result_code(result.result_code))
+}
+
+/// Extra notes for a terminal: a confirmation if a job succeeded without output, or the commands
+/// that fetch a truncated output in full.
+fn render_terminal_notes(result: &ResultObject, is_silent: bool, session: &mut Session) -> String {
+    let job = &result.result_jobid;
+    if result.result_code == 0 && is_silent {
+        let revision = result.result_revision.map(|revision| format!(", revision {revision}"));
+        return format!("ok {job}{}\n", revision.unwrap_or_default());
+    }
+    if !result.result_output.as_ref().is_some_and(is_truncated) {
+        return String::new();
+    }
+    let record = session.client().ok().and_then(|client| client.info(job).ok()).unwrap_or_default();
+    let commands = record["commands"].as_array().into_iter().flatten();
+    let cut = commands.filter(|command| command["truncated"] == true);
+    let names = cut.filter_map(|command| command["name"].as_str());
+    names.map(|name| format!("the whole: tiebeam file {job} --command {name}\n")).collect()
+}
+
+/// Whether the output has `truncated: true` in any nested object.
+fn is_truncated(output: &Value) -> bool {
+    match output {
+        Value::Object(members) => {
+            members.get("truncated") == Some(&Value::Bool(true))
+                || members.values().any(is_truncated)
+        }
+        _ => false,
+    }
+}
+
+fn render_dry_run_plan(plan: &Value, screen: &Screen) -> String {
+    if screen.json {
+        return screen.render_value(plan);
+    }
+    let mut text = format!("against revision {}\n", screen.render_inline(&plan["base_revision"]));
+    let _ = write!(text, "{}", config_diff::render_config_diff(&plan["diff"], screen));
+    for (label, key) in [("command", "commands"), ("lock", "locks")] {
+        for item in plan[key].as_array().into_iter().flatten() {
+            let _ = writeln!(text, "{} {}", screen.dim(label), screen.render_inline(item));
+        }
+    }
+    text
+}

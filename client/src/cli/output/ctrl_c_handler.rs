@@ -1,0 +1,89 @@
+//! Handles Ctrl-C while a job runs. The job continues in the cluster, so the handler prints its id.
+//!
+//! One thread waits for the signal. The handler also runs when output is piped, because an
+//! interrupted script leaves a running job that the user must be able to find.
+
+use indicatif::ProgressBar;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Exit status after SIGINT, by shell convention.
+const INTERRUPTED: i32 = 130;
+/// The time that the handler waits for the job id if Ctrl-C arrives while the job is being started.
+const ID_WAIT: Duration = Duration::from_secs(2);
+
+/// The state that the Ctrl-C handler needs. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct CtrlCHandler(Arc<Mutex<InterruptContext>>);
+
+#[derive(Debug, Default)]
+struct InterruptContext {
+    job: Option<String>,
+    bar: Option<ProgressBar>,
+    /// The job has ended, so Ctrl-C only interrupts the output.
+    finished: bool,
+}
+
+impl CtrlCHandler {
+    /// Installs the Ctrl-C handler. If its runtime cannot be created, Ctrl-C still ends the
+    /// program, but prints no job id.
+    pub fn install() -> CtrlCHandler {
+        let interrupt = CtrlCHandler::default();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        if let Ok(runtime) = runtime {
+            let handler = interrupt.clone();
+            std::thread::spawn(move || {
+                if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
+                    handler.print_running_job_notice();
+                    std::process::exit(INTERRUPTED);
+                }
+            });
+        }
+        interrupt
+    }
+
+    fn lock_context(&self) -> MutexGuard<'_, InterruptContext> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the job id that the handler prints.
+    pub fn set_job_id(&self, id: &str) {
+        self.lock_context().job = Some(id.to_owned());
+    }
+
+    /// Registers a progress bar, which the handler clears before it prints.
+    pub fn set_progress_bar(&self, bar: &ProgressBar) {
+        self.lock_context().bar = Some(bar.clone());
+    }
+
+    /// Marks the job as finished, so that the handler prints nothing.
+    pub fn mark_finished(&self) {
+        self.lock_context().finished = true;
+    }
+
+    fn print_running_job_notice(&self) {
+        let until = Instant::now() + ID_WAIT;
+        while self.lock_context().job.is_none()
+            && !self.lock_context().finished
+            && Instant::now() < until
+        {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let context = self.lock_context();
+        if let Some(bar) = &context.bar {
+            bar.finish_and_clear();
+        }
+        if context.finished {
+            return;
+        }
+        crate::cli::output::screen::print_stderr(&match &context.job {
+            Some(job) => format!(
+                "job {job} goes on: `tiebeam follow {job}` shows it, `tiebeam cancel {job}` stops \
+                 it\n"
+            ),
+            None => {
+                "no answer yet: `tiebeam history` shows whether the job was created\n".to_owned()
+            }
+        });
+    }
+}

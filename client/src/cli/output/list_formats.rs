@@ -1,0 +1,196 @@
+//! Prints an output that is a list of records as a table, as CSV, or as names only.
+
+use super::screen::{Screen, Tone, status_tone};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+use tiebeam_proto::natural;
+
+/// Columns that come first, in this order. The others stay in JSON's alphabetical order.
+const LEADING: [&str; 10] =
+    ["name", "device", "permit", "id", "devices", "target", "result", "runs", "from", "to"];
+/// The same for the records of commands such as `history`. `-o name` prints the first column.
+const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
+/// The widest cell for a default table. Output with a wider cell is printed as YAML.
+const CELL_CHARS_MAX: usize = 200;
+
+/// The value of `--output`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[expect(missing_docs, reason = "a comment here would be a line in every help text")]
+pub enum ListingFormat {
+    Table,
+    Yaml,
+    Json,
+    Csv,
+    Name,
+}
+
+struct Listing {
+    columns: Vec<String>,
+    cells: Vec<Vec<String>>,
+    /// The source of the cells.
+    rows: Vec<Value>,
+    /// The output's fields other than `rows`.
+    rest: Map<String, Value>,
+}
+
+fn cell_text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Array(list) => Vec::from_iter(list.iter().map(cell_text)).join(", "),
+        Value::Object(map) => {
+            Vec::from_iter(map.iter().map(|(key, one)| format!("{key}={}", cell_text(one))))
+                .join(" ")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Formats a CSV cell (RFC 4180). A string that a spreadsheet would run as a formula is prefixed
+/// with `'`.
+fn csv_cell(value: &Value) -> String {
+    let mut text = cell_text(value);
+    let is_formula =
+        text.starts_with(['\t', '\r']) || text.trim_start().starts_with(['=', '+', '-', '@']);
+    if is_formula && !value.is_number() {
+        text.insert(0, '\'');
+    }
+    if text.contains([',', '"', '\n', '\r']) {
+        return format!("\"{}\"", text.replace('"', "\"\""));
+    }
+    text
+}
+
+/// `compared` describes the image, but next to the installed version it reads as the opposite.
+fn table_cell(column: &str, text: &str, screen: &Screen) -> (String, Tone) {
+    if screen.terminal && column == "compared" && text == "newer" {
+        return ("update available".to_owned(), Tone::Warning);
+    }
+    (text.to_owned(), status_tone(text))
+}
+
+impl Listing {
+    /// Builds a listing from a list, a map of maps, or a map with `rows`.
+    fn from_output(output: &Value, leading: &[&str]) -> Option<Listing> {
+        let named = |row: &Value| if row.is_object() { row.clone() } else { json!({"name": row}) };
+        let mut rest = output.as_object().cloned().unwrap_or_default();
+        let rows: Vec<Value> = match rest.remove("rows").as_ref().unwrap_or(output) {
+            Value::Array(list) => list.iter().map(named).collect(),
+            _ if output.as_object()?.values().all(Value::is_object) => {
+                let mut all = Vec::from_iter(output.as_object()?.clone());
+                all.sort_by_cached_key(|(key, _)| natural::key(key));
+                rest.clear();
+                let keyed = |(key, mut row): (String, Value)| {
+                    if row["name"] != key && cell_text(&row["id"]) != key {
+                        let column = if row["name"].is_null() { "name" } else { "key" };
+                        row[column] = json!(key);
+                    }
+                    row
+                };
+                all.into_iter().map(keyed).collect()
+            }
+            _ => return None,
+        };
+        let keys =
+            BTreeSet::from_iter(rows.iter().filter_map(Value::as_object).flat_map(Map::keys));
+        let mut columns = Vec::from_iter(keys.into_iter().cloned());
+        columns.sort_by_key(|key| {
+            leading.iter().position(|first| first == key).unwrap_or(leading.len())
+        });
+        let cells = rows
+            .iter()
+            .map(|row| columns.iter().map(|key| cell_text(&row[key])).collect())
+            .collect();
+        Some(Listing { columns, cells, rows, rest })
+    }
+
+    fn render(&self, format: ListingFormat, screen: &Screen) -> Option<String> {
+        match format {
+            ListingFormat::Yaml | ListingFormat::Json => None,
+            ListingFormat::Table => Some(self.render_table(screen)),
+            ListingFormat::Csv => Some(screen.escape_text(&self.render_csv()).into_owned()),
+            ListingFormat::Name => Some(self.render_names(screen)),
+        }
+    }
+
+    /// A row without a name, such as a login in the history, gives no line.
+    fn render_names(&self, screen: &Screen) -> String {
+        let names = self.cells.iter().filter_map(|row| row.first()).filter(|name| !name.is_empty());
+        names.map(|name| screen.escape_line(name).into_owned() + "\n").collect()
+    }
+
+    fn render_table(&self, screen: &Screen) -> String {
+        let is_used =
+            |at: &usize| !screen.terminal || self.cells.iter().any(|row| !row[*at].is_empty());
+        let used = Vec::from_iter((0..self.columns.len()).filter(is_used));
+        let toned = |row: &Vec<String>| {
+            used.iter().map(|at| table_cell(&self.columns[*at], &row[*at], screen)).collect()
+        };
+        let header = Vec::from_iter(used.iter().map(|at| self.columns[*at].as_str()));
+        let table = screen.render_table(&header, &Vec::from_iter(self.cells.iter().map(toned)));
+        // The header shows the columns already.
+        let rest = self.rest.iter().filter(|(key, _)| *key != "columns");
+        let rest = rest.filter(|(_, value)| screen.terminal && !cell_text(value).is_empty());
+        table
+            + &String::from_iter(rest.map(|(key, value)| {
+                screen.escape_line(&format!("{key}: {}", cell_text(value))).into_owned() + "\n"
+            }))
+    }
+
+    fn render_csv(&self) -> String {
+        let header = Vec::from_iter(self.columns.iter().map(|key| csv_cell(&json!(key))));
+        let line = |row: &Value| Vec::from_iter(self.columns.iter().map(|key| csv_cell(&row[key])));
+        let lines = [header].into_iter().chain(self.rows.iter().map(line));
+        lines.filter(|cells| !cells.is_empty()).map(|cells| cells.join(",") + "\n").collect()
+    }
+
+    /// Whether the output suits a table. A diff, a command's output and a configuration tree do
+    /// not.
+    fn is_tabular(&self) -> bool {
+        let is_short = |cell: &String| cell.len() <= CELL_CHARS_MAX && !cell.contains('\n');
+        let is_filled = |at: &usize| self.cells.iter().all(|row| !row[*at].is_empty());
+        (0..self.columns.len()).filter(is_filled).count() > 1
+            && !self.columns.iter().any(|key| key == "op" || key == "output")
+            && self.cells.iter().flatten().all(is_short)
+    }
+}
+
+/// Renders a job's output in `format`. Returns `None` if the caller should print the output
+/// unchanged.
+pub fn render_job_listing(
+    output: &Value,
+    format: Option<ListingFormat>,
+    screen: &Screen,
+) -> Option<String> {
+    let effective_format =
+        format.or(screen.terminal.then_some(ListingFormat::Table)).filter(|_| !screen.json)?;
+    let listing = Listing::from_output(output, &LEADING)?;
+    if format.is_none() && !listing.is_tabular() {
+        return None;
+    }
+    listing.render(effective_format, screen)
+}
+
+/// As [`render_job_listing`], for the data of a command such as `history`.
+pub fn render_records(records: &Value, format: ListingFormat, screen: &Screen) -> Option<String> {
+    Listing::from_output(records, &RECORD_LEADING)?.render(format, screen)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn csv_escapes_formulas_but_not_numbers() {
+        for (value, written) in [
+            (json!("=1+2"), "'=1+2"),
+            (json!(" @SUM(A1,A2)"), "\"' @SUM(A1,A2)\""),
+            (json!("\t+1"), "'\t+1"),
+            (json!(["-x"]), "'-x"),
+            (json!(-5), "-5"),
+            (json!("a=b"), "a=b"),
+        ] {
+            assert_eq!(csv_cell(&value), written);
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! One request to one address: over TLS, or over a unix socket.
+//!
+//! Manages connections and limits the size of responses. Retries, redirects and the parsing of
+//! bodies belong to `call`. A failure reports whether the request may have arrived.
+
+use crate::error::Source;
+use crate::node_address::Address;
+use crate::tls_connector::Connector;
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, DATE, HOST, HeaderValue, LOCATION, RETRY_AFTER};
+use http::uri::Authority;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Size limit of a response. A full configuration is up to 4 MiB, and a page of records a few times
+/// that.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The `User-Agent` header, which the daemon records.
+const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
+
+/// An HTTP response, reduced to the fields that the client uses.
+#[derive(Debug, Default)]
+pub(crate) struct RawResponse {
+    pub(crate) status: u16,
+    pub(crate) location: Option<String>,
+    pub(crate) retry_after: Option<Duration>,
+    pub(crate) date: Option<String>,
+    pub(crate) body: Vec<u8>,
+}
+
+/// The reason why a request got no response.
+#[derive(Debug)]
+pub(crate) enum SendFailure {
+    /// The request was not sent, so it is safe to send it elsewhere.
+    NotSent(Source),
+    /// The request may have arrived.
+    Unanswered(Source),
+}
+
+/// An HTTP request to one node.
+pub(crate) struct RawRequest<'a> {
+    /// The path; `/` for RPC.
+    pub(crate) path: &'a str,
+    /// `None` sends a GET.
+    pub(crate) body: Option<Vec<u8>>,
+    pub(crate) authorization: Option<HeaderValue>,
+    /// The timeout for connecting and for the response together.
+    pub(crate) timeout: Duration,
+}
+
+/// The connections of a client.
+#[derive(Debug)]
+pub(crate) struct Transport {
+    https: Option<Pool>,
+}
+
+type Pool = hyper_util::client::legacy::Client<Connector, Full<Bytes>>;
+
+impl Transport {
+    /// `tls` is absent for a client that only knows a unix socket.
+    pub(crate) fn new(tls: Option<rustls::ClientConfig>) -> Transport {
+        let mut pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+        pool.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
+        Transport {
+            https: tls.map(|tls| pool.build(Connector { tls: Arc::new(tls), dns: Arc::default() })),
+        }
+    }
+
+    /// Sends one request to one address.
+    pub(crate) async fn send(
+        &self,
+        address: &Address,
+        request: RawRequest<'_>,
+    ) -> Result<RawResponse, SendFailure> {
+        let timeout = request.timeout;
+        let sent = async {
+            match address {
+                Address::Https(member) => self.send_https(member, request).await,
+                Address::Unix(path) => send_unix(path, request).await,
+            }
+        };
+        match tokio::time::timeout(timeout, sent).await {
+            Ok(answer) => answer,
+            Err(elapsed) => Err(SendFailure::Unanswered(elapsed.into())),
+        }
+    }
+
+    async fn send_https(
+        &self,
+        member: &Authority,
+        request: RawRequest<'_>,
+    ) -> Result<RawResponse, SendFailure> {
+        let pool = self.https.as_ref().ok_or_else(|| {
+            SendFailure::NotSent("this client has no CA file, so it cannot use TLS".into())
+        })?;
+        let call = request.to_http(&format!("https://{member}{}", request.path))?;
+        let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
+            true => SendFailure::NotSent(error.into()),
+            false => SendFailure::Unanswered(error.into()),
+        })?;
+        read_response(answer).await
+    }
+}
+
+impl RawRequest<'_> {
+    /// Converts the request to hyper's type.
+    fn to_http(&self, uri: &str) -> Result<http::Request<Full<Bytes>>, SendFailure> {
+        let method = if self.body.is_some() { http::Method::POST } else { http::Method::GET };
+        let mut call = http::Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(http::header::USER_AGENT, USER_AGENT)
+            .header(CONTENT_TYPE, "application/json");
+        if let Some(value) = &self.authorization {
+            call = call.header(AUTHORIZATION, value);
+        }
+        let body = Bytes::from(self.body.clone().unwrap_or_default());
+        call.body(Full::new(body)).map_err(|error| SendFailure::NotSent(error.into()))
+    }
+}
+
+async fn send_unix(path: &Path, request: RawRequest<'_>) -> Result<RawResponse, SendFailure> {
+    let stream = tokio::net::UnixStream::connect(path)
+        .await
+        .map_err(|error| SendFailure::NotSent(error.into()))?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| SendFailure::NotSent(error.into()))?;
+    let driver = tokio::spawn(connection);
+    let mut call = request.to_http(request.path)?;
+    call.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
+    let answer =
+        sender.send_request(call).await.map_err(|error| SendFailure::Unanswered(error.into()))?;
+    let answer = read_response(answer).await;
+    driver.abort();
+    answer
+}
+
+async fn read_response(answer: http::Response<Incoming>) -> Result<RawResponse, SendFailure> {
+    let head = parse_headers(answer.status().as_u16(), answer.headers());
+    let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX);
+    let body = body.collect().await.map_err(SendFailure::Unanswered)?;
+    Ok(RawResponse { body: body.to_bytes().into(), ..head })
+}
+
+fn parse_headers(status: u16, headers: &HeaderMap) -> RawResponse {
+    let text = |name| headers.get(name).and_then(|v: &HeaderValue| v.to_str().ok());
+    RawResponse {
+        status,
+        location: text(LOCATION).map(str::to_owned),
+        retry_after: text(RETRY_AFTER).and_then(|s| s.parse().ok()).map(Duration::from_secs),
+        date: text(DATE).map(str::to_owned),
+        body: Vec::new(),
+    }
+}

@@ -1,0 +1,114 @@
+//! The nodes that a client knows, configured or discovered, and the last one that answered as
+//! master.
+//!
+//! This module makes no calls and no retry decisions; `call` does both. Each discovery replaces the
+//! previously discovered nodes, but never the configured ones.
+
+use crate::node_address::Address;
+use serde_json::Value;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Interval for refreshing the node list. It can be long, because membership changes are manual and
+/// rare.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
+/// The most discovered nodes to store. A cluster has at most 7 voters and 64 learners.
+const DISCOVERED_MAX: usize = 71;
+
+/// The node addresses that a client knows, and the last known master.
+#[derive(Debug)]
+pub(crate) struct NodeAddresses {
+    configured: Vec<Address>,
+    discovers: bool,
+    state: Mutex<DiscoveryState>,
+}
+
+#[derive(Debug, Default)]
+struct DiscoveryState {
+    master: Option<Address>,
+    discovered: Vec<Address>,
+    refreshed_at: Option<Instant>,
+}
+
+impl NodeAddresses {
+    /// Starts with the configured nodes. `discovers` enables the discovery of the others.
+    pub(crate) fn new(configured: Vec<Address>, discovers: bool) -> NodeAddresses {
+        NodeAddresses { configured, discovers, state: Mutex::default() }
+    }
+
+    fn lock_state(&self) -> MutexGuard<'_, DiscoveryState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The configured node addresses.
+    pub(crate) fn configured(&self) -> &[Address] {
+        &self.configured
+    }
+
+    /// The order in which to try nodes: the last known master, the configured nodes, then the
+    /// discovered ones, without duplicates.
+    pub(crate) fn failover_order(&self) -> Vec<Address> {
+        let state = self.lock_state();
+        let mut order: Vec<Address> = Vec::new();
+        for address in state.master.iter().chain(&self.configured).chain(&state.discovered) {
+            if !order.contains(address) {
+                order.push(address.clone());
+            }
+        }
+        order
+    }
+
+    /// Records the node that responded as master. `None` clears it.
+    pub(crate) fn set_master(&self, master: Option<Address>) {
+        self.lock_state().master = master;
+    }
+
+    /// The master that answered last.
+    pub(crate) fn last_known_master(&self) -> Option<Address> {
+        self.lock_state().master.clone()
+    }
+
+    /// Whether a discovery is due. If so, restarts the timer, so this returns true once per
+    /// [`DISCOVERY_INTERVAL`].
+    pub(crate) fn start_discovery_if_due(&self) -> bool {
+        let mut state = self.lock_state();
+        let due = state.refreshed_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL);
+        if self.discovers && due {
+            state.refreshed_at = Some(Instant::now());
+        }
+        self.discovers && due
+    }
+
+    /// Takes the addresses from a result of `node_list`, and skips invalid ones.
+    pub(crate) fn set_discovered(&self, result: &Value) {
+        let nodes = result["result_output"].as_object();
+        let addresses =
+            nodes.into_iter().flatten().filter_map(|(_, node)| node["address"].as_str());
+        let learned = addresses.filter_map(|text| Address::parse(text).ok()).take(DISCOVERED_MAX);
+        self.lock_state().discovered = learned.collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn master_is_tried_first_and_discovered_nodes_last() {
+        let address = |text: &str| Address::parse(text).expect("an address");
+        let roster = NodeAddresses::new(vec![address("a:1"), address("b:1")], true);
+        assert!(roster.start_discovery_if_due() && !roster.start_discovery_if_due());
+        let nodes = json!({"11": {"address": "b:1"}, "12": {"address": "c:1"},
+            "13": {"address": "http://d:1"}, "14": {}});
+        roster.set_discovered(&json!({"result_output": nodes}));
+        assert_eq!(roster.failover_order(), [address("a:1"), address("b:1"), address("c:1")]);
+        roster.set_master(Some(address("c:1")));
+        assert_eq!(roster.failover_order(), [address("c:1"), address("a:1"), address("b:1")]);
+        roster.set_discovered(&json!({"result_output": {"11": {"address": "e:1"}}}));
+        roster.set_master(None);
+        assert_eq!(roster.failover_order(), [address("a:1"), address("b:1"), address("e:1")]);
+        assert!(!NodeAddresses::new(Vec::new(), false).start_discovery_if_due());
+    }
+}

@@ -1,0 +1,544 @@
+//! Delivers one RPC call to the master. It follows redirects, tries other nodes and retries, so
+//! that the methods in `client` need not.
+//!
+//! This module decides which requests may be resent. Resending is always safe if the request cannot
+//! have arrived, or if the response was 302 or 503, because nothing was proposed then. A request
+//! that may have arrived is resent only if the call is *repeatable*: a read, or a job start with a
+//! `request_id`. Called by `client`; sends through `transport`.
+
+use crate::cluster_clock::ServerClock;
+use crate::error::Error;
+use crate::http_transport::{RawRequest, RawResponse, SendFailure, Transport};
+use crate::node_address::Address;
+use crate::node_discovery::NodeAddresses;
+use crate::secret::Secret;
+use base64::Engine;
+use http::header::HeaderValue;
+use serde_json::{Value, json};
+use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
+use tiebeam_proto::{ErrorCode, RpcError};
+use tokio::time::Instant;
+
+/// Limit on the hops of a redirect chain. One redirect leads to the master, and a second is needed
+/// if the master has just changed.
+const HOPS_MAX: usize = 4;
+/// First pause between two rounds over the members; doubled up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// Longest pause: about one election.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Timeout for node discovery. It is short because it delays a call that has already succeeded.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The method name that error messages show for a batch.
+const BATCH: &str = "batch";
+
+/// The client's login. A client certificate is in the TLS settings instead.
+#[derive(Clone, Debug)]
+pub(crate) enum Credentials {
+    /// No `Authorization` header: the client uses a certificate or a unix socket, or is anonymous.
+    None,
+    /// HTTP Basic.
+    Password { user: String, password: Secret },
+    /// HTTP Bearer.
+    Token(Secret),
+}
+
+/// Callback that reports why a call is still waiting.
+pub(crate) type WaitCallback = fn(&Error);
+
+/// The client's timeouts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallTimeouts {
+    pub(crate) retry_for: Duration,
+    pub(crate) response_timeout: Duration,
+    /// Callback that runs if no node has answered after this delay.
+    pub(crate) on_waiting: Option<(Duration, WaitCallback)>,
+}
+
+impl Default for CallTimeouts {
+    fn default() -> CallTimeouts {
+        CallTimeouts {
+            retry_for: Duration::from_secs(30),
+            response_timeout: Duration::from_secs(60),
+            on_waiting: None,
+        }
+    }
+}
+
+/// An RPC call and the options for delivering it.
+pub(crate) struct RpcCall<'a> {
+    pub(crate) method: &'a str,
+    pub(crate) params: Value,
+    /// Whether the call is idempotent.
+    pub(crate) repeatable: bool,
+    /// Whether credentials are sent. They are omitted for `user_login` and `user_init`.
+    pub(crate) login: bool,
+    /// The time that the call may block in the daemon. It is added to the response timeout.
+    pub(crate) server_wait: Duration,
+}
+
+impl RpcCall<'_> {
+    /// The idempotency key, if this call starts a job.
+    fn request_id(&self) -> Option<&str> {
+        self.params[1]["request_id"].as_str()
+    }
+}
+
+/// The state that all calls of a client share.
+#[derive(Debug)]
+pub(crate) struct RpcCaller {
+    roster: NodeAddresses,
+    transport: Transport,
+    credentials: RwLock<Credentials>,
+    timeouts: CallTimeouts,
+    pub(crate) clock: ServerClock,
+}
+
+/// The next step after a failed attempt.
+#[derive(Debug)]
+enum CallRetryAction {
+    /// Return this error to the caller.
+    Final(Error),
+    /// Try another node. `pause` is the delay that the response asked for, if any.
+    Next { error: Error, pause: Option<Duration> },
+    /// Resend the request to this address.
+    Redirect(Address),
+}
+
+impl RpcCaller {
+    pub(crate) fn new(
+        roster: NodeAddresses,
+        transport: Transport,
+        credentials: Credentials,
+        timeouts: CallTimeouts,
+    ) -> RpcCaller {
+        RpcCaller {
+            roster,
+            transport,
+            credentials: RwLock::new(credentials),
+            timeouts,
+            clock: ServerClock::new(),
+        }
+    }
+
+    /// The configured node addresses, without discovered ones.
+    pub(crate) fn configured_addresses(&self) -> &[Address] {
+        self.roster.configured()
+    }
+
+    /// Replaces the credentials for all later calls.
+    pub(crate) fn set_credentials(&self, credentials: Credentials) {
+        *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
+    }
+
+    /// Makes one call and returns its `result`.
+    pub(crate) async fn call(&self, call: &RpcCall<'_>) -> Result<Value, Error> {
+        let value = self.send_with_retries(call, request_body(call.method, &call.params)).await?;
+        // Skip discovery after a logout. The token is revoked, so the request would count as a
+        // failed login.
+        if call.login && call.method != "user_logout" && self.roster.start_discovery_if_due() {
+            self.discover_nodes().await;
+        }
+        Ok(value)
+    }
+
+    /// Fetches the node list from the master, so that the client can fail over if all configured
+    /// nodes are lost. The read leaves no record, and a failure is ignored.
+    async fn discover_nodes(&self) {
+        let Some(master) = self.roster.last_known_master() else { return };
+        let call = RpcCall {
+            method: "job_exec",
+            params: json!(["node_list", {"volatile": true}]),
+            repeatable: true,
+            login: true,
+            server_wait: Duration::ZERO,
+        };
+        let body = request_body(call.method, &call.params);
+        let response =
+            tokio::time::timeout(DISCOVERY_TIMEOUT, self.send_with_redirects(master, &call, &body))
+                .await;
+        if let Ok(Ok(result)) = response {
+            self.roster.set_discovered(&result);
+        }
+    }
+
+    /// Sends several calls as a batch. The results are in the order of the calls.
+    pub(crate) async fn call_batch(
+        &self,
+        calls: &[(&str, Value)],
+    ) -> Result<Vec<Result<Value, Error>>, Error> {
+        let mut answers = Vec::with_capacity(calls.len());
+        for chunk in calls.chunks(tiebeam_proto::limits::BATCH_MAX) {
+            let members: Vec<Value> = chunk
+                .iter()
+                .enumerate()
+                .map(|(id, (method, params))| request_json(method, params, id))
+                .collect();
+            let call = RpcCall {
+                method: BATCH,
+                params: Value::Null,
+                repeatable: true,
+                login: true,
+                server_wait: Duration::ZERO,
+            };
+            let answer =
+                self.send_with_retries(&call, json!(members).to_string().into_bytes()).await?;
+            let mut responses = answer.as_array().cloned().unwrap_or_default();
+            responses.sort_by_key(|member| member["id"].as_u64());
+            if responses.len() != chunk.len() {
+                return Err(Error::Answer {
+                    address: "the cluster".to_owned(),
+                    method: call.method.to_owned(),
+                    reason: format!("{} answers to {} calls", responses.len(), chunk.len()),
+                });
+            }
+            answers.extend(
+                responses.into_iter().map(|member| extract_rpc_result(member, BATCH, "a member")),
+            );
+        }
+        Ok(answers)
+    }
+
+    /// Plain GET of a path at one member, without login: health and `/master`.
+    pub(crate) async fn http_get(
+        &self,
+        member: &Address,
+        path: &str,
+    ) -> Result<(u16, String), Error> {
+        let timeout = self.timeouts.response_timeout.min(Duration::from_secs(10));
+        let request = RawRequest { path, body: None, authorization: None, timeout };
+        let answer = self.transport.send(member, request).await.map_err(|failure| {
+            let (SendFailure::NotSent(source) | SendFailure::Unanswered(source)) = failure;
+            Error::Unreachable { address: member.to_string(), source }
+        })?;
+        if let Some(date) = &answer.date {
+            self.clock.observe_date(date);
+        }
+        Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
+    }
+
+    /// Fetches the cluster's time, which the first request id needs. A failure is ignored, because
+    /// the call that follows reports it.
+    pub(crate) async fn sync_clock(&self) {
+        for member in self.roster.configured() {
+            if self.clock.is_synced() || self.http_get(member, "/health/live").await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    async fn send_with_retries(&self, call: &RpcCall<'_>, body: Vec<u8>) -> Result<Value, Error> {
+        // The retry time counts from the first failure, because the call may have blocked on the
+        // master for a long time before it.
+        let mut failing_since: Option<Instant> = None;
+        let mut pause = PAUSE_MIN;
+        // The last error after which the job may exist. Later failed attempts do not rule that out.
+        let mut in_doubt = None;
+        let mut waiting = self.timeouts.on_waiting;
+        loop {
+            let (mut retry_after, mut last) = (None, Error::NoAddress);
+            // Stays true if every node's certificate is rejected. A retry cannot fix that.
+            let mut all_untrusted = true;
+            for member in self.roster.failover_order() {
+                match self.send_with_redirects(member, call, &body).await {
+                    Ok(value) => return Ok(value),
+                    Err(CallRetryAction::Next { error, pause }) => {
+                        failing_since = failing_since.or_else(|| Some(Instant::now()));
+                        retry_after = retry_after.max(pause);
+                        all_untrusted &= error.is_wrong_certificate();
+                        if call.request_id().is_some()
+                            && error.code() == Some(ErrorCode::OutcomeUnknown)
+                        {
+                            in_doubt = Some(error);
+                        } else if last.code() != Some(ErrorCode::NoMaster) {
+                            // Keep a `NoMaster` error, because it is more useful than an
+                            // unreachable node's error.
+                            last = error;
+                        }
+                    }
+                    Err(CallRetryAction::Final(error)) => {
+                        return Err(in_doubt
+                            .filter(|_| !is_conclusive_error(&error))
+                            .unwrap_or(error));
+                    }
+                    Err(CallRetryAction::Redirect(_)) => {}
+                }
+            }
+            let failing_for = failing_since.map_or(Duration::ZERO, |since| since.elapsed());
+            let left = self.timeouts.retry_for.saturating_sub(failing_for);
+            if left.is_zero() || all_untrusted {
+                return Err(in_doubt.unwrap_or(last));
+            }
+            if let Some((_, notify)) = waiting.take_if(|(after, _)| failing_for >= *after) {
+                notify(&last);
+            }
+            tokio::time::sleep(retry_after.unwrap_or(pause).min(PAUSE_MAX).min(left)).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Sends the call to one node and follows its redirects.
+    async fn send_with_redirects(
+        &self,
+        first: Address,
+        call: &RpcCall<'_>,
+        body: &[u8],
+    ) -> Result<Value, CallRetryAction> {
+        let mut address = first;
+        for _ in 0..HOPS_MAX {
+            let request = RawRequest {
+                path: "/",
+                body: Some(body.to_vec()),
+                authorization: if call.login { self.authorization_header()? } else { None },
+                timeout: self.timeouts.response_timeout.saturating_add(call.server_wait),
+            };
+            let sent = self.transport.send(&address, request).await;
+            if let Ok(RawResponse { date: Some(date), .. }) = &sent {
+                self.clock.observe_date(date);
+            }
+            match classify_attempt(sent, &address, call) {
+                Ok(value) => {
+                    self.roster.set_master(Some(address));
+                    return Ok(value);
+                }
+                Err(CallRetryAction::Redirect(target)) => address = target,
+                Err(verdict) => {
+                    let answered = matches!(verdict, CallRetryAction::Final(Error::Rpc(_)));
+                    self.roster.set_master(answered.then_some(address));
+                    return Err(verdict);
+                }
+            }
+        }
+        // A redirect loop means that the master is changing.
+        let error = Error::NoMaster { address: address.to_string() };
+        Err(CallRetryAction::Next { error, pause: None })
+    }
+
+    fn authorization_header(&self) -> Result<Option<HeaderValue>, CallRetryAction> {
+        let text = match &*self.credentials.read().unwrap_or_else(PoisonError::into_inner) {
+            Credentials::None => return Ok(None),
+            Credentials::Token(token) => {
+                zeroize::Zeroizing::new(format!("Bearer {}", token.expose()))
+            }
+            Credentials::Password { user, password } => {
+                let pair = zeroize::Zeroizing::new(format!("{user}:{}", password.expose()));
+                let engine = base64::engine::general_purpose::STANDARD;
+                zeroize::Zeroizing::new(format!("Basic {}", engine.encode(pair.as_bytes())))
+            }
+        };
+        let mut value = HeaderValue::from_str(&text).map_err(|_| {
+            CallRetryAction::Final(Error::Login {
+                address: "a header, as it has line ends in it".into(),
+            })
+        })?;
+        value.set_sensitive(true);
+        Ok(Some(value))
+    }
+}
+
+fn request_json(method: &str, params: &Value, id: usize) -> Value {
+    json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params})
+}
+
+fn request_body(method: &str, params: &Value) -> Vec<u8> {
+    request_json(method, params, 1).to_string().into_bytes()
+}
+
+/// Classifies the result of an attempt, by the resend rule in the module documentation.
+fn classify_attempt(
+    sent: Result<RawResponse, SendFailure>,
+    address: &Address,
+    call: &RpcCall<'_>,
+) -> Result<Value, CallRetryAction> {
+    let name = || address.to_string();
+    let answer = match sent {
+        Ok(answer) => answer,
+        Err(SendFailure::Unanswered(source)) if !call.repeatable || call.request_id().is_some() => {
+            let (method, request_id) =
+                (call.method.to_owned(), call.request_id().map(str::to_owned));
+            let error = Error::AnswerLost { method, address: name(), request_id, source };
+            return Err(if call.repeatable {
+                try_next_node(error)
+            } else {
+                CallRetryAction::Final(error)
+            });
+        }
+        // A read can always be repeated, so it is never in doubt.
+        Err(SendFailure::NotSent(source) | SendFailure::Unanswered(source)) => {
+            return Err(try_next_node(Error::Unreachable { address: name(), source }));
+        }
+    };
+    match answer.status {
+        200 => match parse_response(&answer.body, call, address) {
+            Err(error) if is_transient_error(&error, call) => Err(try_next_node(error)),
+            other => other.map_err(CallRetryAction::Final),
+        },
+        302 | 307 | 308 => {
+            let location = answer.location.unwrap_or_default();
+            Err(match address.redirect_target(&location) {
+                Ok(target) => CallRetryAction::Redirect(target),
+                Err(error) => CallRetryAction::Final(error),
+            })
+        }
+        401 => Err(CallRetryAction::Final(Error::Login { address: name() })),
+        403 => Err(CallRetryAction::Final(Error::Refused {
+            address: name(),
+            reason: body_excerpt(&answer.body),
+        })),
+        413 => Err(CallRetryAction::Final(Error::Rpc(
+            RpcError::new(ErrorCode::TooLarge, "the call is larger than the daemon takes")
+                .hint("a request body has at most 1 MiB"),
+        ))),
+        503 => Err(CallRetryAction::Next {
+            error: Error::NoMaster { address: name() },
+            pause: answer.retry_after,
+        }),
+        status => Err(CallRetryAction::Final(Error::Status {
+            address: name(),
+            status,
+            text: body_excerpt(&answer.body),
+        })),
+    }
+}
+
+fn try_next_node(error: Error) -> CallRetryAction {
+    CallRetryAction::Next { error, pause: None }
+}
+
+/// Whether this error also decides the outcome of earlier attempts. An expired login, a missing
+/// right (which the job itself may have revoked), a busy master and an expired request id do not.
+/// After those, the job may still exist.
+fn is_conclusive_error(error: &Error) -> bool {
+    let Error::Rpc(known) = error else { return false };
+    let inconclusive = [ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];
+    !inconclusive.contains(&known.code) && !error.is_expired_request_id()
+}
+
+/// Whether the call should be retried after this error response.
+fn is_transient_error(error: &Error, call: &RpcCall<'_>) -> bool {
+    match error {
+        Error::Rpc(error) => match error.code {
+            ErrorCode::NoMaster => true,
+            ErrorCode::OutcomeUnknown => error.retryable && call.repeatable,
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+fn parse_response(body: &[u8], call: &RpcCall<'_>, address: &Address) -> Result<Value, Error> {
+    let answer: Value = serde_json::from_slice(body).map_err(|error| Error::Answer {
+        address: address.to_string(),
+        method: call.method.to_owned(),
+        reason: error.to_string(),
+    })?;
+    if answer.is_array() && call.method == BATCH {
+        return Ok(answer);
+    }
+    extract_rpc_result(answer, call.method, &address.to_string())
+}
+
+fn extract_rpc_result(mut answer: Value, method: &str, address: &str) -> Result<Value, Error> {
+    if let Some(error) = answer.get("error").filter(|error| !error.is_null()) {
+        return Err(match (RpcError::from_json(error), error["code"].as_i64()) {
+            (Some(known), _) => Error::Rpc(known),
+            (None, Some(code)) => Error::RpcUnknown {
+                code,
+                message: error["message"].as_str().unwrap_or("unknown error").to_owned(),
+            },
+            (None, None) => malformed_response(method, address, "an error without a code"),
+        });
+    }
+    match answer.get_mut("result") {
+        Some(result) => Ok(result.take()),
+        None => Err(malformed_response(method, address, "neither result nor error")),
+    }
+}
+
+fn malformed_response(method: &str, address: &str, reason: &str) -> Error {
+    Error::Answer {
+        address: address.to_owned(),
+        method: method.to_owned(),
+        reason: reason.to_owned(),
+    }
+}
+
+/// The start of a body, as one line for a message.
+fn body_excerpt(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
+    text.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn call(repeatable: bool) -> RpcCall<'static> {
+        RpcCall {
+            method: "job_start",
+            params: Value::Null,
+            repeatable,
+            login: true,
+            server_wait: Duration::ZERO,
+        }
+    }
+
+    fn node_address() -> Address {
+        Address::parse("n11").unwrap()
+    }
+
+    fn response(status: u16, body: &str) -> Result<RawResponse, SendFailure> {
+        Ok(RawResponse { status, body: body.into(), ..RawResponse::default() })
+    }
+
+    fn decision(sent: Result<RawResponse, SendFailure>, repeatable: bool) -> &'static str {
+        match classify_attempt(sent, &node_address(), &call(repeatable)) {
+            Ok(_) => "value",
+            Err(CallRetryAction::Final(_)) => "final",
+            Err(CallRetryAction::Next { .. }) => "next",
+            Err(CallRetryAction::Redirect(_)) => "redirect",
+        }
+    }
+
+    #[test]
+    fn unanswered_call_is_resent_only_if_repeatable() {
+        let lost = || Err(SendFailure::Unanswered("reset".into()));
+        let unsent = || Err(SendFailure::NotSent("refused".into()));
+        assert_eq!((decision(lost(), true), decision(lost(), false)), ("next", "final"));
+        assert_eq!((decision(unsent(), true), decision(unsent(), false)), ("next", "next"));
+        assert_eq!(decision(response(503, ""), false), "next");
+    }
+
+    #[test]
+    fn only_transient_errors_are_retried() {
+        let reply = |code, retryable| {
+            let mut error = RpcError::new(code, "x");
+            error.retryable = retryable;
+            response(200, &json!({"jsonrpc": "2.0", "error": error.to_json()}).to_string())
+        };
+        for (code, retryable, repeatable, expected) in [
+            (ErrorCode::NoMaster, true, false, "next"),
+            (ErrorCode::OutcomeUnknown, true, true, "next"),
+            (ErrorCode::OutcomeUnknown, false, true, "final"),
+            (ErrorCode::OutcomeUnknown, true, false, "final"),
+            (ErrorCode::TooBusy, true, true, "final"),
+            (ErrorCode::Forbidden, false, true, "final"),
+        ] {
+            assert_eq!(decision(reply(code, retryable), repeatable), expected, "{code:?}");
+        }
+    }
+
+    #[test]
+    fn statuses_and_bodies_that_end_a_call() {
+        for (status, body) in [(400, "TLS only"), (401, ""), (403, ""), (413, ""), (500, "")] {
+            assert_eq!(decision(response(status, body), true), "final", "{status}");
+        }
+        for body in ["", "[", "{}", "{\"error\":{}}"] {
+            assert_eq!(decision(response(200, body), true), "final", "{body}");
+        }
+        assert_eq!(decision(response(302, ""), true), "redirect");
+        assert_eq!(decision(response(200, "{\"result\":null}"), true), "value");
+    }
+}

@@ -1,0 +1,90 @@
+//! The options for starting a job: the keys of `kwargs` other than `params`.
+
+use serde_json::{Map, Value, json};
+use std::time::Duration;
+
+/// Options for starting a job. By default the job runs immediately and leaves a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StartOptions {
+    /// The reason, which the record stores.
+    pub reason: Option<String>,
+    /// The job is stopped if it has not finished in this time (whole seconds).
+    pub deadline: Option<Duration>,
+    /// Plan only: change nothing.
+    pub dry_run: bool,
+    /// Read jobs only: keep no record.
+    pub volatile: bool,
+    /// The idempotency key, at most 64 characters. By default the client generates one per start.
+    /// Set it only if another process may send the same start.
+    pub request_id: Option<String>,
+    /// The job begins at this RFC 3339 time, or within an hour after it. An ISO 8601 interval in
+    /// seconds replaces that hour: `2026-11-22T01:00:00Z/PT600S`.
+    pub not_before: Option<String>,
+    /// The change is undone unless confirmed in this time (whole seconds).
+    pub confirm_within: Option<Duration>,
+    /// The plan token from a dry run. The job applies exactly that plan.
+    pub plan: Option<String>,
+}
+
+impl StartOptions {
+    /// A read that keeps no record.
+    pub fn volatile() -> StartOptions {
+        StartOptions { volatile: true, ..StartOptions::default() }
+    }
+
+    /// The `kwargs` of `job_start` and `job_exec`.
+    pub(crate) fn to_rpc_kwargs(
+        &self,
+        params: Value,
+        request_id: &str,
+        wait_s: Option<u64>,
+    ) -> Value {
+        let params = if params.is_null() { json!({}) } else { params };
+        let mut kwargs = Map::from_iter([("params".to_owned(), params)]);
+        let mut put = |key: &str, value: Option<Value>| {
+            if let Some(value) = value {
+                kwargs.insert(key.to_owned(), value);
+            }
+        };
+        put("dry_run", self.dry_run.then_some(Value::Bool(true)));
+        put("volatile", self.volatile.then_some(Value::Bool(true)));
+        put("reason", self.reason.as_ref().map(|text| json!(text)));
+        put("deadline_s", self.deadline.map(|time| json!(time.as_secs())));
+        put("confirm_within_s", self.confirm_within.map(|time| json!(time.as_secs())));
+        let time = self.not_before.as_deref();
+        let interval = time.and_then(|text| {
+            let (start, seconds) = text.strip_suffix('S')?.split_once("/PT")?;
+            Some((start, seconds.parse::<u64>().ok()?))
+        });
+        put("not_before", interval.map(|(start, _)| start).or(time).map(Value::from));
+        put("start_within_s", interval.map(|(_, seconds)| json!(seconds)));
+        put("plan", self.plan.as_ref().map(|text| json!(text)));
+        put("wait_s", wait_s.map(|seconds| json!(seconds)));
+        // A volatile read sends no request id, because the cluster stores nothing for it and
+        // repeating it is harmless.
+        put("request_id", (!self.volatile).then(|| json!(request_id)));
+        Value::Object(kwargs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kwargs_omit_unset_options() {
+        let plain = StartOptions::default().to_rpc_kwargs(Value::Null, "k", None);
+        assert_eq!(plain, json!({"params": {}, "request_id": "k"}));
+        let options = StartOptions {
+            reason: Some("ticket 4711".into()),
+            deadline: Some(Duration::from_secs(90)),
+            dry_run: true,
+            ..StartOptions::volatile()
+        };
+        assert_eq!(
+            options.to_rpc_kwargs(json!({"a": 1}), "k", Some(5)),
+            json!({"params": {"a": 1}, "reason": "ticket 4711", "deadline_s": 90, "dry_run": true,
+                   "volatile": true, "wait_s": 5})
+        );
+    }
+}

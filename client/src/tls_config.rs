@@ -1,0 +1,166 @@
+//! The TLS settings of a client. The only trusted roots are those in one CA file.
+//!
+//! Every connection uses these pinned roots, including the connection to a redirect's target. This
+//! keeps credentials within the cluster.
+
+use crate::error::{Error, Source};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
+use std::path::Path;
+use std::sync::Arc;
+use tiebeam_proto::pem;
+
+/// A client certificate and its key, as PEM files.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientCertificate {
+    pub(crate) certificate: std::path::PathBuf,
+    pub(crate) key: std::path::PathBuf,
+}
+
+/// TLS 1.2 and 1.3 with the CA file's certificates as the only roots; HTTP/2 and HTTP/1.1.
+pub(crate) fn client_config(
+    ca_file: &Path,
+    certificate: Option<&ClientCertificate>,
+) -> Result<ClientConfig, Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = CaFileVerifier::new(ca_file, provider.clone())?;
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| Error::Tls { source: error.into() })?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match certificate {
+        None => builder.with_no_client_auth(),
+        Some(pair) => {
+            let chain = read_certificates("client certificate", &pair.certificate)?;
+            let key = read_pem("client key", &pair.key)?;
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+                .map_err(|error| file_error("client key", &pair.key, error))?;
+            builder
+                .with_client_auth_cert(chain, key)
+                .map_err(|error| Error::Tls { source: error.into() })?
+        }
+    };
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+/// Accepts a server certificate that chains to a certificate in the CA file, or is itself in that
+/// file.
+///
+/// The second case covers self-signed certificates from `openssl req -x509`, which are marked as CA
+/// certificates. The inner verifier rejects those as server certificates, although OpenSSL, Java
+/// and Go accept them.
+#[derive(Debug)]
+struct CaFileVerifier {
+    verifier: Arc<WebPkiServerVerifier>,
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+impl CaFileVerifier {
+    fn new(
+        ca_file: &Path,
+        provider: Arc<rustls::crypto::CryptoProvider>,
+    ) -> Result<CaFileVerifier, Error> {
+        let certificates = read_certificates("CA file", ca_file)?;
+        let mut roots = RootCertStore::empty();
+        for certificate in &certificates {
+            let added = roots.add(certificate.clone());
+            added.map_err(|error| file_error("CA file", ca_file, error))?;
+        }
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+        let verifier = verifier.build().map_err(|error| Error::Tls { source: error.into() })?;
+        Ok(CaFileVerifier { verifier, certificates })
+    }
+
+    /// Whether the certificate was rejected only for being a CA certificate, and is itself in the
+    /// CA file. The inner verifier has already checked its validity period at that point.
+    fn is_pinned_ca_certificate(
+        &self,
+        certificate: &CertificateDer<'_>,
+        error: &rustls::Error,
+    ) -> bool {
+        let rustls::Error::InvalidCertificate(CertificateError::Other(reason)) = error else {
+            return false;
+        };
+        reason.to_string().contains("CaUsedAsEndEntity") && self.certificates.contains(certificate)
+    }
+}
+
+impl ServerCertVerifier for CaFileVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let verified = self.verifier.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        );
+        match verified {
+            Err(error) if self.is_pinned_ca_certificate(end_entity, &error) => {
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verifier.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verifier.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.verifier.supported_verify_schemes()
+    }
+}
+
+fn read_pem(what: &'static str, path: &Path) -> Result<String, Error> {
+    let bytes = std::fs::read(path).map_err(|error| file_error(what, path, error))?;
+    Ok(pem::text(&bytes))
+}
+
+fn read_certificates(
+    what: &'static str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let text = read_pem(what, path)?;
+    let found = CertificateDer::pem_slice_iter(text.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| file_error(what, path, error))?;
+    if found.is_empty() {
+        return Err(Error::File { what, path: path.into(), source: "no certificate in it".into() });
+    }
+    Ok(found)
+}
+
+fn file_error(what: &'static str, path: &Path, error: impl Into<Source>) -> Error {
+    Error::File { what, path: path.into(), source: error.into() }
+}

@@ -1,0 +1,194 @@
+//! Accounts, as opposed to user names.
+//!
+//! A name can be reused after `user_delete`, and a rollback can swap the account behind a name. The
+//! new account inherits nothing from the former one. An account begins with the revision that wrote
+//! its user id, which no job changes afterwards.
+
+use crate::config_tree::Tree;
+use crate::live_job::{Job, parse_job_id};
+use crate::replicated_state::{AccessDenied, AccessRule, State};
+use std::sync::Arc;
+
+/// A caller's identity, for deciding which jobs the caller may see.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobViewer {
+    /// The user's name.
+    pub user: String,
+    /// Whether the user sees the jobs of everybody.
+    pub sees_all: bool,
+    /// The sequence number at which this account's jobs begin. Earlier jobs under the same name
+    /// belong to a former account.
+    pub first_job: u64,
+}
+
+impl JobViewer {
+    /// The viewer whose account began with the job `first_job`.
+    pub fn new(state: &State, user: &str, first_job: u64) -> JobViewer {
+        JobViewer { user: user.to_owned(), sees_all: state.can_see_all_jobs(user), first_job }
+    }
+
+    /// Whether the job with this owner and id belongs to the viewer's account.
+    pub fn owns_job(&self, owner: &str, job: &str) -> bool {
+        owner == self.user && parse_job_id(job).is_some_and(|(_, number)| number >= self.first_job)
+    }
+
+    /// Whether the viewer may see the job with this user and id.
+    pub fn can_see_job(&self, owner: &str, job: &str) -> bool {
+        self.sees_all || self.owns_job(owner, job)
+    }
+}
+
+/// The revision that created the present account of this name.
+pub fn account_creation_revision(config: &Tree, user: &str) -> Option<u64> {
+    config.get_by_segments(&["users", user, "id"]).map(|id| id.revision())
+}
+
+/// The user names whose account is deleted or created by a change. A name whose account is swapped
+/// is in both lists.
+#[derive(Debug, Default)]
+pub(crate) struct AccountChanges {
+    pub ended: Vec<Arc<str>>,
+    pub begun: Vec<Arc<str>>,
+}
+
+impl AccountChanges {
+    pub(crate) fn from_config_diff(old: &Tree, new: &Tree) -> AccountChanges {
+        let mut changes = AccountChanges::default();
+        let old = old.get_by_segments(&["users"]).and_then(|users| users.as_map());
+        let new = new.get_by_segments(&["users"]).and_then(|users| users.as_map());
+        let Some((old, new)) = old.zip(new) else { return changes };
+        for (name, before, after) in old.changed_children(new) {
+            let before = before.as_ref().and_then(|user| user.leaf_child_value("id"));
+            let after = after.as_ref().and_then(|user| user.leaf_child_value("id"));
+            if before != after {
+                changes.ended.extend(before.map(|_| name.clone()));
+                changes.begun.extend(after.map(|_| name));
+            }
+        }
+        changes
+    }
+}
+
+impl State {
+    /// Checks the rights of a live job's user again.
+    pub fn reauthorize_job<'a>(&self, job: &'a Job) -> Result<AccessRule<'a>, AccessDenied> {
+        if job.is_account_deleted {
+            return Err(AccessDenied::NoSuchUser(job.record.user.to_string()));
+        }
+        self.authorize(&job.record.user, &job.needs)
+    }
+
+    /// Records the first job number of each new account, and marks the live jobs of deleted
+    /// accounts.
+    pub(crate) fn apply_account_changes(
+        &mut self,
+        AccountChanges { ended, begun }: &AccountChanges,
+    ) {
+        for user in ended {
+            self.first_jobs.remove(user);
+        }
+        for user in begun {
+            self.first_jobs.insert(user.clone(), self.last_job + 1);
+        }
+        if ended.is_empty() {
+            return;
+        }
+        let own = self.jobs.values().filter(|job| ended.contains(&job.record.user));
+        for sequence in own.map(|job| job.sequence).collect::<Vec<_>>() {
+            if let Some(job) = self.jobs.get_mut(&sequence) {
+                Arc::make_mut(job).is_account_deleted = true;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::device_permit::Permit;
+    use crate::feature_level;
+    use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
+    use crate::initial_state::user_config_entry;
+    use crate::membership::JoinToken;
+    use crate::raft_proposal::{Body, Submission, Write};
+
+    fn write(state: &mut State, writes: &[Write]) {
+        let tried = state.evaluate_writes(writes).unwrap();
+        state.commit_writes(&tried);
+    }
+
+    fn kim(id: i64) -> Write {
+        Write::Set { path: "users/kim".into(), value: user_config_entry(id, "exaadm", &[]) }
+    }
+
+    /// Builds a state in which the user `kim` has a password, a permit, a join token and a waiting
+    /// job.
+    fn with_kim(feature_level: u32) -> State {
+        let mut state = State { feature_level, ..single_node_state() };
+        let permit = Permit { to: "kim".into(), by: "admin".into(), ..Permit::default() };
+        let token = JoinToken { issuer: "kim".into(), expires_us: 1 << 40, ..JoinToken::default() };
+        write(
+            &mut state,
+            &[
+                kim(4001),
+                Write::Credential { user: "kim".into(), hash: Some("h".into()), one_time: None },
+                Write::Permit { id: 1, permit: Box::new(permit) },
+                Write::JoinToken { id: "t".into(), token },
+            ],
+        );
+        let credential_revision = state.credential_revision("kim").unwrap();
+        let call =
+            Submission { user: "kim".into(), credential_revision, ..config_set_submission(&state) };
+        apply_next_entry(&mut state, Body::Submit(Box::new(call)));
+        state
+    }
+
+    fn remaining(state: &State) -> [bool; 4] {
+        [
+            state.credentials.contains_key("kim"),
+            state.permits.issued.contains_key(&1),
+            state.join_tokens.contains_key("t"),
+            state.reauthorize_job(&state.jobs[&1]).is_ok(),
+        ]
+    }
+
+    #[test]
+    fn a_new_account_inherits_nothing_from_its_namesake() {
+        let mut recreated = with_kim(feature_level::ACCOUNTS);
+        assert_eq!(remaining(&recreated), [true; 4]);
+        write(&mut recreated, &[Write::Remove { path: "users/kim".into() }]);
+        write(&mut recreated, &[kim(4001)]);
+        assert_eq!(remaining(&recreated), [false; 4]);
+        assert_eq!(recreated.first_jobs["kim"], 2);
+
+        let mut swapped = with_kim(feature_level::ACCOUNTS);
+        write(&mut swapped, &[kim(4002)]);
+        assert_eq!(remaining(&swapped), [false; 4]);
+    }
+
+    #[test]
+    fn an_old_log_replays_as_it_did() {
+        let mut swapped = with_kim(feature_level::MAKERS);
+        write(&mut swapped, &[kim(4002)]);
+        assert_eq!(remaining(&swapped), [true; 4]);
+    }
+
+    #[test]
+    fn a_change_of_an_account_keeps_it() {
+        let mut state = with_kim(feature_level::ACCOUNTS);
+        let created = account_creation_revision(&state.config, "kim");
+        write(&mut state, &[Write::Set { path: "users/kim/group".into(), value: "root".into() }]);
+        assert_eq!(remaining(&state), [true; 4]);
+        assert_eq!(account_creation_revision(&state.config, "kim"), created);
+    }
+
+    #[test]
+    fn a_viewer_owns_the_jobs_since_the_account_began() {
+        let kim = JobViewer { user: "kim".into(), sees_all: false, first_job: 10 };
+        assert!(kim.can_see_job("kim", "12.11"));
+        assert!(!kim.can_see_job("kim", "13.9"));
+        assert!(!kim.can_see_job("eve", "12.11"));
+        let administrator = JobViewer { sees_all: true, ..kim };
+        assert!(administrator.can_see_job("kim", "13.9") && !administrator.owns_job("kim", "13.9"));
+    }
+}

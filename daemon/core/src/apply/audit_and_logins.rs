@@ -1,0 +1,44 @@
+//! Applies audit records, logouts and upgraded password hashes.
+
+use super::ApplyContext;
+use crate::apply_effects::ApplyResult;
+use crate::raft_proposal::{REVOKED_MAX, Rehash, RevokeToken};
+use crate::replicated_state::State;
+use std::sync::Arc;
+use tiebeam_proto::record::AuditRecord;
+
+impl State {
+    pub(super) fn apply_audit_records(
+        &mut self,
+        entry: &mut ApplyContext,
+        facts: &[AuditRecord],
+    ) -> ApplyResult {
+        for fact in facts {
+            self.archive_record(entry, fact, None);
+        }
+        ApplyResult::Done
+    }
+
+    pub(super) fn apply_revoke_token(
+        &mut self,
+        entry: &mut ApplyContext,
+        revoke: &RevokeToken,
+    ) -> ApplyResult {
+        // Wake the waiters, so that sockets opened with this token close immediately instead of at
+        // the next change.
+        entry.wake_scheduler_and_agent();
+        if self.revoked.len() < REVOKED_MAX {
+            self.revoked.insert(Arc::from(revoke.token.as_str()), revoke.expires_us);
+        }
+        ApplyResult::Done
+    }
+
+    pub(super) fn apply_password_rehash(&mut self, rehash: &Rehash) -> ApplyResult {
+        if let Some(credential) = self.credentials.get_mut(rehash.user.as_str())
+            && credential.hash.as_deref() == Some(rehash.old.as_str())
+        {
+            credential.hash = Some(rehash.new.clone());
+        }
+        ApplyResult::Done
+    }
+}

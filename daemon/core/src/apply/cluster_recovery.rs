@@ -1,0 +1,485 @@
+//! Starts a new incarnation of a cluster, from the State of the last voter (`tiebeamd recover`) or
+//! of a backup (`tiebeamd restore`).
+//!
+//! This step resembles applying an entry, but runs once and outside any log. The caller writes the
+//! resulting State into the first snapshot of a new log. Ids and revisions continue at the next
+//! multiple of [`GAP`], because lost members, or the cluster after the backup, may have issued any
+//! number of them. A job record documents the step. Its diff leads from the last revision before
+//! the gap to the first one after it, so that old revisions stay readable.
+
+use super::ApplyContext;
+use crate::apply_effects::{ApplyResult, Effect};
+use crate::config_path::{Path, path};
+use crate::config_tree::{Hash, Node, Tree, TreeError, sealed_digest};
+use crate::device_permit::Permit;
+use crate::live_job::Job;
+use crate::membership::RaftId;
+use crate::raft_proposal::{Committed, Finish, Header, Plan, SkippedEntry, Submission};
+use crate::replicated_state::{Credential, Member, State};
+use crate::tree_diff;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tiebeam_proto::outcome::Move;
+use tiebeam_proto::record::{Archived, AuditRecord, FORMAT, Mode, NodesApplied, RequestFacts};
+use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
+
+/// A new incarnation's ids and revisions start at the next multiple of this. No cluster uses a
+/// billion of them between a backup and its restore.
+pub const GAP: u64 = 1_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IncarnationCause {
+    /// The quorum is permanently lost, and this node continues alone with all its data. The live
+    /// jobs still belong to it, so the next master resumes them.
+    Recovered,
+    /// A backup was restored on another machine, so the fate of its running commands is unknown.
+    Restored,
+}
+
+/// The parameters of a new incarnation: its only member, and the details for its record.
+#[derive(Clone, Debug)]
+pub struct Incarnation {
+    pub cause: IncarnationCause,
+    /// A term higher than any in the log.
+    pub term: u64,
+    /// The member's node id.
+    pub node: u32,
+    /// The member's name.
+    pub name: String,
+    /// The member's advertised `host:port`.
+    pub address: String,
+    /// SHA-256 of the member's public key.
+    pub key_hash: String,
+    /// The operating system user who ran the recovery or restore.
+    pub by: String,
+    /// The current wall-clock time.
+    pub wall: Time,
+    /// The reason to store in the record.
+    pub reason: String,
+    /// Additional parameters for the record.
+    pub facts: Map<String, Value>,
+    /// A new floor of the history, and the hash before it, if records below it are lost.
+    pub floor: Option<(u64, Hash)>,
+    /// Whether to remove encrypted secrets, because their keys are not available.
+    pub drop_secrets: bool,
+}
+
+impl IncarnationCause {
+    /// The name of the job that records this cause in the history.
+    pub fn job_name(self) -> &'static str {
+        match self {
+            IncarnationCause::Recovered => "cluster_recover",
+            IncarnationCause::Restored => "cluster_restore",
+        }
+    }
+}
+
+/// The next multiple of [`GAP`] above `last`.
+fn next_after_gap(last: u64) -> u64 {
+    (last / GAP + 1) * GAP
+}
+
+impl State {
+    /// Turns this State into the first State of a new incarnation with one member. Returns the
+    /// records to append to the history.
+    ///
+    /// # Errors
+    /// The member's entry cannot be written to the configuration. State is then unchanged.
+    pub fn begin_incarnation(&mut self, new: &Incarnation) -> Result<Vec<Archived>, TreeError> {
+        let revision = next_after_gap(self.revision);
+        let config = self.build_incarnation_config(new, revision)?;
+        let header = Header { wall: new.wall, elapsed_us: 0, proposer: new.node };
+        // The applied index jumps too, so that a subscriber with a lost index sees a gap.
+        self.applied = next_after_gap(self.applied) - 1;
+        let mut entry = self.begin_applying_entry(self.applied + 1, new.term, header);
+        if let Some((index, previous)) = new.floor {
+            (self.chain.floor_index, self.chain.floor_previous) = (index, previous);
+            self.chain.truncate_digest_chain(index, None);
+        }
+        self.mark_dropped_nodes_commands(&mut entry, new);
+        self.end_live_jobs(&mut entry, new);
+        let mut job = self.create_incarnation_job(new);
+        entry.add_log_index(&mut job);
+        job.record_mut().change =
+            tree_diff::diff_trees(&self.config, &config, &Path::root()).into();
+        job.record_mut().result.result_revision = Some(revision);
+        (self.config, self.revision) = (config, revision);
+        self.make_only_voter(new, entry.index);
+        self.retain_config_for_archive(revision);
+        let record = self.archive_job(&mut entry, job.record);
+        self.archive_full_config(&mut entry, &record, new.wall);
+        let archived = |effect| match effect {
+            Effect::Archive(archived, _) => Some(archived),
+            _ => None,
+        };
+        Ok(entry.effects.into_iter().filter_map(archived).collect())
+    }
+
+    /// Builds the new incarnation's configuration, which lists only this node.
+    fn build_incarnation_config(
+        &self,
+        new: &Incarnation,
+        revision: u64,
+    ) -> Result<Tree, TreeError> {
+        let mut config = self.config.clone();
+        for node in self
+            .config_section_keys("nodes")
+            .into_iter()
+            .filter(|node| *node != new.node.to_string())
+        {
+            config = config.remove(&path(&["nodes", &node]), revision)?;
+        }
+        let own = State::node_path(new.node);
+        let entry = match (new.cause, self.config.redacted_value(&own)) {
+            (IncarnationCause::Recovered, Some(mut entry)) => {
+                entry["role"] = json!("voter");
+                entry
+            }
+            _ => json!({
+                "id": new.node,
+                "name": new.name,
+                "address": new.address,
+                "role": "voter",
+                "labels": {},
+                "affinity": 1,
+                "added": new.wall,
+            }),
+        };
+        config = config.set(&own, &entry, revision)?;
+        if new.drop_secrets {
+            for at in encrypted_secret_paths(&config) {
+                config = config.remove(&at, revision)?;
+            }
+        }
+        if new.cause == IncarnationCause::Restored {
+            // Touch every user, which invalidates their tokens. The backup does not contain later
+            // logouts.
+            for user in self.config_section_keys("users") {
+                config = config.bump_revision_at(&path(&["users", &user]), revision)?;
+            }
+        }
+        Ok(config)
+    }
+
+    fn config_section_keys(&self, section: &str) -> Vec<String> {
+        let entries = self.config.get_by_segments(&[section]).and_then(|entries| entries.as_map());
+        entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
+    }
+
+    /// Marks the commands of dropped members as lost, because a node that rejoins under the same id
+    /// has no journal of them. After a restore, the commands of all nodes are lost.
+    fn mark_dropped_nodes_commands(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
+        let jobs = self.running.iter().filter_map(|job| self.jobs.get(job));
+        let running = jobs.flat_map(|job| job.commands.iter().map(|command| command.node));
+        let doubts =
+            self.doubts.values().flat_map(|doubt| doubt.commands.iter().map(|(_, of)| *of));
+        let nodes: BTreeSet<u32> = running.chain(doubts).collect();
+        for node in nodes {
+            if new.cause == IncarnationCause::Restored || node != new.node {
+                self.mark_commands_lost(entry, node);
+            }
+        }
+    }
+
+    /// Ends the jobs that cannot continue. Applied changes are committed without waiting for other
+    /// nodes. After a restore, waiting jobs are cancelled and running jobs become indeterminate.
+    fn end_live_jobs(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
+        let time = new.wall;
+        let jobs = self.uncommitted.iter().copied().collect();
+        let applied = vec![new.node];
+        self.apply_jobs_committed(entry, &Committed { jobs, time, applied, pending: Vec::new() });
+        if new.cause == IncarnationCause::Recovered {
+            return;
+        }
+        for sequence in self.waiting.clone().union(self.deferred.clone()) {
+            let mut job = self.take_waiting_job(sequence);
+            job.advance_stage(Move::Refuse, time).expect("a waiting job can be refused");
+            let why = "it waited when the backup was made that was restored now";
+            job.set_outcome(Outcome::Cancelled, Some(why.to_owned()));
+            entry.add_log_index(&mut job);
+            self.archive_job(entry, job.record);
+        }
+        for job in self.running.clone() {
+            let why = "it ran when the backup was made that was restored now";
+            let plan = Plan::unsuccessful(self.revision, Outcome::Indeterminate, why);
+            self.apply_job_finish(entry, &Finish { job, plan, executed: None, finished: time });
+        }
+    }
+
+    /// The job that records the new incarnation, still without its change.
+    fn create_incarnation_job(&mut self, new: &Incarnation) -> Job {
+        self.last_job = next_after_gap(self.last_job);
+        let dropped: Vec<u32> =
+            self.members.keys().copied().filter(|node| *node != new.node).collect();
+        let mut parameters = new.facts.clone();
+        parameters.insert("by".into(), json!(new.by));
+        parameters.insert("dropped".into(), json!(dropped));
+        parameters.insert("incarnation".into(), json!(self.cluster.incarnation + 1));
+        parameters.insert("node".into(), json!(new.node));
+        let submission = Submission {
+            start: None,
+            name: new.cause.job_name().into(),
+            kind: Kind::Modify,
+            user: "root".into(),
+            credential_revision: self.credential_revision("root").unwrap_or_default(),
+            reason: Some(new.reason.clone()),
+            mode: Mode::Immediate,
+            parameters: Arc::new(parameters),
+            nonce: None,
+            inputs: None,
+            request: Arc::new(RequestFacts {
+                peer: format!("offline:{}:{}", new.node, new.by),
+                protocol: "internal".to_owned(),
+                ..RequestFacts::default()
+            }),
+            request_key: None,
+            needs: Arc::default(),
+            locks: Arc::default(),
+            master: new.node,
+            term: new.term,
+            deadline_us: 0,
+            submitted: new.wall,
+        };
+        let mut job = Job::from_submission(&submission, self.last_job, self.clock_us);
+        job.record_mut().scheduling.base_revision = self.revision;
+        for step in [Move::Accept, Move::Begin, Move::End { revision: true }, Move::Commit] {
+            job.advance_stage(step, new.wall).expect("a job goes through its stages");
+        }
+        assert_eq!(job.stage, Stage::Committed, "it is final");
+        job.set_outcome(Outcome::Ok, None);
+        job.record_mut().nodes =
+            Some(NodesApplied { applied: vec![new.node], ..NodesApplied::default() });
+        job
+    }
+
+    /// Makes the node the only voter. The incarnation of every other member is retained
+    /// permanently, so that none can rejoin under its old raft id.
+    fn make_only_voter(&mut self, new: &Incarnation, index: u64) {
+        let raft_id = self.next_raft_id(new.node);
+        for (node, member) in &self.members {
+            let last = self.incarnations.get(node).copied().unwrap_or_default();
+            self.incarnations.insert(*node, last.max(RaftId(member.raft_id).incarnation()));
+        }
+        self.incarnations.insert(new.node, RaftId(raft_id).incarnation());
+        let key_hash = new.key_hash.clone();
+        let member = Member { raft_id, key_hash, voter: true, joining: false, since: index };
+        self.members = std::iter::once((new.node, member)).collect();
+        // Drop the join tokens, because they pin a CA certificate that may have changed.
+        self.join_tokens = imbl::OrdMap::new();
+        if new.cause == IncarnationCause::Restored {
+            // Drop one-time secrets, because they may have been used after the backup.
+            let used = |(user, credential): (Arc<str>, Credential)| {
+                (user, Credential { hash: credential.hash, ..Credential::default() })
+            };
+            self.credentials = self.credentials.clone().into_iter().map(used).collect();
+            self.derived = imbl::OrdMap::new();
+        }
+        // Drop permits with an expiry or a use limit. Cluster time has been stopped, and uses may
+        // have been consumed meanwhile.
+        let is_unlimited = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
+        self.permits.issued =
+            self.permits.issued.clone().into_iter().filter(is_unlimited).collect();
+        // Reset the former members' feature levels, clock notes and key state. Only this node's
+        // data counts.
+        self.supported = imbl::OrdMap::new();
+        self.clocks = imbl::OrdMap::new();
+        self.shared_key = crate::replicated_state::SharedKey::default();
+        // This node's cursor is kept, so that the rows in its spool are not recorded twice.
+        let own = self.told.get(&new.node).cloned();
+        self.told = own.into_iter().map(|cursor| (new.node, cursor)).collect();
+        // Keep the cluster id, because users' certificates contain it. Old members are rejected by
+        // their keys and raft ids.
+        self.cluster.incarnation += 1;
+    }
+}
+
+impl State {
+    /// Records that an entry was skipped because no node could apply it. The record depends only on
+    /// the entry, so it is the same on all nodes.
+    pub(super) fn apply_skipped_entry(
+        &mut self,
+        entry: &mut ApplyContext,
+        skipped: &SkippedEntry,
+    ) -> ApplyResult {
+        let SkippedEntry { number, digest } = skipped;
+        let fact = AuditRecord {
+            audit: "entry_skipped".to_owned(),
+            count: 1,
+            format: FORMAT,
+            object: Some(format!("entry {}, proposal {number}, sha256:{digest}", entry.index)),
+            time: entry.header.wall,
+            user: Some("root".to_owned()),
+            ..AuditRecord::default()
+        };
+        self.archive_record(entry, &fact, None);
+        ApplyResult::Done
+    }
+}
+
+/// The paths of all encrypted secrets. The TLS certificate is included with its key, because it
+/// cannot be served without the key.
+fn encrypted_secret_paths(config: &Tree) -> Vec<Path> {
+    let mut found = Vec::new();
+    collect_secret_paths(&Path::root(), config.root(), &mut found);
+    if found.contains(&path(&["ssl", "key"])) {
+        let parts = ["certificate", "authority"].map(|name| path(&["ssl", name]));
+        found.extend(parts.into_iter().filter(|at| config.get(at).is_some()));
+    }
+    found
+}
+
+fn collect_secret_paths(at: &Path, node: &Arc<Node>, found: &mut Vec<Path>) {
+    match node.as_map() {
+        Some(map) => {
+            map.iter().for_each(|(name, child)| collect_secret_paths(&at.child(name), child, found))
+        }
+        None if sealed_digest(&node.to_sealed_value()).is_some() => found.push(at.clone()),
+        None => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config_tree::encode_sealed_secret;
+    use crate::fixture::{
+        apply_next_entry, command_intent_entry, config_set_submission, single_node_state,
+    };
+    use crate::raft_proposal::{Body, Schedule, Write};
+    use tiebeam_proto::chain::{self, Head};
+    use tiebeam_proto::record::JobRecord;
+
+    fn new_incarnation(cause: IncarnationCause, node: u32) -> Incarnation {
+        Incarnation {
+            cause,
+            term: 9,
+            node,
+            name: format!("n{node}"),
+            address: format!("127.0.0.{node}:20003"),
+            key_hash: "sha256:cc".into(),
+            by: "alice".into(),
+            wall: Time(77),
+            reason: "why".into(),
+            facts: Map::new(),
+            floor: None,
+            drop_secrets: false,
+        }
+    }
+
+    /// Builds a State with three members and three jobs: one waiting, one running and one
+    /// uncommitted.
+    fn three_member_state() -> State {
+        let mut state = single_node_state();
+        for node in [12, 13] {
+            let entry = json!({"id": node, "name": format!("n{node}"), "role": "voter"});
+            state.config = state.config.set(&State::node_path(node), &entry, 1).unwrap();
+            let raft_id = u64::from(node) << 16 | 4;
+            let key_hash = "bb".into();
+            let member = Member { raft_id, key_hash, voter: true, joining: false, since: 1 };
+            state.members.insert(node, member);
+        }
+        let mut call = config_set_submission(&state);
+        call.inputs = Some("sealed".into());
+        for _ in 0..2 {
+            apply_next_entry(&mut state, Body::Submit(call.clone().into()));
+        }
+        apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(5) }));
+        let value = json!(5);
+        let plan = Plan {
+            error: None,
+            writes: vec![Write::Set { path: "app/n".into(), value }],
+            ..Plan::unsuccessful(1, Outcome::Ok, "")
+        };
+        let run =
+            crate::raft_proposal::RunOnce { submission: call, plan, times: Default::default() };
+        apply_next_entry(&mut state, Body::RunOnce(run.into()));
+        assert_eq!((state.running.len(), state.waiting.len(), state.uncommitted.len()), (1, 1, 1));
+        state
+    }
+
+    fn read(records: &[Archived]) -> Vec<Value> {
+        records.iter().map(|one| serde_json::from_slice(&one.canonical).unwrap()).collect()
+    }
+
+    #[test]
+    fn recovery_drops_only_the_other_members() {
+        let mut state = three_member_state();
+        let before = state.clone();
+        let mut head = Head { index: state.chain.index, hash: state.chain.head };
+        let records =
+            state.begin_incarnation(&new_incarnation(IncarnationCause::Recovered, 12)).unwrap();
+        for record in &records {
+            assert_eq!(record.link, head.extend(&record.canonical), "the chain goes on");
+        }
+        assert_eq!((head.index, head.hash), (state.chain.index, state.chain.head));
+        assert_eq!(state.members.keys().copied().collect::<Vec<_>>(), [12]);
+        assert_eq!(state.members[&12].raft_id, 12 << 16 | 5);
+        assert_eq!(state.next_raft_id(13), 13 << 16 | 5, "13 never comes back as it was");
+        assert_eq!(state.next_raft_id(11), 11 << 16 | 2);
+        assert_eq!((state.revision, state.last_job, state.cluster.incarnation), (GAP, GAP, 2));
+        assert_eq!((state.applied, state.term), (GAP, 9), "behind every lost event");
+        assert_eq!((state.running.len(), state.waiting.len()), (1, 1), "jobs go on");
+        let records = read(&records);
+        let names: Vec<_> = records.iter().map(|r| r["name"].as_str().unwrap_or("tree")).collect();
+        assert_eq!(names, ["config_set", "cluster_recover", "tree"]);
+        assert_eq!(records[0]["nodes"]["applied"], json!([12]));
+        let record: JobRecord = serde_json::from_value(records[1].clone()).unwrap();
+        assert_eq!(*record.job, format!("12.{GAP}"));
+        assert_eq!(record.parameters["dropped"], json!([11, 13]));
+        let back = tree_diff::revert_changes(&state.config, &record.change, 3).unwrap();
+        assert_eq!(back.hash(), before.config.hash(), "old revisions are read through the gap");
+    }
+
+    /// A node that rejoins under a lost node's id must not rerun that node's command. Its empty
+    /// journal also must not count as proof that the command never ran.
+    #[test]
+    fn commands_of_lost_members_are_lost_with_them() {
+        let mut state = three_member_state();
+        for node in [12, 13] {
+            apply_next_entry(&mut state, command_intent_entry(node));
+        }
+        let ends = |state: &State| -> Vec<(bool, bool)> {
+            state.jobs[&1].commands.iter().map(|command| (command.ended, command.lost)).collect()
+        };
+        assert_eq!(ends(&state), [(false, false), (false, false)]);
+        let mut recovered = state.clone();
+        recovered.begin_incarnation(&new_incarnation(IncarnationCause::Recovered, 12)).unwrap();
+        assert_eq!(ends(&recovered), [(false, false), (true, true)], "12 has its journal");
+        state.begin_incarnation(&new_incarnation(IncarnationCause::Restored, 12)).unwrap();
+        let doubt = state.doubts.values().next().expect("the job ended without a known end");
+        assert_eq!((doubt.commands.len(), &doubt.gone[..]), (2, &[12, 13][..]));
+    }
+
+    #[test]
+    fn restore_ends_live_jobs_and_reuses_no_id() {
+        let mut state = three_member_state();
+        let key = encode_sealed_secret("sealed1.1.x", "sha256:aa");
+        for at in ["ssl/key", "app/password"] {
+            state.config = state.config.set(&Path::parse(at).unwrap(), &key, 2).unwrap();
+        }
+        let at = path(&["ssl", "certificate"]);
+        state.config = state.config.set(&at, &json!("PEM"), 2).unwrap();
+        let request =
+            Incarnation { drop_secrets: true, ..new_incarnation(IncarnationCause::Restored, 31) };
+        let records = read(&state.begin_incarnation(&request).unwrap());
+        assert_eq!((state.jobs.len(), state.doubts.len()), (0, 0));
+        let outcomes: Vec<_> = records.iter().filter_map(|r| r["outcome"].as_str()).collect();
+        assert_eq!(outcomes, ["ok", "cancelled", "indeterminate", "ok"]);
+        assert!(
+            encrypted_secret_paths(&state.config).is_empty() && state.config.get(&at).is_none()
+        );
+        assert_eq!(state.config.redacted_value(&path(&["app"])), Some(json!({"n": 5})));
+        let own = state.config.redacted_value(&State::node_path(31)).unwrap();
+        assert_eq!((&own["name"], &own["role"]), (&json!("n31"), &json!("voter")));
+        assert!(state.bases.is_empty() && state.locks_held == Default::default());
+        // A second restore leaves the next gap.
+        state.begin_incarnation(&new_incarnation(IncarnationCause::Restored, 31)).unwrap();
+        assert_eq!((state.revision, state.last_job), (2 * GAP, 2 * GAP));
+        assert_eq!(state.members[&31].raft_id, 31 << 16 | 2);
+        let decoded =
+            crate::state_snapshot::decode(&crate::state_snapshot::encode(&state)).unwrap();
+        assert_eq!(decoded, state);
+        assert_ne!(chain::to_text(&state.chain.head), chain::to_text(&chain::GENESIS));
+    }
+}

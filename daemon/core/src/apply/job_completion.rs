@@ -1,0 +1,193 @@
+//! Applies the last two stages of a job: finished and committed.
+
+use super::ApplyContext;
+use crate::apply_effects::ApplyResult;
+use crate::live_job::Job;
+use crate::raft_proposal::{Committed, Finish, Plan};
+use crate::replicated_state::{InDoubtLocks, State};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tiebeam_proto::outcome::Move;
+use tiebeam_proto::record::NodesApplied;
+use tiebeam_proto::{Outcome, Stage};
+
+/// The most in-doubt jobs without locks that State retains.
+const UNLOCKED_DOUBTS_MAX: usize = 1_000;
+
+/// The distinct nodes of these commands.
+pub(super) fn command_nodes(commands: &[(String, u32)]) -> Vec<u32> {
+    let nodes: BTreeSet<u32> = commands.iter().map(|(_, node)| *node).collect();
+    nodes.into_iter().collect()
+}
+
+impl State {
+    pub(super) fn apply_job_finish(
+        &mut self,
+        entry: &mut ApplyContext,
+        finish: &Finish,
+    ) -> ApplyResult {
+        if !self.running.contains(&finish.job) {
+            return ApplyResult::Done;
+        }
+        if finish.plan.outcome == Outcome::Ok && !self.are_config_reads_current(&finish.plan.reads)
+        {
+            self.rebase_job(finish.job);
+            return ApplyResult::Stale;
+        }
+        if self.is_indeterminate_outcome_stale(finish) {
+            return ApplyResult::Stale;
+        }
+        let (mut plan, pending) = match self.evaluate_plan_writes(&finish.plan) {
+            Ok(pending) => (finish.plan.clone(), pending),
+            Err(why) => {
+                let base = finish.plan.base_revision;
+                (Plan::unsuccessful(base, Outcome::Declined, why), None)
+            }
+        };
+        let mut job = self.take_running_job(finish.job);
+        self.correct_job_outcome(&job, &mut plan);
+        if job.stage == Stage::Scheduled {
+            let began = finish.executed.unwrap_or(finish.finished);
+            job.advance_stage(Move::Begin, began).expect("a scheduled job begins");
+            entry.emit_stage_event(&job.record, Stage::Executed, began);
+        }
+        self.release_or_retain_locks(&mut job, finish);
+        self.record_past_device_action(&job, plan.outcome, finish.finished);
+        entry.wake_scheduler_and_agent();
+        self.end_job(entry, job, &plan, pending, finish.finished)
+    }
+
+    fn take_running_job(&mut self, sequence: u64) -> Job {
+        self.running.remove(&sequence).expect("the job runs");
+        let job = self.jobs.remove(&sequence).expect("a running job is live");
+        let job = Arc::unwrap_or_clone(job);
+        self.release_base_config(job.record.scheduling.base_revision);
+        job
+    }
+
+    /// Corrects the plan's outcome against State.
+    ///
+    /// A job that was never cancelled cannot end as cancelled. It times out if its deadline has
+    /// passed, by cluster time or on a node that stopped one of its commands, and fails otherwise.
+    /// Any outcome other than ok becomes indeterminate while a command's result is unknown.
+    fn correct_job_outcome(&self, job: &Job, plan: &mut Plan) {
+        if plan.outcome == Outcome::Cancelled && job.cancel.is_none() {
+            let late = job.has_cancelled_command() || self.clock_us >= job.deadline_us;
+            let why = plan.error.take().unwrap_or_default();
+            (plan.outcome, plan.error) = match late {
+                true => (Outcome::Timeout, Some("the job's deadline passed".to_owned())),
+                false => (Outcome::Failed, Some(format!("a part of it was cancelled: {why}"))),
+            };
+        }
+        let known = job.record.commands.iter().all(|command| command.is_definite());
+        if !known && !matches!(plan.outcome, Outcome::Ok | Outcome::Indeterminate) {
+            let why = plan.error.take().unwrap_or_default();
+            plan.outcome = Outcome::Indeterminate;
+            plan.error = Some(format!("{why}; a command's end is not known"));
+        }
+    }
+
+    /// Releases a job's locks, or keeps them in doubt while a command's result is unknown.
+    fn release_or_retain_locks(&mut self, job: &mut Job, finish: &Finish) {
+        let open: Vec<_> = job.open_commands().map(|c| (c.key.clone(), c.node)).collect();
+        let unknown = job
+            .record
+            .commands
+            .iter()
+            .filter(|command| command.result == "indeterminate")
+            .map(|command| (command.name.clone(), command.node));
+        let mut commands: Vec<_> = open.into_iter().chain(unknown).collect();
+        for command in &mut job.record_mut().commands {
+            if command.result == "open" {
+                let command = Arc::make_mut(command);
+                command.result = "indeterminate".to_owned();
+                command.evidence = Some("the job ended before the command's end was known".into());
+            }
+        }
+        self.locks_held.release(&job.locks);
+        let mut locks = Vec::new();
+        if commands.is_empty() {
+            // An expired request holds no lock. A later report from its node becomes an addendum.
+            let expired = job
+                .record
+                .commands
+                .iter()
+                .filter(|one| one.result == crate::device_action::EXPIRED);
+            commands.extend(expired.map(|command| (command.name.clone(), command.node)));
+        } else {
+            locks = self.locks_kept_in_doubt(&job.locks, &command_nodes(&commands));
+        }
+        if commands.is_empty() {
+            return;
+        }
+        self.locks_held.acquire(&locks);
+        let doubt = InDoubtLocks {
+            job: job.record.job.to_string(),
+            locks,
+            commands,
+            since: finish.finished,
+            gone: job.commands.iter().filter(|one| one.lost).map(|one| one.node).collect(),
+            record_from: self.chain.index + 1,
+        };
+        self.doubts.insert(job.sequence, doubt);
+        self.prune_in_doubt_jobs();
+    }
+
+    /// Drops doubts without locks whose late results are of no use: those whose job record was
+    /// truncated, and the oldest ones beyond the limit. A doubt with locks ends only through a late
+    /// result or `lock_release`.
+    pub(super) fn prune_in_doubt_jobs(&mut self) {
+        let floor = self.chain.floor_index;
+        let unlocked = self.doubts.iter().filter(|(_, doubt)| doubt.locks.is_empty());
+        let unlocked: Vec<(u64, u64)> =
+            unlocked.map(|(sequence, doubt)| (*sequence, doubt.record_from)).collect();
+        let over = unlocked.len().saturating_sub(UNLOCKED_DOUBTS_MAX);
+        for (nth, (sequence, from)) in unlocked.into_iter().enumerate() {
+            if nth < over || (from > 0 && from < floor) {
+                self.doubts.remove(&sequence);
+            }
+        }
+    }
+
+    /// Whether the plan ends the job in doubt although State has all its commands' results. The
+    /// master then missed the last result, and must decide again.
+    fn is_indeterminate_outcome_stale(&self, finish: &Finish) -> bool {
+        let Some(job) = self.jobs.get(&finish.job).filter(|_| !finish.plan.open.is_empty()) else {
+            return false;
+        };
+        finish.plan.outcome == Outcome::Indeterminate
+            && job.open_commands().next().is_none()
+            && job.record.commands.iter().all(|command| command.is_definite())
+    }
+
+    pub(super) fn apply_jobs_committed(
+        &mut self,
+        entry: &mut ApplyContext,
+        committed: &Committed,
+    ) -> ApplyResult {
+        for sequence in &committed.jobs {
+            if self.uncommitted.remove(sequence).is_none() {
+                continue;
+            }
+            let job = self.jobs.remove(sequence).expect("an uncommitted job is live");
+            job.stage.next(Move::Commit).expect("a finished job commits");
+            // The published State still shares this job, so copy only its record.
+            let mut record = job.record.clone();
+            let stamped = Arc::make_mut(&mut record);
+            stamped.stages.committed = Some(committed.time);
+            stamped.nodes = Some(NodesApplied {
+                applied: committed.applied.clone(),
+                pending: committed.pending.iter().map(|(node, _)| *node).collect(),
+                reasons: committed
+                    .pending
+                    .iter()
+                    .map(|(node, why)| (node.to_string(), why.clone()))
+                    .collect(),
+            });
+            entry.emit_stage_event(&record, Stage::Committed, committed.time);
+            let record = self.archive_job(entry, record);
+            self.archive_full_config(entry, &record, committed.time);
+        }
+        ApplyResult::Done
+    }
+}

@@ -1,0 +1,224 @@
+//! Limits the records of read jobs by age and by number.
+//!
+//! To propose pruning, the master needs the record index that was the newest a given number of days
+//! or reads ago. State therefore stores a mark once an hour, and after every sixteenth of
+//! `reads_keep_count`. The marks are replicated, so they survive a change of master. Retention is
+//! never below the settings, and exceeds them by at most the distance between two marks. Apply
+//! prunes at the index that the entry carries, and reads no setting for that.
+
+use crate::general_settings::integer_setting;
+use crate::raft_proposal::TruncateHistory;
+use crate::replicated_state::{ReadCheckpoint, State};
+
+/// Interval between marks in cluster time, while there are few reads.
+const CHECKPOINT_INTERVAL_US: u64 = 3_600_000_000;
+
+/// The number of marks per `reads_keep_count` reads, while there are many reads.
+const MARKS_PER_KEEP_COUNT: u64 = 16;
+
+/// The minimum number of reads between two count-based marks. The settings are checked only this
+/// often.
+const MARK_READS_MIN: u64 = 64;
+
+/// The most marks that State holds: a little over a year of hourly marks. If the oldest is dropped,
+/// its records are pruned at the next mark.
+const MARKS_MAX: usize = 10_000;
+
+const DAY_US: u64 = 24 * CHECKPOINT_INTERVAL_US;
+
+/// A read's record is retained for this multiple of the job deadline, regardless of the count,
+/// because its caller may still ask for the result.
+const DEADLINES_KEPT: u64 = 5;
+
+impl State {
+    /// The proposal that prunes the read records due at this cluster time, or `None` if none are
+    /// due.
+    pub fn read_pruning_proposal(&self, clock_us: u64) -> Option<TruncateHistory> {
+        let setting = |section, key| integer_setting(&self.config, section, key);
+        let age_us = setting("history", "reads_keep_days").saturating_mul(DAY_US);
+        let count = setting("history", "reads_keep_count");
+        let young_us = setting("jobs", "deadline_s").saturating_mul(DEADLINES_KEPT * 1_000_000);
+        let is_due = |mark: &ReadCheckpoint| {
+            let old_us = clock_us.saturating_sub(mark.clock_us);
+            let above = self.chain.reads.saturating_sub(mark.reads);
+            old_us >= age_us || (above >= count && old_us >= young_us)
+        };
+        // Age and read count both decrease from mark to mark, so the due marks form a prefix.
+        let due = self.read_marks.iter().take_while(|(_, mark)| is_due(mark)).last();
+        due.map(|(index, _)| TruncateHistory {
+            reads_below: index + 1,
+            ..TruncateHistory::default()
+        })
+    }
+
+    /// Prunes the records of reads below this index, and drops the marks of pruned records.
+    pub(super) fn prune_read_job_records(&mut self, below: u64) {
+        if below > self.chain.reads_below && below <= self.chain.index + 1 {
+            self.chain.reads_below = below;
+        }
+        let gone = self.chain.reads_below.max(self.chain.floor_index);
+        while let Some((index, _)) = self.read_marks.get_min().filter(|(index, _)| *index < gone) {
+            let index = *index;
+            self.read_marks.remove(&index);
+        }
+    }
+
+    /// Adds a mark for the current record index, if one is due.
+    pub(super) fn add_read_retention_checkpoint(&mut self) {
+        let chain = &self.chain;
+        let due = match self.read_marks.get_max() {
+            // Set a first mark right away. It also covers the records that an older version
+            // archived without counting them.
+            None => chain.index > 0 && chain.index >= chain.reads_below,
+            Some((_, mark)) => {
+                let reads = chain.reads.saturating_sub(mark.reads);
+                let late = self.clock_us >= mark.clock_us.saturating_add(CHECKPOINT_INTERVAL_US);
+                let at_check =
+                    chain.reads.is_multiple_of(MARK_READS_MIN) && reads >= MARK_READS_MIN;
+                reads > 0 && (late || at_check && reads >= self.reads_per_checkpoint())
+            }
+        };
+        if due {
+            let mark = ReadCheckpoint { clock_us: self.clock_us, reads: self.chain.reads };
+            self.read_marks.insert(self.chain.index, mark);
+            let oldest = self.read_marks.get_min().map(|(index, _)| *index);
+            if let Some(oldest) = oldest.filter(|_| self.read_marks.len() > MARKS_MAX) {
+                self.read_marks.remove(&oldest);
+            }
+        }
+    }
+
+    fn reads_per_checkpoint(&self) -> u64 {
+        integer_setting(&self.config, "history", "reads_keep_count") / MARKS_PER_KEEP_COUNT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config_path::path;
+    use crate::fixture;
+    use crate::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
+    use crate::state_snapshot;
+    use serde_json::{Value, json};
+    use tiebeam_proto::record::Stages;
+    use tiebeam_proto::time::Time;
+    use tiebeam_proto::{Kind, Outcome};
+
+    const SECOND: u64 = 1_000_000;
+
+    fn state() -> State {
+        let mut state = fixture::single_node_state();
+        let keep = path(&["settings", "history", "reads_keep_count"]);
+        state.config = state.config.set(&keep, &json!(1_600), 1).unwrap();
+        state
+    }
+
+    fn apply(state: &mut State, body: Body, elapsed_us: u64) {
+        let header = Header { wall: Time(0), elapsed_us, proposer: 11 };
+        state.apply(state.applied + 1, 1, Some(&Proposal { header, body }));
+    }
+
+    fn read(state: &State) -> Body {
+        let (name, kind) = ("node_list".into(), Kind::Read);
+        let submission = Submission { name, kind, ..fixture::config_set_submission(state) };
+        let plan = Plan::unsuccessful(state.revision, Outcome::Ok, "");
+        let plan = Plan { error: None, ..plan };
+        Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
+    }
+
+    /// Applies `count` read jobs, `apart_us` of cluster time apart.
+    fn apply_reads(state: &mut State, count: u64, apart_us: u64) {
+        for _ in 0..count {
+            let one = read(state);
+            apply(state, one, apart_us);
+        }
+    }
+
+    fn prune_index(state: &State) -> Option<u64> {
+        state.read_pruning_proposal(state.clock_us).map(|cut| cut.reads_below)
+    }
+
+    #[test]
+    fn count_limit_prunes_only_old_excess_reads() {
+        let mut state = state();
+        apply_reads(&mut state, 4_000, 1_000);
+        assert_eq!((state.chain.reads, state.chain.index), (4_000, 4_000));
+        assert_eq!(prune_index(&state), None, "their callers may still ask");
+        let due = state.read_pruning_proposal(state.clock_us + 300 * SECOND).unwrap();
+        let left = 4_000 - (due.reads_below - 1);
+        // A mark is due every 100 reads, but is only set at multiples of 64.
+        assert!((1_600..1_600 + 128).contains(&left), "{left}");
+        let marks = state.read_marks.len();
+        let reads_below = due.reads_below;
+        apply(&mut state, Body::Cut(due), 1);
+        assert_eq!(state.chain.reads_below, reads_below);
+        let oldest = state.read_marks.get_min().unwrap().0;
+        assert!(state.read_marks.len() < marks && oldest >= reads_below);
+        assert_eq!(state.read_pruning_proposal(state.clock_us + 300 * SECOND), None);
+        assert_eq!((state.chain.floor_index, state.chain.index), (0, 4_000));
+        // `reads_below` only rises, and never beyond the end of the chain.
+        for wrong in [reads_below - 1, 0, 4_002] {
+            apply(
+                &mut state,
+                Body::Cut(TruncateHistory { reads_below: wrong, ..TruncateHistory::default() }),
+                1,
+            );
+            assert_eq!(state.chain.reads_below, reads_below);
+        }
+    }
+
+    #[test]
+    fn sparse_reads_are_pruned_hourly_by_age() {
+        let mut state = state();
+        apply_reads(&mut state, 240, CHECKPOINT_INTERVAL_US / 10);
+        assert_eq!(state.read_marks.len(), 24);
+        assert_eq!(state.read_pruning_proposal(state.clock_us + 6 * DAY_US - 1), None);
+        let first = state.read_marks.get_min().unwrap().0;
+        let made_us = state.read_marks[&first].clock_us;
+        let due = state.read_pruning_proposal(made_us + 7 * DAY_US).unwrap();
+        assert_eq!(due.reads_below, first + 1);
+        let all = state.read_pruning_proposal(state.clock_us + 7 * DAY_US).unwrap();
+        apply(&mut state, Body::Cut(all), 7 * DAY_US);
+        assert!(state.chain.reads_below > 220, "the newest hour has no mark yet");
+        // Any later entry adds a mark, which lets the remaining reads be pruned too.
+        apply(&mut state, Body::Audit(Vec::new()), 1);
+        assert_eq!(
+            state.read_pruning_proposal(state.clock_us + 7 * DAY_US).map(|cut| cut.reads_below),
+            Some(241)
+        );
+        assert_eq!(state.read_marks.len(), 1);
+    }
+
+    #[test]
+    fn all_nodes_have_the_same_marks_and_a_snapshot_keeps_them() {
+        let (mut one, mut two) = (state(), state());
+        apply_reads(&mut one, 700, SECOND);
+        apply_reads(&mut two, 300, SECOND);
+        two = state_snapshot::decode(&state_snapshot::encode(&two)).unwrap();
+        apply_reads(&mut two, 400, SECOND);
+        assert!(one.read_marks.len() > 4);
+        assert_eq!((one.state_digest(), &one.read_marks), (two.state_digest(), &two.read_marks));
+    }
+
+    #[test]
+    fn reads_in_an_old_snapshot_age_from_the_first_mark() {
+        let mut state = state();
+        apply_reads(&mut state, 50, SECOND);
+        let bytes = state_snapshot::encode(&state);
+        let line = bytes.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+        let mut json: Value = serde_json::from_slice(&bytes[line..]).unwrap();
+        json.as_object_mut().unwrap().remove("read_marks").unwrap();
+        for field in ["reads", "reads_below"] {
+            json["chain"].as_object_mut().unwrap().remove(field).unwrap();
+        }
+        let old = [&bytes[..line], json.to_string().as_bytes()].concat();
+        let mut state = state_snapshot::decode(&old).unwrap();
+        assert_eq!((state.chain.reads, state.chain.reads_below, state.read_marks.len()), (0, 0, 0));
+        apply(&mut state, Body::Audit(Vec::new()), 1);
+        assert_eq!(
+            state.read_pruning_proposal(state.clock_us + 7 * DAY_US).unwrap().reads_below,
+            51
+        );
+    }
+}

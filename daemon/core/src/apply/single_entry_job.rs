@@ -1,0 +1,250 @@
+//! Applies a job that needs only one log entry. The outcome is done, queued, declined or stale.
+
+use super::ApplyContext;
+use super::config_change::PendingWrites;
+use crate::apply_effects::ApplyResult;
+use crate::idempotency_keys::RequestIdLookup;
+use crate::live_job::{DERIVED_US, Job, format_job_id};
+use crate::raft_proposal::{Plan, RunOnce, Submission};
+use crate::replicated_state::State;
+use std::sync::Arc;
+use tiebeam_proto::outcome::Move;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage, limits, time::Time};
+
+impl State {
+    pub(super) fn apply_single_entry_job(
+        &mut self,
+        entry: &mut ApplyContext,
+        run: &RunOnce,
+    ) -> ApplyResult {
+        let submission = &run.submission;
+        if let Some(result) = self.check_job_admission(submission) {
+            return result;
+        }
+        if self.has_lock_conflict(&submission.locks) {
+            // The entry lacks the parameters that a queued job needs. The master still has them,
+            // and submits the job again.
+            if submission.inputs.is_none() {
+                return ApplyResult::Stale;
+            }
+            return self.apply_submit(entry, submission);
+        }
+        if !self.are_config_reads_current(&run.plan.reads) {
+            return ApplyResult::Stale;
+        }
+        let mut job = self.new_job(submission);
+        entry.add_log_index(&mut job);
+        match self.authorize_submission(submission) {
+            Ok(right) => job.record_mut().right = right,
+            Err(denied) => {
+                return self.decline_job(
+                    entry,
+                    job,
+                    denied,
+                    run.times.scheduled.unwrap_or(self.wall),
+                );
+            }
+        }
+        let pending = match self.evaluate_plan_writes(&run.plan) {
+            Ok(pending) => pending,
+            Err(why) => {
+                return self.decline_job(entry, job, why, run.times.scheduled.unwrap_or(self.wall));
+            }
+        };
+        let at = |time: Option<Time>| time.unwrap_or(submission.submitted);
+        job.record_mut().scheduling.base_revision = run.plan.base_revision;
+        job.advance_stage(Move::Accept, at(run.times.scheduled)).expect("submitted accepts");
+        job.advance_stage(Move::Begin, at(run.times.executed)).expect("scheduled begins");
+        for stage in [Stage::Submitted, Stage::Scheduled, Stage::Executed] {
+            entry.emit_stage_event(&job.record, stage, at(run.times.executed));
+        }
+        self.end_job(entry, job, &run.plan, pending, at(run.times.finished))
+    }
+
+    /// Evaluates a plan's writes. A plan that did not succeed has none.
+    pub(super) fn evaluate_plan_writes(
+        &self,
+        plan: &Plan,
+    ) -> Result<Option<PendingWrites>, String> {
+        if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
+            return Ok(None);
+        }
+        self.evaluate_writes(&plan.writes).map(Some).map_err(|violation| violation.to_string())
+    }
+
+    /// Returns the result for a submission that must not create a job: its request id is known or
+    /// expired, or there are too many live jobs.
+    pub(super) fn check_job_admission(&self, submission: &Submission) -> Option<ApplyResult> {
+        if let Some(key) = &submission.request_key {
+            match self.requests.look_up(&submission.user, key) {
+                RequestIdLookup::New
+                    if self.requests.is_expired(&key.key, self.clock_us, self.wall) =>
+                {
+                    return Some(ApplyResult::Refused(expired_request_id_error(&key.key)));
+                }
+                RequestIdLookup::New => {}
+                RequestIdLookup::Same(id) => return Some(ApplyResult::Existing { id }),
+                RequestIdLookup::Other => {
+                    return Some(ApplyResult::Refused(reused_request_id_error(&key.key)));
+                }
+            }
+        }
+        (self.jobs.len() >= limits::LIVE_JOBS_MAX).then(|| {
+            let text = format!("there are {} live jobs already", self.jobs.len());
+            ApplyResult::Refused(RpcError::new(ErrorCode::TooBusy, text))
+        })
+    }
+
+    /// Creates the job for a submission, assigns its id and stores its request id.
+    pub(super) fn new_job(&mut self, submission: &Submission) -> Job {
+        self.last_job += 1;
+        let sequence = self.last_job;
+        if let Some(key) = &submission.request_key {
+            let id = format_job_id(submission.master, sequence);
+            let (clock, wall) = (self.clock_us, self.wall);
+            self.requests.insert(&submission.user, key, id, clock, wall);
+        }
+        Job::from_submission(submission, sequence, self.clock_us)
+    }
+
+    /// Makes the authoritative rights check; the one at submission was only preliminary. Returns
+    /// the access rule that allows the job, as text for its record.
+    pub(super) fn authorize_submission(
+        &self,
+        submission: &Submission,
+    ) -> Result<Option<String>, String> {
+        let rule = self.authorize(&submission.user, &submission.needs);
+        let rule = rule.map_err(|denied| denied.to_string())?;
+        let revision = submission.credential_revision;
+        if self.credential_revision(&submission.user) != Some(revision) {
+            return Err(crate::replicated_state::AccessDenied::Changed(
+                submission.user.to_string(),
+            )
+            .to_string());
+        }
+        Ok(self.access_rule_for_record(rule))
+    }
+
+    /// Ends a job that the scheduler or apply refuses.
+    pub(super) fn decline_job(
+        &mut self,
+        entry: &mut ApplyContext,
+        mut job: Job,
+        why: String,
+        time: Time,
+    ) -> ApplyResult {
+        let id = job.record.job.to_string();
+        job.record_mut().stages.scheduled.get_or_insert(time);
+        job.advance_stage(Move::Refuse, time).expect("a job that did not begin can be refused");
+        job.set_outcome(Outcome::Declined, Some(why));
+        entry.add_log_index(&mut job);
+        entry.emit_stage_event(&job.record, Stage::Finished, time);
+        let record = self.archive_job(entry, job.record);
+        ApplyResult::Job { id, record: Some(record) }
+    }
+
+    /// Ends a job with its plan's outcome, and commits the plan's writes as a new revision.
+    pub(super) fn end_job(
+        &mut self,
+        entry: &mut ApplyContext,
+        mut job: Job,
+        plan: &Plan,
+        pending: Option<PendingWrites>,
+        time: Time,
+    ) -> ApplyResult {
+        let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
+        job.set_outcome(plan.outcome, plan.error.clone());
+        entry.add_log_index(&mut job);
+        let result = &mut job.record_mut().result;
+        result.result_output = plan.output.clone();
+        result.result_warnings = plan.warnings.clone();
+        result.result_plan = plan.dry_run.clone();
+        result.result_revision = revision;
+        if !plan.derived.is_empty() {
+            let until = self.clock_us.saturating_add(DERIVED_US);
+            self.derived.insert(job.sequence, (until, plan.derived.clone()));
+        }
+        job.advance_stage(Move::End { revision: revision.is_some() }, time).expect("it began");
+        entry.emit_stage_event(&job.record, Stage::Finished, time);
+        let id = job.record.job.to_string();
+        let Some(revision) = revision else {
+            let record = self.archive_job(entry, job.record);
+            return ApplyResult::Job { id, record: Some(record) };
+        };
+        job.record_mut().change = pending.map(|tried| tried.changes.into()).unwrap_or_default();
+        let section = config_change_record(&job, time);
+        job.record_mut().commands.push(Arc::new(section));
+        self.retain_config_for_archive(revision);
+        job.change_index = Some(entry.index);
+        entry.emit_revision_event(revision, &job.record);
+        let record = job.record.clone();
+        self.uncommitted.insert(job.sequence);
+        self.jobs.insert(job.sequence, Arc::new(job));
+        entry.wake_scheduler_and_agent();
+        ApplyResult::Job { id, record: Some(record) }
+    }
+}
+
+/// Builds the entry in a record's commands that represents the configuration change itself.
+fn config_change_record(job: &Job, time: Time) -> CommandRecord {
+    CommandRecord {
+        name: "config_change".to_owned(),
+        node: job.record.scheduling.master,
+        started: job.record.stages.executed,
+        ended: Some(time),
+        result: "ok".to_owned(),
+        ..CommandRecord::default()
+    }
+}
+
+/// The error for a request id that was already used for a different call.
+pub fn reused_request_id_error(key: &str) -> RpcError {
+    RpcError {
+        request_id: Some(key.to_owned()),
+        ..RpcError::new(ErrorCode::Conflict, "request_id was used for another call")
+            .field("request_id")
+            .hint("make a new request_id for a new call")
+    }
+}
+
+fn expired_request_id_error(key: &str) -> RpcError {
+    RpcError {
+        request_id: Some(key.to_owned()),
+        ..RpcError::new(ErrorCode::Conflict, "request_id expired")
+            .field("request_id")
+            .hint("look the first call up with job_history before you make a new request_id")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
+    use crate::path_lock::Lock;
+    use crate::raft_proposal::Body;
+    use tiebeam_proto::record::Stages;
+
+    fn with_lock(state: &State, inputs: Option<&str>) -> Submission {
+        let locks = Arc::new([Lock::write("app/a")]);
+        Submission { locks, inputs: inputs.map(str::to_owned), ..config_set_submission(state) }
+    }
+
+    #[test]
+    fn locked_out_plan_is_queued_only_with_its_parameters() {
+        let mut state = single_node_state();
+        let first = with_lock(&state, Some("sealed"));
+        assert!(matches!(
+            apply_next_entry(&mut state, Body::Submit(first.into())).0,
+            ApplyResult::Job { .. }
+        ));
+        for (inputs, jobs) in [(None, 1), (Some("sealed"), 2)] {
+            let plan = Plan { error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
+            let submission = with_lock(&state, inputs);
+            let run = RunOnce { submission, plan, times: Stages::default() };
+            let answer = apply_next_entry(&mut state, Body::RunOnce(Box::new(run))).0;
+            assert_eq!((answer == ApplyResult::Stale, state.jobs.len()), (inputs.is_none(), jobs));
+        }
+        assert!(state.jobs.values().all(|job| job.inputs.is_some()), "each can be run");
+    }
+}

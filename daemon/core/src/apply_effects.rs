@@ -1,0 +1,154 @@
+//! The side effects that apply asks the daemon to perform. Losing an effect in a crash is harmless,
+//! because due work is derived from State and replay archives records again.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_proto::record::{Archived, JobRecord};
+use tiebeam_proto::{Outcome, RpcError, Stage, time::Time};
+
+/// A side effect for the daemon to perform.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    /// A record is final: append it to the history.
+    Archive(Archived, Option<Arc<JobRecord>>),
+    /// Publish a new revision. Several revisions may be coalesced.
+    Revision(u64),
+    /// Send the event to the subscribers.
+    Event(Event),
+    /// [`crate::State::due`] may return new work.
+    Due,
+}
+
+/// An event for subscribers. Every node derives the same events from the log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Event {
+    /// The log index of the entry that caused the event, and the event's number within that entry.
+    pub cursor: (u64, u32),
+    pub body: EventBody,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum EventBody {
+    /// A job reached a stage.
+    Stage {
+        /// The job's id.
+        job: Arc<str>,
+        /// The job's name.
+        name: Arc<str>,
+        /// The user who started the job, and who may see the event.
+        #[serde(skip)]
+        user: Arc<str>,
+        stage: Stage,
+        /// The outcome, once the job has reached the stage `finished`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        outcome: Option<Outcome>,
+        /// The time at which the stage was reached.
+        time: Time,
+    },
+    /// A command began or ended.
+    Command {
+        /// The job's id.
+        job: Arc<str>,
+        #[serde(skip)]
+        user: Arc<str>,
+        /// The command's key.
+        command: Arc<str>,
+        node: u32,
+        /// `open`, or the command's result.
+        result: Arc<str>,
+    },
+    /// A node joined, left, changed its role, or reported its status.
+    Node {
+        node: u32,
+        /// `added`, `joined`, `promoted`, `demoted` or `removed`; for a status notice,
+        /// `clock_suspect`, `clock_trusted` or `hand_edit`.
+        change: Arc<str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        detail: Option<Arc<str>>,
+    },
+    /// A cluster-wide switch, such as a new feature level.
+    Cluster {
+        /// `feature_level` or `cluster_key`.
+        change: Arc<str>,
+        /// The new level, or the number of the key.
+        number: u64,
+    },
+    /// A new master was elected, and its first log entry has been applied.
+    Master {
+        /// The new master's node id.
+        node: u32,
+        /// The new master's term.
+        term: u64,
+    },
+    /// The configuration changed.
+    Config {
+        /// The new revision.
+        revision: u64,
+        /// The id of the job that made the change.
+        job: Arc<str>,
+        #[serde(skip)]
+        user: Arc<str>,
+    },
+}
+
+impl EventBody {
+    /// Creates an event about a node.
+    pub fn node_event(node: u32, change: &str, detail: Option<String>) -> EventBody {
+        EventBody::Node { node, change: change.into(), detail: detail.map(Arc::from) }
+    }
+}
+
+impl Event {
+    /// The event as a subscriber gets it.
+    pub fn to_json(&self) -> Value {
+        let mut value = json!(self.body);
+        value["cursor"] = json!(format!("{}.{}", self.cursor.0, self.cursor.1));
+        value
+    }
+
+    /// The user whom the event is about.
+    pub fn user(&self) -> &str {
+        match &self.body {
+            EventBody::Stage { user, .. }
+            | EventBody::Command { user, .. }
+            | EventBody::Config { user, .. } => user,
+            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. } => "",
+        }
+    }
+
+    /// The id of the event's job, or an empty string if there is none.
+    pub fn job_id(&self) -> &str {
+        match &self.body {
+            EventBody::Stage { job, .. }
+            | EventBody::Command { job, .. }
+            | EventBody::Config { job, .. } => job,
+            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. } => "",
+        }
+    }
+}
+
+/// The result that an entry's proposer gets after apply.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ApplyResult {
+    /// The entry was applied and has no result to report.
+    Done,
+    /// The job was assigned an id. `record` is set if the job also ended in this entry.
+    Job {
+        id: String,
+        /// The record, if the job ended.
+        record: Option<Arc<JobRecord>>,
+    },
+    /// A path that the plan read has changed since, so nothing was stored.
+    Stale,
+    /// The same call was made before.
+    Existing {
+        /// The first job's id.
+        id: String,
+    },
+    /// The entry was refused with this error, and nothing was stored.
+    Refused(RpcError),
+    /// Whether a job could be stopped: `cancelled`, `stopping` or `too_late`.
+    Cancel(&'static str),
+}

@@ -1,0 +1,703 @@
+//! The configuration: a persistent tree with a hash and a revision at every node.
+//!
+//! Revisions share unchanged subtrees, so cloning is a pointer copy and a change copies only the
+//! nodes on its path. Maps are inner nodes. All other values, including lists, are leaves.
+//!
+//! A leaf stores the revision that wrote it, and a map stores the revision of the last change at or
+//! below it. A plan's reads are compared with these revisions. A node's hash covers only its
+//! content, so a rollback restores the earlier hash.
+//!
+//! A map with more than [`NARROW_MAX`] children hashes them in 256 buckets by name, so that one
+//! change in a wide map re-hashes one bucket and not every child.
+
+mod error;
+mod redacted;
+
+use crate::config_path::{Path, can_round_trip_json};
+pub use error::TreeError;
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+pub(crate) use redacted::RedactedNode;
+use redacted::redact;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use sha2::{Digest, Sha256};
+use std::borrow::Cow;
+use std::sync::Arc;
+use tiebeam_proto::{canonical, limits::CONFIG_LIMITS};
+
+/// The maximum number of children that a map hashes without buckets.
+pub const NARROW_MAX: usize = 64;
+
+/// The key of the JSON object that represents a sealed secret: `{"$sealed": [text, digest]}`.
+pub const SEALED: &str = "$sealed";
+
+/// A SHA-256.
+pub type Hash = [u8; 32];
+
+/// A name in a map.
+pub type Name = Arc<str>;
+
+/// A node of the configuration tree. Nodes are equal if their hashes and revisions are equal.
+#[derive(Clone, Debug)]
+pub enum Node {
+    Map(MapNode),
+    /// Any value other than a map.
+    Leaf(Leaf),
+}
+
+/// A leaf of the configuration tree: any value other than a map.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Leaf {
+    /// The value; a sealed secret keeps its `{"$sealed": …}` form here.
+    pub value: Value,
+    /// The revision that wrote the value.
+    pub revision: u64,
+    hash: Hash,
+    bytes: usize,
+}
+
+/// An inner node of the configuration tree.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MapNode {
+    children: MapChildren,
+    /// The revision of the last change at or below this map.
+    pub revision: u64,
+    hash: Hash,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum MapChildren {
+    Narrow(OrdMap<Name, Arc<Node>>),
+    Wide { buckets: OrdMap<u8, ChildBucket>, count: usize },
+}
+
+#[derive(Clone, Debug, Default)]
+struct ChildBucket {
+    children: OrdMap<Name, Arc<Node>>,
+    hash: Hash,
+}
+
+impl PartialEq for ChildBucket {
+    fn eq(&self, other: &ChildBucket) -> bool {
+        self.hash == other.hash
+    }
+}
+
+impl PartialEq for Node {
+    fn eq(&self, other: &Node) -> bool {
+        self.hash() == other.hash() && self.revision() == other.revision()
+    }
+}
+
+/// A child that differs between two maps: its name, its old node and its new node.
+pub type ChildDiff = (Name, Option<Arc<Node>>, Option<Arc<Node>>);
+
+impl Node {
+    /// The hash of the content.
+    pub fn hash(&self) -> Hash {
+        match self {
+            Node::Map(map) => map.hash,
+            Node::Leaf(leaf) => leaf.hash,
+        }
+    }
+
+    /// The revision of the last change at or below this node.
+    pub fn revision(&self) -> u64 {
+        match self {
+            Node::Map(map) => map.revision,
+            Node::Leaf(leaf) => leaf.revision,
+        }
+    }
+
+    fn size_bytes(&self) -> usize {
+        match self {
+            Node::Map(map) => map.bytes,
+            Node::Leaf(leaf) => leaf.bytes,
+        }
+    }
+
+    /// The value as users see it: sealed secrets as `{"secret": digest}`.
+    pub fn to_redacted_value(&self) -> Value {
+        match self {
+            Node::Leaf(leaf) => redact(&leaf.value),
+            Node::Map(map) => Value::Object(
+                map.iter()
+                    .map(|(name, node)| (name.to_string(), node.to_redacted_value()))
+                    .collect(),
+            ),
+        }
+    }
+
+    /// The value with sealed secrets as they are stored.
+    pub fn to_sealed_value(&self) -> Value {
+        match self {
+            Node::Leaf(leaf) => leaf.value.clone(),
+            Node::Map(map) => Value::Object(
+                map.iter().map(|(name, node)| (name.to_string(), node.to_sealed_value())).collect(),
+            ),
+        }
+    }
+
+    /// The value of the child `name`, if that child is a leaf.
+    pub fn leaf_child_value(&self, name: &str) -> Option<&Value> {
+        match &**self.as_map()?.get(name)? {
+            Node::Leaf(leaf) => Some(&leaf.value),
+            Node::Map(_) => None,
+        }
+    }
+
+    /// The value of the child `name`, if it is a string.
+    pub fn string_field(&self, name: &str) -> Option<&str> {
+        self.leaf_child_value(name)?.as_str()
+    }
+
+    pub fn as_map(&self) -> Option<&MapNode> {
+        match self {
+            Node::Map(map) => Some(map),
+            Node::Leaf(_) => None,
+        }
+    }
+}
+
+/// The digest of a sealed secret, if `value` is one.
+pub fn sealed_digest(value: &Value) -> Option<&str> {
+    let object = value.as_object().filter(|object| object.len() == 1)?;
+    object.get(SEALED)?.as_array()?.get(1)?.as_str()
+}
+
+/// The ciphertext, if `value` is a sealed secret.
+pub fn sealed_ciphertext(value: &Value) -> Option<&str> {
+    let object = value.as_object().filter(|object| object.len() == 1)?;
+    object.get(SEALED)?.as_array()?.first()?.as_str()
+}
+
+/// The stored form of a sealed secret.
+pub fn encode_sealed_secret(text: &str, digest: &str) -> Value {
+    json!({ SEALED: [text, digest] })
+}
+
+impl MapNode {
+    /// The children in the order of their names.
+    pub fn iter(&self) -> Box<dyn Iterator<Item = (&Name, &Arc<Node>)> + '_> {
+        match &self.children {
+            MapChildren::Narrow(children) => Box::new(children.iter()),
+            MapChildren::Wide { buckets, .. } => {
+                let mut all: Vec<_> = buckets.values().flat_map(|b| b.children.iter()).collect();
+                all.sort_by(|a, b| a.0.cmp(b.0));
+                Box::new(all.into_iter())
+            }
+        }
+    }
+
+    /// The children that differ in `other`, sorted by name. Shared subtrees are skipped.
+    pub fn changed_children(&self, other: &MapNode) -> Vec<ChildDiff> {
+        let mut found = Vec::new();
+        match (&self.children, &other.children) {
+            (MapChildren::Narrow(old), MapChildren::Narrow(new)) => {
+                diff_children(old, new, &mut found)
+            }
+            (MapChildren::Wide { buckets: old, .. }, MapChildren::Wide { buckets: new, .. }) => {
+                let empty = OrdMap::new();
+                for item in old.diff(new) {
+                    match item {
+                        DiffItem::Add(_, new) => diff_children(&empty, &new.children, &mut found),
+                        DiffItem::Remove(_, old) => {
+                            diff_children(&old.children, &empty, &mut found)
+                        }
+                        DiffItem::Update { old: (_, old), new: (_, new) } => {
+                            diff_children(&old.children, &new.children, &mut found);
+                        }
+                    }
+                }
+            }
+            _ => {
+                let all = |map: &MapNode| map.iter().map(|(n, c)| (n.clone(), c.clone())).collect();
+                diff_children(&all(self), &all(other), &mut found);
+            }
+        }
+        found.sort_by(|a, b| a.0.cmp(&b.0));
+        found
+    }
+
+    /// The child of this name.
+    pub fn get(&self, name: &str) -> Option<&Arc<Node>> {
+        match &self.children {
+            MapChildren::Narrow(children) => children.get(name),
+            MapChildren::Wide { buckets, .. } => {
+                buckets.get(&bucket_index(name))?.children.get(name)
+            }
+        }
+    }
+
+    /// The number of children.
+    pub fn len(&self) -> usize {
+        match &self.children {
+            MapChildren::Narrow(children) => children.len(),
+            MapChildren::Wide { count, .. } => *count,
+        }
+    }
+
+    /// Whether there are no children.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    fn from_children(children: OrdMap<Name, Arc<Node>>, revision: u64) -> MapNode {
+        let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.size_bytes()).sum::<usize>();
+        let children = if children.len() > NARROW_MAX {
+            split_into_buckets(children)
+        } else {
+            MapChildren::Narrow(children)
+        };
+        let hash = children.hash();
+        MapNode { children, revision, hash, bytes }
+    }
+
+    /// This map with `name` set to `child` or removed.
+    fn with_child(&self, name: &str, child: Option<Arc<Node>>, revision: u64) -> MapNode {
+        let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
+        let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.size_bytes());
+        let children = self.children.with_child(name, child);
+        let hash = children.hash();
+        MapNode { children, revision, hash, bytes: self.bytes - old + new }
+    }
+}
+
+impl MapChildren {
+    fn with_child(&self, name: &str, child: Option<Arc<Node>>) -> MapChildren {
+        match self {
+            MapChildren::Narrow(children) => {
+                let children = set_child(children, name, child);
+                if children.len() > NARROW_MAX {
+                    split_into_buckets(children)
+                } else {
+                    MapChildren::Narrow(children)
+                }
+            }
+            MapChildren::Wide { buckets, count } => {
+                let key = bucket_index(name);
+                let before = buckets.get(&key).map_or(0, |bucket| bucket.children.len());
+                let children = set_child(
+                    &buckets.get(&key).map(|b| b.children.clone()).unwrap_or_default(),
+                    name,
+                    child,
+                );
+                let count = count - before + children.len();
+                let mut buckets = buckets.clone();
+                if children.is_empty() {
+                    buckets.remove(&key);
+                } else {
+                    buckets.insert(
+                        key,
+                        ChildBucket { hash: hash_children(b"bucket\0", &children), children },
+                    );
+                }
+                if count <= NARROW_MAX {
+                    merge_buckets(&buckets)
+                } else {
+                    MapChildren::Wide { buckets, count }
+                }
+            }
+        }
+    }
+
+    fn hash(&self) -> Hash {
+        match self {
+            MapChildren::Narrow(children) => hash_children(b"map\0", children),
+            MapChildren::Wide { buckets, .. } => {
+                let mut hasher = Sha256::new_with_prefix(b"wide\0");
+                for (key, bucket) in buckets {
+                    hasher.update([*key]);
+                    hasher.update(bucket.hash);
+                }
+                hasher.finalize().into()
+            }
+        }
+    }
+}
+
+fn diff_children(
+    old: &OrdMap<Name, Arc<Node>>,
+    new: &OrdMap<Name, Arc<Node>>,
+    found: &mut Vec<ChildDiff>,
+) {
+    found.extend(old.diff(new).map(|item| match item {
+        DiffItem::Add(name, new) => (name.clone(), None, Some(new.clone())),
+        DiffItem::Remove(name, old) => (name.clone(), Some(old.clone()), None),
+        DiffItem::Update { old: (name, old), new: (_, new) } => {
+            (name.clone(), Some(old.clone()), Some(new.clone()))
+        }
+    }));
+}
+
+fn set_child(
+    children: &OrdMap<Name, Arc<Node>>,
+    name: &str,
+    child: Option<Arc<Node>>,
+) -> OrdMap<Name, Arc<Node>> {
+    let mut children = children.clone();
+    match child {
+        Some(node) => match children.get_mut(name) {
+            Some(slot) => *slot = node,
+            None => drop(children.insert(Arc::from(name), node)),
+        },
+        None => {
+            children.remove(name);
+        }
+    }
+    children
+}
+
+fn split_into_buckets(children: OrdMap<Name, Arc<Node>>) -> MapChildren {
+    let count = children.len();
+    let mut parts: std::collections::BTreeMap<u8, OrdMap<Name, Arc<Node>>> = Default::default();
+    for (name, node) in children {
+        parts.entry(bucket_index(&name)).or_default().insert(name, node);
+    }
+    let buckets = parts
+        .into_iter()
+        .map(|(key, children)| {
+            (key, ChildBucket { hash: hash_children(b"bucket\0", &children), children })
+        })
+        .collect();
+    MapChildren::Wide { buckets, count }
+}
+
+fn merge_buckets(buckets: &OrdMap<u8, ChildBucket>) -> MapChildren {
+    MapChildren::Narrow(
+        buckets
+            .values()
+            .flat_map(|bucket| bucket.children.iter().map(|(n, c)| (n.clone(), c.clone())))
+            .collect(),
+    )
+}
+
+/// FNV-1a of the name, folded to 8 bits. The hash needs an even distribution but no cryptographic
+/// strength.
+fn bucket_index(name: &str) -> u8 {
+    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    let folded = hash ^ (hash >> 32);
+    let folded = folded ^ (folded >> 16);
+    (folded ^ (folded >> 8)) as u8
+}
+
+fn hash_children(prefix: &[u8], children: &OrdMap<Name, Arc<Node>>) -> Hash {
+    let mut hasher = Sha256::new_with_prefix(prefix);
+    for (name, node) in children {
+        hasher.update((name.len() as u64).to_le_bytes());
+        hasher.update(name.as_bytes());
+        hasher.update(node.hash());
+    }
+    hasher.finalize().into()
+}
+
+fn new_leaf(value: Value, revision: u64) -> Leaf {
+    let canonical = canonical::to_vec(&value);
+    let hash = Sha256::new_with_prefix(b"leaf\0").chain_update(&canonical).finalize().into();
+    Leaf { value, revision, hash, bytes: canonical.len() }
+}
+
+/// The configuration at one revision.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Tree {
+    root: Arc<Node>,
+}
+
+impl Default for Tree {
+    fn default() -> Tree {
+        Tree::new()
+    }
+}
+
+impl Tree {
+    /// The empty tree.
+    pub fn new() -> Tree {
+        Tree { root: Arc::new(Node::Map(MapNode::from_children(OrdMap::new(), 0))) }
+    }
+
+    /// The root's hash, which identifies the configuration's content.
+    pub fn hash(&self) -> Hash {
+        self.root.hash()
+    }
+
+    /// Bytes of the tree, as its limit counts them: canonical values plus names.
+    pub fn size_bytes(&self) -> usize {
+        self.root.size_bytes()
+    }
+
+    pub fn root(&self) -> &Arc<Node> {
+        &self.root
+    }
+
+    /// The node at `path`.
+    pub fn get(&self, path: &Path) -> Option<&Arc<Node>> {
+        path.segments().try_fold(&self.root, |node, name| node.as_map()?.get(&name))
+    }
+
+    /// The node at the path that consists of these unescaped segments.
+    pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<Node>> {
+        names.iter().try_fold(&self.root, |node, name| node.as_map()?.get(name))
+    }
+
+    /// The value at `path` as users see it.
+    pub fn redacted_value(&self, path: &Path) -> Option<Value> {
+        self.get(path).map(|node| node.to_redacted_value())
+    }
+
+    /// The revision of the last change at or below `path`; `None` if the path does not exist.
+    pub fn revision_at(&self, path: &Path) -> Option<u64> {
+        self.get(path).map(|node| node.revision())
+    }
+
+    /// Returns the tree with `value` at `path`, creating missing parent maps. Unchanged nodes keep
+    /// their revisions.
+    pub fn set(&self, path: &Path, value: &Value, revision: u64) -> Result<Tree, TreeError> {
+        let names: Vec<_> = path.segments().collect();
+        let old = self.get(path);
+        let node = build_node(path, names.len(), value, old, revision)?;
+        if old.is_some_and(|old| Arc::ptr_eq(old, &node)) {
+            return Ok(self.clone());
+        }
+        if names.is_empty() && node.as_map().is_none() {
+            return Err(TreeError::Root);
+        }
+        Ok(Tree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
+    }
+
+    /// Returns the tree with the revision of the map at `path` set to `revision`. The content is
+    /// unchanged.
+    pub(crate) fn bump_revision_at(&self, path: &Path, revision: u64) -> Result<Tree, TreeError> {
+        let Some(map) = self.get(path).and_then(|node| node.as_map()) else {
+            return Ok(self.clone());
+        };
+        let node = Arc::new(Node::Map(MapNode { revision, ..map.clone() }));
+        let names: Vec<_> = path.segments().collect();
+        Ok(Tree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
+    }
+
+    /// Returns the tree without `path`, or the same tree if the path does not exist.
+    pub fn remove(&self, path: &Path, revision: u64) -> Result<Tree, TreeError> {
+        let names: Vec<_> = path.segments().collect();
+        if names.is_empty() {
+            return Err(TreeError::Root);
+        }
+        if self.get(path).is_none() {
+            return Ok(self.clone());
+        }
+        Ok(Tree { root: replace_subtree(&self.root, &names, 0, None, revision)? })
+    }
+}
+
+/// Builds the node for `value`, reusing the unchanged subtrees of `old`.
+fn build_node(
+    at: &Path,
+    depth: usize,
+    value: &Value,
+    old: Option<&Arc<Node>>,
+    revision: u64,
+) -> Result<Arc<Node>, TreeError> {
+    // Nesting inside a list counts too, because a snapshot that is too deep cannot be read back.
+    let in_list = |levels| value.is_array() && !can_round_trip_json(value, levels);
+    if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
+        return Err(TreeError::TooDeep(at.clone()));
+    }
+    let object = value.as_object().filter(|_| sealed_digest(value).is_none());
+    let Some(object) = object else {
+        let leaf = new_leaf(value.clone(), revision);
+        if leaf.bytes > CONFIG_LIMITS.0 {
+            return Err(TreeError::ValueTooLarge(at.clone(), leaf.bytes));
+        }
+        return Ok(reuse_if_equal(Node::Leaf(leaf), old));
+    };
+    let mut children = OrdMap::new();
+    for (name, value) in object {
+        if name.is_empty() || name.chars().any(char::is_control) {
+            return Err(TreeError::BadName(at.clone()));
+        }
+        if name == SEALED {
+            return Err(TreeError::Reserved(at.clone()));
+        }
+        let old = old.and_then(|old| old.as_map()?.get(name));
+        children.insert(
+            Arc::from(name.as_str()),
+            build_node(&at.child(name), depth + 1, value, old, revision)?,
+        );
+    }
+    Ok(reuse_if_equal(Node::Map(MapNode::from_children(children, revision)), old))
+}
+
+fn reuse_if_equal(node: Node, old: Option<&Arc<Node>>) -> Arc<Node> {
+    match old {
+        Some(old) if old.hash() == node.hash() => old.clone(),
+        _ => Arc::new(node),
+    }
+}
+
+fn replace_subtree(
+    node: &Arc<Node>,
+    names: &[Cow<'_, str>],
+    depth: usize,
+    child: Option<Arc<Node>>,
+    revision: u64,
+) -> Result<Arc<Node>, TreeError> {
+    let Some((first, rest)) = names[depth..].split_first() else {
+        return Ok(child.expect("only a set replaces the root"));
+    };
+    let Node::Map(map) = &**node else {
+        let at = names[..depth].iter().fold(Path::root(), |at, name| at.child(name));
+        return Err(TreeError::NotAMap(at));
+    };
+    let below = if rest.is_empty() {
+        child
+    } else {
+        let empty = || Arc::new(Node::Map(MapNode::from_children(OrdMap::new(), revision)));
+        let next = map.get(first).cloned().unwrap_or_else(empty);
+        Some(replace_subtree(&next, names, depth + 1, child, revision)?)
+    };
+    Ok(Arc::new(Node::Map(map.with_child(first, below, revision))))
+}
+
+/// A node's form in a snapshot. Unlike a user's value, it has revisions.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredNode {
+    Leaf { v: Value, r: u64 },
+    Map { m: std::collections::BTreeMap<String, StoredNode>, r: u64 },
+}
+
+impl StoredNode {
+    fn from_node(node: &Node) -> StoredNode {
+        match node {
+            Node::Leaf(leaf) => StoredNode::Leaf { v: leaf.value.clone(), r: leaf.revision },
+            Node::Map(map) => StoredNode::Map {
+                m: map.iter().map(|(n, c)| (n.to_string(), StoredNode::from_node(c))).collect(),
+                r: map.revision,
+            },
+        }
+    }
+
+    fn into_node(self) -> Node {
+        match self {
+            StoredNode::Leaf { v, r } => Node::Leaf(new_leaf(v, r)),
+            StoredNode::Map { m, r } => Node::Map(MapNode::from_children(
+                m.into_iter().map(|(n, c)| (Arc::from(n), Arc::new(c.into_node()))).collect(),
+                r,
+            )),
+        }
+    }
+}
+
+impl Serialize for Tree {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        StoredNode::from_node(&self.root).serialize(out)
+    }
+}
+
+impl<'de> Deserialize<'de> for Tree {
+    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Tree, D::Error> {
+        Ok(Tree { root: Arc::new(StoredNode::deserialize(input)?.into_node()) })
+    }
+}
+
+/// `patch` merged into `target` as RFC 7396 says: maps merge, `null` removes, the rest replaces.
+pub fn merge_patch(target: Option<Value>, patch: &Value) -> Value {
+    let Value::Object(patch) = patch else { return patch.clone() };
+    let mut object = match target {
+        Some(Value::Object(object)) => object,
+        _ => Map::new(),
+    };
+    for (name, value) in patch {
+        if value.is_null() {
+            object.remove(name);
+        } else {
+            let merged = merge_patch(object.remove(name), value);
+            object.insert(name.clone(), merged);
+        }
+    }
+    Value::Object(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn p(text: &str) -> Path {
+        Path::parse(text).unwrap()
+    }
+
+    #[test]
+    fn untouched_nodes_keep_their_revisions() {
+        let one = Tree::new().set(&p("app"), &json!({"a": 1, "b": {"c": 2}}), 1).unwrap();
+        let two = one.set(&p("app"), &json!({"a": 1, "b": {"c": 3}}), 2).unwrap();
+        assert_eq!(two.revision_at(&p("app/a")), Some(1));
+        assert_eq!(two.revision_at(&p("app/b/c")), Some(2));
+        assert_eq!(two.revision_at(&p("app")), Some(2));
+        assert_eq!(two.set(&p("app/a"), &json!(1), 3).unwrap().hash(), two.hash());
+        assert_eq!(two.set(&p("app/b/c"), &json!(2), 3).unwrap().hash(), one.hash());
+    }
+
+    #[test]
+    fn the_hash_depends_on_content_only_however_wide_the_map() {
+        let names: Vec<String> = (0..200).map(|n| format!("name{n}")).collect();
+        let mut forward = Tree::new();
+        for (n, name) in names.iter().enumerate() {
+            forward = forward.set(&p(&format!("app/{name}")), &json!(n), n as u64).unwrap();
+        }
+        let all: Map<String, Value> =
+            names.iter().enumerate().map(|(n, name)| (name.clone(), json!(n))).collect();
+        let at_once = Tree::new().set(&p("app"), &Value::Object(all), 9).unwrap();
+        assert_eq!(forward.hash(), at_once.hash());
+        let mut shrunk = forward;
+        for name in &names[60..] {
+            shrunk = shrunk.remove(&p(&format!("app/{name}")), 300).unwrap();
+        }
+        let few: Map<String, Value> =
+            names[..60].iter().enumerate().map(|(n, name)| (name.clone(), json!(n))).collect();
+        let few = Tree::new().set(&p("app"), &Value::Object(few), 9).unwrap();
+        assert_eq!(shrunk.hash(), few.hash());
+        assert_eq!(shrunk.size_bytes(), few.size_bytes());
+    }
+
+    #[test]
+    fn a_snapshot_keeps_hash_and_revisions() {
+        let tree = Tree::new()
+            .set(&p("app"), &json!({"list": [1, {"m": 2}], "m": {}, "v": 1.5}), 4)
+            .unwrap()
+            .set(&p("ssl/key"), &encode_sealed_secret("sealed1.x", "sha256:00"), 5)
+            .unwrap();
+        let text = serde_json::to_string(&tree).unwrap();
+        let back: Tree = serde_json::from_str(&text).unwrap();
+        assert_eq!((back.hash(), back.revision_at(&p("app/v"))), (tree.hash(), Some(4)));
+        assert_eq!(back, tree);
+        assert_eq!(back.redacted_value(&p("ssl")), Some(json!({"key": {"secret": "sha256:00"}})));
+    }
+
+    #[test]
+    fn each_limit_has_its_own_error() {
+        let tree = Tree::new().set(&p("app/a"), &json!(1), 1).unwrap();
+        assert_eq!(tree.set(&p("app/a/b"), &json!(1), 2), Err(TreeError::NotAMap(p("app/a"))));
+        assert_eq!(tree.set(&Path::root(), &json!(1), 2), Err(TreeError::Root));
+        let long = json!("x".repeat(70_000));
+        assert!(matches!(tree.set(&p("app/b"), &long, 2), Err(TreeError::ValueTooLarge(..))));
+        let deep = "a/".repeat(40) + "b";
+        assert!(matches!(tree.set(&p(&deep), &json!(1), 2), Err(TreeError::TooDeep(_))));
+        let lists = |below: usize| (0..below).fold(json!([]), |inner, _| json!([inner]));
+        assert!(tree.set(&p("app/c"), &lists(30), 2).is_ok());
+        assert!(matches!(tree.set(&p("app/c"), &lists(31), 2), Err(TreeError::TooDeep(_))));
+        assert!(matches!(
+            tree.set(&p("app/c"), &json!({"$sealed": 1}), 2),
+            Err(TreeError::Reserved(_))
+        ));
+    }
+
+    #[test]
+    fn a_merge_patch_is_rfc_7396() {
+        let target = json!({"a": {"b": 1, "c": 2}, "d": 3});
+        let patch = json!({"a": {"b": null, "e": 5}, "d": [1]});
+        assert_eq!(merge_patch(Some(target), &patch), json!({"a": {"c": 2, "e": 5}, "d": [1]}));
+    }
+}

@@ -1,0 +1,415 @@
+//! Validates a configuration: the built-in sections, the users' schemas under `app`, and the rules
+//! that span sections.
+//!
+//! Validation runs before a change is proposed, to fail early, and again in apply, which is
+//! authoritative. Only the changed sections are validated. Violations are found in path order.
+
+use crate::config_path::{Path, path};
+use crate::config_sections;
+use crate::config_tree::{Node, Tree};
+use crate::replicated_state::Credential;
+use imbl::OrdMap;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tiebeam_proto::record::Change;
+use tiebeam_schema::JsonSchemaViolation;
+
+/// Groups that exist from the first revision on, with their ids.
+pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
+    ("root", 0),
+    ("exausers", 500),
+    ("exaadm", 499),
+    ("exadbadm", 498),
+    ("exastoradm", 497),
+    ("exabfsadm", 496),
+    ("monitor", 490),
+    ("auditor", 489),
+];
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{at}: {why}")]
+pub struct ConfigViolation {
+    pub at: String,
+    /// The fault, and the valid form.
+    pub why: String,
+}
+
+fn violation(at: &Path, why: impl Into<String>) -> ConfigViolation {
+    ConfigViolation { at: at.as_str().to_owned(), why: why.into() }
+}
+
+/// Whether the text can name a user or a group: `^[a-z_][a-z0-9_-]{0,31}$`.
+pub fn is_account_name(text: &str) -> bool {
+    let bytes = text.as_bytes();
+    let first = bytes.first().is_some_and(|b| b.is_ascii_lowercase() || *b == b'_');
+    first
+        && bytes.len() <= 32
+        && bytes
+            .iter()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'_' || *b == b'-')
+}
+
+/// Validates the sections of `new` that `changes` touched, by the rules of feature level `level`.
+pub fn validate_config(
+    new: &Tree,
+    changes: &[Change],
+    credentials: &OrdMap<Arc<str>, Credential>,
+    level: u32,
+) -> Result<(), ConfigViolation> {
+    let touched: BTreeSet<String> =
+        changes.iter().flat_map(|change| changed_sections(&change.path, new)).collect();
+    for name in &touched {
+        if config_sections::find_section(name).is_none_or(|section| level < section.since_level) {
+            return Err(violation(&Path::root(), format!("there is no section {name:?}")));
+        }
+    }
+    if touched.contains("users") || touched.contains("groups") {
+        check_users(new)?;
+        check_administrators(new, credentials)?;
+    }
+    if touched.contains("app") || touched.contains("schemas") {
+        check_app_section(new, changes)?;
+        crate::feature_level::check_next_level_rule(new, level)?;
+    }
+    Ok(())
+}
+
+fn changed_sections(changed: &str, new: &Tree) -> Vec<String> {
+    if changed.is_empty() {
+        let root = new.root().as_map().map(|map| map.iter().map(|(n, _)| n.to_string()).collect());
+        return root.unwrap_or_default();
+    }
+    changed.split('/').next().map(str::to_owned).into_iter().collect()
+}
+
+fn section_entries(tree: &Tree, section: &str) -> BTreeMap<String, Arc<Node>> {
+    tree.get_by_segments(&[section])
+        .and_then(|node| {
+            node.as_map().map(|map| {
+                map.iter().map(|(name, node)| (name.to_string(), node.clone())).collect()
+            })
+        })
+        .unwrap_or_default()
+}
+
+fn check_users(tree: &Tree) -> Result<(), ConfigViolation> {
+    let mut ids = BTreeMap::new();
+    let groups = section_entries(tree, "groups");
+    for (name, node) in &groups {
+        let at = path(&["groups", name]);
+        let id = validated_account_id(&at, name, node)?;
+        if let Some(other) = ids.insert(id, name.clone()) {
+            return Err(violation(&at, format!("the group id {id} belongs to {other}")));
+        }
+    }
+    for (name, _) in BUILT_IN_GROUPS {
+        if !groups.contains_key(name) {
+            return Err(violation(&path(&["groups", name]), "a built-in group cannot be removed"));
+        }
+    }
+    let mut ids = BTreeMap::new();
+    for (name, node) in section_entries(tree, "users") {
+        let at = path(&["users", &name]);
+        let id = validated_account_id(&at, &name, &node)?;
+        if let Some(other) = ids.insert(id, name.clone()) {
+            return Err(violation(&at, format!("the user id {id} belongs to {other}")));
+        }
+        check_user(&at, &node, &groups)?;
+    }
+    Ok(())
+}
+
+fn validated_account_id(at: &Path, name: &str, entry: &Node) -> Result<i64, ConfigViolation> {
+    if !is_account_name(name) {
+        return Err(violation(at, "a name is ^[a-z_][a-z0-9_-]{0,31}$"));
+    }
+    match entry.leaf_child_value("id").and_then(Value::as_i64) {
+        Some(id) if (0..=i64::from(u32::MAX - 1)).contains(&id) => Ok(id),
+        _ => Err(violation(at, "`id` must be an integer from 0 to 4294967294")),
+    }
+}
+
+fn check_user(
+    at: &Path,
+    user: &Node,
+    groups: &BTreeMap<String, Arc<Node>>,
+) -> Result<(), ConfigViolation> {
+    let known = |group: &Value| group.as_str().is_some_and(|name| groups.contains_key(name));
+    if !user.leaf_child_value("group").is_some_and(known) {
+        return Err(violation(&at.child("group"), "there is no such group"));
+    }
+    let more = user.leaf_child_value("additional_groups").and_then(Value::as_array);
+    if !more.is_some_and(|more| more.iter().all(known)) {
+        let why = "must be a list of groups that exist";
+        return Err(violation(&at.child("additional_groups"), why));
+    }
+    if !user.leaf_child_value("login_enabled").is_some_and(Value::is_boolean) {
+        return Err(violation(&at.child("login_enabled"), "must be true or false"));
+    }
+    let keys = user.leaf_child_value("authorized_keys").and_then(Value::as_array);
+    if !keys.is_some_and(|keys| keys.iter().all(Value::is_string)) {
+        return Err(violation(&at.child("authorized_keys"), "must be a list of texts"));
+    }
+    Ok(())
+}
+
+/// Users who can administer by logging in: enabled, in `exaadm`, with a password.
+///
+/// `root` gets no special treatment. Without a password it is usable only as uid 0 on a node, which
+/// does not give an operator a way to log in.
+pub fn administrators(tree: &Tree, credentials: &OrdMap<Arc<str>, Credential>) -> Vec<String> {
+    let in_exaadm = |user: &Node| {
+        let more = user.leaf_child_value("additional_groups").and_then(Value::as_array);
+        user.string_field("group") == Some("exaadm")
+            || more.is_some_and(|more| more.iter().any(|g| g == "exaadm"))
+    };
+    let has_password =
+        |name: &str| credentials.get(name).is_some_and(|credential| credential.hash.is_some());
+    section_entries(tree, "users")
+        .into_iter()
+        .filter(|(name, node)| {
+            let is_enabled = node.leaf_child_value("login_enabled") == Some(&Value::Bool(true));
+            is_enabled && in_exaadm(node) && has_password(name)
+        })
+        .map(|(name, _)| name)
+        .collect()
+}
+
+fn check_administrators(
+    tree: &Tree,
+    credentials: &OrdMap<Arc<str>, Credential>,
+) -> Result<(), ConfigViolation> {
+    let root = path(&["users", "root"]);
+    let root_enabled = tree.redacted_value(&root.child("login_enabled")) == Some(Value::Bool(true));
+    if !root_enabled {
+        return Err(violation(&root, "root is built in: it cannot be deleted or disabled"));
+    }
+    if administrators(tree, credentials).is_empty() {
+        let why = "the last user who can administer cannot be deleted, disabled or stripped";
+        return Err(violation(&path(&["users"]), why));
+    }
+    Ok(())
+}
+
+/// The schemas registered at, above or below `at`, each with its path.
+pub fn overlapping_schemas(tree: &Tree, at: &Path) -> Vec<(Path, Value)> {
+    section_entries(tree, "schemas")
+        .into_iter()
+        .filter_map(|(name, node)| Some((Path::parse(&name).ok()?, node.to_redacted_value())))
+        .filter(|(covered, _)| covered.covers(at) || at.covers(covered))
+        .map(|(covered, text)| {
+            let schema = text.as_str().and_then(|text| serde_json::from_str(text).ok());
+            (covered, schema.unwrap_or(Value::Bool(true)))
+        })
+        .collect()
+}
+
+fn has_schemas(tree: &Tree) -> bool {
+    tree.get_by_segments(&["schemas"])
+        .and_then(|node| node.as_map())
+        .is_some_and(|map| !map.is_empty())
+}
+
+fn check_app_section(tree: &Tree, changes: &[Change]) -> Result<(), ConfigViolation> {
+    if tree.get_by_segments(&["app"]).is_some_and(|node| node.as_map().is_none()) {
+        return Err(violation(&path(&["app"]), "the section must be a map"));
+    }
+    if !has_schemas(tree) {
+        return Ok(());
+    }
+    let mut schemas = BTreeMap::new();
+    for change in changes {
+        let at = Path::parse(&change.path).unwrap_or_default();
+        if at.section() == "schemas" || at.is_root() {
+            schemas.extend(overlapping_schemas(tree, &Path::root()));
+        } else if at.section() == "app" {
+            schemas.extend(overlapping_schemas(tree, &at));
+        }
+    }
+    for (covered, schema) in schemas {
+        let Some(value) = tree.redacted_value(&covered) else { continue };
+        check_against_schema(&covered, &schema, &value)?;
+    }
+    Ok(())
+}
+
+/// Checks that a schema is valid JSON Schema, and that its marks for secrets are valid.
+pub fn check_schema(at: &Path, schema: &Value) -> Result<(), ConfigViolation> {
+    let checked = tiebeam_schema::check_schema(schema);
+    checked
+        .and_then(|()| tiebeam_schema::check_schema(&relax_secret_subschemas(schema)))
+        .map_err(invalid_schema_error(at))
+}
+
+fn invalid_schema_error(
+    at: &Path,
+) -> impl Fn(tiebeam_schema::InvalidJsonSchema) -> ConfigViolation {
+    move |_| violation(at, "its schema is not a valid JSON Schema")
+}
+
+/// Checks one value against one schema. Sealed secrets appear as `{"secret": …}`, so a schema
+/// that marks a path as secret is relaxed there before it is compiled.
+pub fn check_against_schema(
+    at: &Path,
+    schema: &Value,
+    value: &Value,
+) -> Result<(), ConfigViolation> {
+    let found = tiebeam_schema::first_violation(&relax_secret_subschemas(schema), value);
+    match found.map_err(invalid_schema_error(at))? {
+        None => Ok(()),
+        Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
+            at: format!("{at}{place}"),
+            why: format!("does not pass its schema at {rule}"),
+        }),
+    }
+}
+
+/// Validates a secret for the path `place` against the schemas that mark that path as secret. Call
+/// this before sealing, because not even apply can validate a sealed secret.
+pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), ConfigViolation> {
+    for (covered, schema) in overlapping_schemas(tree, place) {
+        let pointer = covered
+            .covers(place)
+            .then(|| secret_schema_pointer(&schema, &covered, place))
+            .flatten();
+        if let Some(pointer) = pointer {
+            check_subschema(place, &schema, &pointer, secret)?;
+        }
+    }
+    Ok(())
+}
+
+/// The JSON pointer at which `schema`, registered for `covered`, marks `place` as secret.
+fn secret_schema_pointer(schema: &Value, covered: &Path, place: &Path) -> Option<String> {
+    let (mut part, mut pointer) = (schema, String::new());
+    for name in place.segments().skip(covered.depth()) {
+        match part["properties"].get(&*name) {
+            Some(below) => {
+                let name = name.replace('~', "~0").replace('/', "~1");
+                (part, pointer) = (below, format!("{pointer}/properties/{name}"));
+            }
+            None => {
+                part = part.get("additionalProperties")?;
+                pointer.push_str("/additionalProperties");
+            }
+        }
+    }
+    is_secret(part).then_some(pointer)
+}
+
+/// Validates a value against the subschema at `pointer`. References resolve against the entire
+/// schema.
+fn check_subschema(
+    at: &Path,
+    schema: &Value,
+    pointer: &str,
+    value: &Value,
+) -> Result<(), ConfigViolation> {
+    let found = tiebeam_schema::first_subschema_violation(schema, pointer, value);
+    match found.map_err(invalid_schema_error(at))? {
+        None => Ok(()),
+        Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
+            at: format!("{at}{place}"),
+            why: format!("the secret does not pass its schema at {pointer}{rule}"),
+        }),
+    }
+}
+
+/// Whether a schema marks its value as a secret: `"secret": true` or `"writeOnly": true`.
+pub fn is_secret(schema: &Value) -> bool {
+    schema["secret"] == true || schema["writeOnly"] == true
+}
+
+/// Appends to `out` the paths at or below `at` that exist in `value` and that `schema` marks as
+/// secret.
+pub fn collect_secret_paths(schema: &Value, value: &Value, at: &Path, out: &mut Vec<Path>) {
+    if is_secret(schema) {
+        out.push(at.clone());
+        return;
+    }
+    let Some(object) = value.as_object() else { return };
+    for (name, value) in object {
+        let below = schema["properties"].get(name).or_else(|| schema.get("additionalProperties"));
+        if let Some(below) = below {
+            collect_secret_paths(below, value, &at.child(name), out);
+        }
+    }
+}
+
+fn relax_secret_subschemas(schema: &Value) -> Value {
+    match schema {
+        Value::Object(_) if is_secret(schema) => Value::Bool(true),
+        Value::Object(object) => Value::Object(
+            object
+                .iter()
+                .map(|(name, value)| (name.clone(), relax_secret_subschemas(value)))
+                .collect(),
+        ),
+        Value::Array(list) => Value::Array(list.iter().map(relax_secret_subschemas).collect()),
+        other => other.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn names_match_the_api_pattern() {
+        for good in ["a", "_x", "alice-2", &"a".repeat(32)] {
+            assert!(is_account_name(good), "{good}");
+        }
+        for bad in ["", "-x", "2a", "Alice", "a b", "a/b", "a\n", &"a".repeat(33)] {
+            assert!(!is_account_name(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_violation_never_shows_the_value() {
+        let at = path(&["app", "x"]);
+        let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}}});
+        let error = check_against_schema(&at, &schema, &json!({"n": "canary"})).unwrap_err();
+        assert_eq!(error.at, "app/x/n");
+        assert!(!error.to_string().contains("canary"), "{error}");
+    }
+
+    #[test]
+    fn secret_paths_follow_the_schema() {
+        let schema = json!({"properties": {"db": {"properties": {"pw": {"secret": true}}}}});
+        let mut out = Vec::new();
+        let value = json!({"db": {"pw": "x", "host": "h"}});
+        collect_secret_paths(&schema, &value, &path(&["app"]), &mut out);
+        assert_eq!(out, [path(&["app", "db", "pw"])]);
+    }
+
+    #[test]
+    fn a_secret_is_checked_by_the_schema_that_marks_it() {
+        let schema = json!({
+            "$defs": {"long": {"minLength": 8}},
+            "properties": {"my key~/é": {"secret": true, "type": "string", "$ref": "#/$defs/long"}},
+            "additionalProperties": {"properties": {"pin": {"writeOnly": true, "type": "integer"}}},
+        });
+        check_schema(&path(&["app"]), &schema).unwrap();
+        let stored = Value::String(schema.to_string());
+        let tree = Tree::new().set(&path(&["schemas", "app"]), &stored, 1).unwrap();
+        let at = |names: &[&str]| path(names);
+        for (place, secret, wrong) in [
+            (at(&["app", "my key~/é"]), json!("canary-canary"), None),
+            (at(&["app", "my key~/é"]), json!("canary"), Some("minLength")),
+            (at(&["app", "my key~/é"]), json!(4_711), Some("/type")),
+            (at(&["app", "db", "pin"]), json!(4_711), None),
+            (at(&["app", "db", "pin"]), json!("canary"), Some("/properties/pin/type")),
+        ] {
+            let found = check_secret(&tree, &place, &secret).map_err(|wrong| wrong.to_string());
+            let text = found.err().unwrap_or_default();
+            assert_eq!(text.is_empty(), wrong.is_none(), "{place}: {text}");
+            assert!(text.contains(wrong.unwrap_or_default()), "{text}");
+            assert!(text.is_empty() || text.starts_with(place.as_str()), "{text}");
+            assert!(!text.contains("canary") && !text.contains("4711"), "{text}");
+        }
+        let wrong = json!({"properties": {"pin": {"secret": true, "type": "nonsense"}}});
+        assert!(check_schema(&path(&["app"]), &wrong).is_err(), "what is said of secrets counts");
+    }
+}

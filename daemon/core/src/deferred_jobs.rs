@@ -1,0 +1,61 @@
+//! Deferred jobs, and jobs whose deadline starts only when they run. Both need
+//! [`level::FIRMWARE`](crate::level::FIRMWARE).
+
+use crate::live_job::Job;
+use crate::replicated_state::State;
+use serde::{Deserialize, Serialize};
+use tiebeam_proto::time::Time;
+
+/// The default length, in seconds, of the window after `not_before` in which a job may start.
+pub const START_WINDOW_S: u64 = 3600;
+/// The longest time that a job waits in the queue: one year.
+pub const QUEUE_WAIT_MAX_US: u64 = 365 * crate::device_action::DAY_US;
+/// The limit of one user's deferred jobs. They stay in State, whose memory all users share.
+pub const DEFERRED_MAX: usize = 1000;
+
+/// When a job may begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartCondition {
+    /// Until this wall time the job is in no queue.
+    pub not_before: Option<Time>,
+    /// Microseconds for which the job may wait in the queue.
+    pub within_us: u64,
+    /// Microseconds from the job's beginning to its deadline.
+    pub lasts_us: u64,
+    /// Whether the job waits for a busy device. An ordinary action would be declined.
+    pub is_patient: bool,
+    /// The revision of the user's entry at submission. Any change that invalidates the user's
+    /// tokens also ends the deferred job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential_revision: Option<u64>,
+}
+
+/// The master's proposal to queue a deferred job that is due. The master decides this because apply
+/// must not read the wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enqueue {
+    /// The job's sequence number.
+    pub job: u64,
+    /// Microseconds that have passed since `not_before`.
+    pub late_us: u64,
+}
+
+impl Job {
+    /// Whether the job's deadline starts only when it leaves the queue.
+    pub fn excludes_queue_from_deadline(&self) -> bool {
+        self.start.is_some_and(|start| start.is_patient)
+    }
+}
+
+impl State {
+    /// The deferred jobs that are due at the wall time `now`, earliest first.
+    pub fn due_deferred_jobs(&self, now: Time) -> Vec<Enqueue> {
+        let due = self.deferred.iter().filter_map(|job| {
+            let time = self.jobs[job].start?.not_before?;
+            Some(Enqueue { job: *job, late_us: now.0.checked_sub(time.0)?.try_into().ok()? })
+        });
+        let mut due = Vec::from_iter(due);
+        due.sort_by_key(|one| std::cmp::Reverse(one.late_us));
+        due
+    }
+}

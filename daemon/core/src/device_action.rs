@@ -1,0 +1,161 @@
+//! The fields of State for jobs that act on devices. They need [`level::ACTS`](crate::level::ACTS),
+//! and no older entry has them.
+
+use crate::live_job::{Command, Job};
+use crate::path_lock::Lock;
+use crate::replicated_state::State;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::time::Time;
+
+/// The number of past actions that State retains per device.
+pub const PAST_ACTS_MAX: usize = 8;
+/// A day of cluster time.
+pub const DAY_US: u64 = 86_400_000_000;
+/// Margin between a request's deadline and its expiry. It allows for node clocks that run at
+/// different speeds.
+pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
+/// The time after its job has ended during which a request may still take a node down.
+const RISK_WINDOW_US: u64 = 900_000_000;
+/// The result of an expired request. Its effect is unknown, but it sends nothing further.
+pub const EXPIRED: &str = "expired";
+/// The key under which a job records the name of the advice that it follows.
+pub const ADVICE_KEY: &str = "advice";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceScope {
+    /// The caller's permits that cover the call.
+    pub permits: Vec<u64>,
+    /// The job's own action; `None` if it only reads, or leaves actions to its child jobs.
+    pub aim: Option<ActTarget>,
+    /// The permit that an earlier child job of the same parent has already charged for this device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paid: Option<u64>,
+}
+
+/// One act on one device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActTarget {
+    /// The device's canonical name.
+    pub device: String,
+    /// The action, such as `reboot`, `off` or the name of a program.
+    pub verb: String,
+    /// Whether the action counts towards the `per_day` limit.
+    pub restarts: bool,
+    /// The member that the act may take down.
+    pub member: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestPolicy {
+    /// The command cannot be stopped once it has started, and it sends nothing after its deadline.
+    pub expires: bool,
+    /// The command is sent to the device itself. The job's first such command consumes a use of a
+    /// permit.
+    pub counts: bool,
+    /// The command undoes an earlier step of the job, so it runs even if the job is being stopped.
+    pub restores: bool,
+}
+
+impl RequestPolicy {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == RequestPolicy::default()
+    }
+}
+
+/// An act that has ended after at least one request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PastAct {
+    /// The job's id.
+    pub job: Arc<str>,
+    /// The job's user.
+    pub user: Arc<str>,
+    pub aim: ActTarget,
+    pub outcome: Outcome,
+    /// Cluster time of the end.
+    pub ended_us: u64,
+    /// Wall-clock time of the end, for display.
+    pub time: Time,
+    /// The advice that the act followed.
+    pub advice: Option<String>,
+}
+
+impl PastAct {
+    /// The member that this act may still take down.
+    pub fn member_at_risk(&self, clock_us: u64) -> Option<u32> {
+        let is_recent = clock_us.saturating_sub(self.ended_us) < RISK_WINDOW_US;
+        self.aim.member.filter(|_| is_recent && self.outcome != Outcome::Ok)
+    }
+
+    /// Whether this is a restart of the last 24 hours.
+    pub fn is_recent_restart(&self, clock_us: u64) -> bool {
+        self.aim.restarts && clock_us.saturating_sub(self.ended_us) < DAY_US
+    }
+}
+
+/// The lock that a job holds while it acts on a device.
+pub fn device_action_lock(device: &str) -> Lock {
+    Lock::write(format!("acts/{device}"))
+}
+
+impl Command {
+    /// Cluster time at which a request without a known end counts as expired.
+    pub fn expiry_us(&self) -> u64 {
+        self.deadline_us.saturating_add(EXPIRY_MARGIN_US)
+    }
+}
+
+impl Job {
+    /// The action that this job performs itself, not through a child job.
+    pub fn own_device_action(&self) -> Option<&ActTarget> {
+        self.needs.scope.as_ref()?.aim.as_ref()
+    }
+
+    /// Whether the job has recorded the intent to send a request to the device.
+    pub fn has_device_request_intent(&self) -> bool {
+        self.commands.iter().any(|command| command.terms.counts)
+    }
+
+    /// This job's key among the child jobs of `parent`, if it is one of them.
+    pub fn child_key(&self, parent: &Job) -> Option<&str> {
+        self.record.part_of().filter(|(id, _)| **id == *parent.record.job).map(|(_, key)| key)
+    }
+}
+
+impl State {
+    /// The last acts on a device, the oldest first.
+    pub fn past_device_actions(&self, device: &str) -> &[PastAct] {
+        self.acts.get(device).map_or(&[], Vec::as_slice)
+    }
+
+    /// The reason why no action on this device may start now. Actions do not queue, because a
+    /// second power cycle would follow the first.
+    pub fn device_busy_reason(&self, device: &str) -> Option<String> {
+        let lock = device_action_lock(device);
+        let is_live = |job: &Job| !job.has_ended() && !self.deferred.contains(&job.sequence);
+        let live = self.jobs.values().find(|job| is_live(job) && job.locks.contains(&lock));
+        let doubt = self.doubts.values().find(|doubt| doubt.locks.contains(&lock));
+        live.map(|job| format!("job {} acts on it already", job.record.job))
+            .or(doubt.map(|doubt| format!("job {} holds it in doubt; see lock_list", doubt.job)))
+    }
+
+    /// The child jobs of a job that wait or run.
+    pub fn live_child_jobs(&self, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
+        let live = self.running.iter().chain(&self.waiting).map(|job| &self.jobs[job]);
+        live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == parent))
+    }
+
+    /// Whether this is a child job whose parent has ended or is cancelled.
+    pub fn is_orphaned_child_job(&self, job: &Job) -> bool {
+        let parent = job.record.part_of().map(|(id, _)| self.live_job(id));
+        parent.is_some_and(|live| {
+            live.is_none_or(|parent| parent.has_ended() || parent.cancel.is_some())
+        })
+    }
+
+    /// The live child job of `parent` with this key, if any.
+    pub fn live_child_by_key(&self, parent: &Job, key: &str) -> Option<&Arc<Job>> {
+        self.jobs.values().find(|job| job.child_key(parent) == Some(key))
+    }
+}

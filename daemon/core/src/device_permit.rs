@@ -1,0 +1,123 @@
+//! Permits, which authorize specific actions on specific devices.
+//!
+//! Admission finds the permits that cover a call and stores them in the call's [`DeviceScope`]. A
+//! permit's coverage never changes. Apply checks that one of them is still valid and counts its
+//! uses, so two masters cannot spend one use twice.
+
+use crate::credential_expiry::Now;
+use crate::device_action::DeviceScope;
+use crate::replicated_state::State;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use tiebeam_proto::time::Time;
+
+/// The groups whose members act without a permit, and issue permits.
+pub const ISSUERS: &[&str] = &["root", "exaadm"];
+
+/// A right to perform specific actions on specific devices.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    /// A user, or `group:` and a group of users.
+    pub to: String,
+    /// The allowed jobs, each with an optional verb, such as `device_power/cycle`.
+    pub may: Vec<String>,
+    /// Selectors of devices.
+    pub devices: Vec<String>,
+    /// The issuer.
+    pub by: String,
+    /// The expiry time in cluster time. In a plan, this holds the lifetime in microseconds instead.
+    pub expires_us: Option<u64>,
+    /// The expiry time by the wall clock.
+    pub until: Option<Time>,
+    /// The number of remaining uses. An action on one device is one use.
+    pub uses: Option<u64>,
+}
+
+/// The permits of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Permits {
+    /// The number of the last issued permit. Numbers are never reused, because records refer to
+    /// them.
+    pub last: u64,
+    /// The permits by number.
+    pub issued: OrdMap<u64, Permit>,
+}
+
+impl Permits {
+    pub(crate) fn never_had_any(&self) -> bool {
+        self.last == 0
+    }
+
+    /// Stores a new permit.
+    pub(crate) fn issue(&mut self, id: u64, permit: &Permit, clock_us: u64) -> Result<(), String> {
+        if id <= self.last {
+            return Err("another permit was issued at the same moment; call again".to_owned());
+        }
+        let expires_us = permit.expires_us.map(|lasts| clock_us.saturating_add(lasts));
+        self.issued.insert(id, Permit { expires_us, ..permit.clone() });
+        self.last = id;
+        Ok(())
+    }
+
+    /// Counts one use.
+    pub(crate) fn consume_use(&mut self, id: u64) {
+        if let Some(Permit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
+            *left = left.saturating_sub(1);
+        }
+    }
+}
+
+impl Permit {
+    /// Whether the permit is neither expired nor used up.
+    pub fn is_valid(&self, now: Now) -> bool {
+        self.uses != Some(0)
+            && self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
+    }
+
+    /// The section and the name of the holder's entry.
+    pub fn holder_config_path(&self) -> [&str; 2] {
+        self.to.strip_prefix("group:").map_or(["users", &self.to], |group| ["groups", group])
+    }
+}
+
+impl State {
+    /// Whether a user acts without a permit.
+    pub fn is_permit_issuer(&self, user: &str) -> bool {
+        self.is_user_enabled(user) && (user == "root" || self.is_in_any_group(user, ISSUERS))
+    }
+
+    /// The valid permits of a user.
+    pub fn valid_user_permits<'a>(
+        &'a self,
+        user: &str,
+        now: Now,
+    ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+        let is_held = move |permit: &Permit| match permit.holder_config_path() {
+            ["groups", group] => self.is_in_any_group(user, &[group]),
+            [_, name] => name == user,
+        };
+        self.permits.issued.iter().filter(move |(_, one)| one.is_valid(now) && is_held(one))
+    }
+
+    /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited
+    /// ones.
+    pub(crate) fn find_covering_permit(&self, user: &str, scope: &DeviceScope) -> Option<u64> {
+        let covering = self.valid_user_permits(user, self.last_entry_time());
+        let covering = covering.filter(|(id, _)| scope.permits.contains(id));
+        scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))
+    }
+
+    /// Removes permits that are expired or used up, or whose holder or issuer is gone. A later user
+    /// of the same name must not inherit one.
+    pub(crate) fn prune_permits(&mut self) {
+        // A wall clock that is ahead for a moment must not destroy a permit.
+        let now = Now::from_cluster_time(self.clock_us);
+        let ended = self.permits.issued.iter().filter(|(_, permit)| {
+            let has_holder = self.config.get_by_segments(&permit.holder_config_path()).is_some();
+            !(permit.is_valid(now) && has_holder && self.is_permit_issuer(&permit.by))
+        });
+        for id in ended.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.permits.issued.remove(&id);
+        }
+    }
+}

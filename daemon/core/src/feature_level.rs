@@ -1,0 +1,77 @@
+//! Feature levels, which let two versions apply the same log alike during an upgrade.
+//!
+//! A new version may add jobs, configuration rules and apply behavior that an older one lacks. All
+//! of these are gated on [`State::feature_level`]. The master raises the level with a log entry
+//! once every member has reported support for it. The level must never decrease. This module also
+//! holds the schema rules that are newer than level 1.
+
+use crate::config_path::path;
+use crate::config_tree::Tree;
+use crate::config_validation::ConfigViolation;
+use crate::path_lock::Lock;
+use crate::replicated_state::State;
+
+/// From this level on, an indeterminate job keeps a service lock only on the nodes whose result is
+/// unknown, and a command may leave processes running.
+pub const PER_NODE: u32 = 2;
+/// From this level on the history has a second chain, and events are records.
+pub const RECORDED: u32 = 3;
+/// From this level on the configuration has the sections of devices.
+pub const DEVICES: u32 = 4;
+/// From this level on there are permits and advice, and requests to devices expire.
+pub const ACTS: u32 = 5;
+/// From this level on there is firmware, jobs hold devices, and a job may begin later.
+pub const FIRMWARE: u32 = 6;
+/// From this level on, there are feeds, and a job can restart nodes.
+pub const FEEDS: u32 = 7;
+/// From this level on, devices and images have the fields for vendors' PDUs and catalogs.
+pub const MAKERS: u32 = 8;
+/// From this level on, rights end when their account is deleted and also expire by the wall clock.
+/// A full configuration still accepts holds and members, and a hand edit lists its paths.
+pub const ACCOUNTS: u32 = 9;
+/// The level after the newest. Only the build for upgrade tests supports it.
+pub const NEXT: u32 = ACCOUNTS + 1;
+
+/// The newest feature level that this version supports. The cargo feature `next-level` simulates
+/// the next version for upgrade tests. It is not an environment variable, because the shipped
+/// program must not contain the switch.
+pub const SUPPORTED: u32 = if cfg!(feature = "next-level") { NEXT } else { NEXT - 1 };
+
+impl State {
+    /// The highest feature level that a member reported. Defaults to the cluster's level, which the
+    /// member already runs at.
+    pub fn member_feature_level(&self, raft_id: u64) -> u32 {
+        self.supported.get(&raft_id).copied().unwrap_or(self.feature_level)
+    }
+
+    /// The highest level that all members support, including offline ones, if it is above the
+    /// current level.
+    pub fn next_common_feature_level(&self) -> Option<u32> {
+        let levels = self.members.values().map(|member| self.member_feature_level(member.raft_id));
+        levels.min().filter(|level| *level > self.feature_level)
+    }
+
+    /// The locks that a job keeps while the results of its commands on `nodes` are unknown.
+    pub(crate) fn locks_kept_in_doubt(&self, locks: &[Lock], nodes: &[u32]) -> Vec<Lock> {
+        if self.feature_level < PER_NODE {
+            return locks.to_vec();
+        }
+        locks.iter().flat_map(|lock| lock.narrow_to_nodes(nodes)).collect()
+    }
+}
+
+/// Validates `app` with a test-only rule, which simulates a rule of the next version.
+pub(crate) fn check_next_level_rule(tree: &Tree, level: u32) -> Result<(), ConfigViolation> {
+    if !cfg!(feature = "next-level") || level < NEXT {
+        return Ok(());
+    }
+    let app = tree.get(&path(&["app"]));
+    let names = app.and_then(|node| node.as_map());
+    match names.into_iter().flat_map(|names| names.iter()).find(|(name, _)| name.starts_with('_')) {
+        None => Ok(()),
+        Some((name, _)) => Err(ConfigViolation {
+            at: path(&["app", name]).as_str().to_owned(),
+            why: "from the next level on no name begins with an underscore".to_owned(),
+        }),
+    }
+}

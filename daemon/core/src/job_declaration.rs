@@ -1,0 +1,400 @@
+//! A job's declaration: the one source of its help, schema, rights, locks and secrets.
+//!
+//! A declaration is static, and apply never reads it. Values that depend on it are computed at
+//! submission and stored in the log entry.
+
+use crate::device_action::DeviceScope;
+use crate::path_lock::Lock;
+use crate::replicated_state::State;
+use serde_json::{Map, Value, json};
+use tiebeam_proto::{Kind, RpcError};
+
+/// A job's parameters after admission: every key is declared, every value has its type.
+pub type Params = Map<String, Value>;
+
+/// The type of a parameter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ParamType {
+    /// One line of text: no control characters.
+    Line,
+    /// Text of several lines: no control characters but tab and line ends.
+    Text,
+    /// A user's or group's name.
+    Name,
+    /// A path in the configuration.
+    Path,
+    /// An integer, or a string of digits.
+    Int,
+    /// An integer or one line of text; the job gets it as text.
+    IntOrLine,
+    /// A number.
+    Float,
+    /// true or false.
+    Bool,
+    /// A list of anything.
+    List,
+    /// A list of lines.
+    Lines,
+    /// A list of strings, which may contain any character that a program's argument can.
+    Texts,
+    /// A map.
+    Dict,
+    /// A map of strings. Numbers and booleans are converted to strings.
+    TextDict,
+    /// Anything.
+    Object,
+    /// Nodes: an id, a name, a selector, or a list of them.
+    Nodes,
+    /// A job's id.
+    JobId,
+}
+
+impl ParamType {
+    /// The name on the wire.
+    pub const fn wire_name(self) -> &'static str {
+        match self {
+            ParamType::Line
+            | ParamType::Text
+            | ParamType::Name
+            | ParamType::Path
+            | ParamType::JobId => "str",
+            ParamType::Int => "int",
+            ParamType::Float => "float",
+            ParamType::Bool => "bool",
+            ParamType::List | ParamType::Lines | ParamType::Texts => "list",
+            ParamType::Dict | ParamType::TextDict => "dict",
+            ParamType::IntOrLine | ParamType::Object | ParamType::Nodes => "object",
+        }
+    }
+
+    fn json_schema(self) -> Value {
+        match self {
+            ParamType::Line | ParamType::Path => json!({"type": "string"}),
+            ParamType::Text => json!({"type": "string", "contentMediaType": "text/plain"}),
+            ParamType::Name => json!({"type": "string", "pattern": "^[a-z_][a-z0-9_-]{0,31}$"}),
+            ParamType::JobId => json!({"type": "string", "pattern": "^[1-9][0-9]*\\.[1-9][0-9]*$"}),
+            ParamType::Int => json!({"type": ["integer", "string"], "pattern": "^-?[0-9]+$"}),
+            ParamType::IntOrLine => json!({"type": ["integer", "string"]}),
+            ParamType::Float => json!({"type": "number"}),
+            ParamType::Bool => json!({"type": "boolean"}),
+            ParamType::List => json!({"type": "array"}),
+            ParamType::Lines | ParamType::Texts => {
+                json!({"type": "array", "items": {"type": "string"}})
+            }
+            ParamType::Dict => json!({"type": "object"}),
+            ParamType::TextDict => {
+                json!({"type": "object", "additionalProperties": {"type": "string"}})
+            }
+            ParamType::Object => json!({}),
+            ParamType::Nodes => json!({"type": ["integer", "string", "array"]}),
+        }
+    }
+}
+
+/// The extent to which a record hides a parameter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Secrecy {
+    /// The record shows the value.
+    Open,
+    /// The record shows `{"secret": "withheld"}`.
+    Password,
+    /// The record shows a salted commitment.
+    Secret,
+}
+
+/// The declaration of a job parameter.
+#[derive(Clone, Copy, Debug)]
+pub struct Param {
+    pub name: &'static str,
+    pub kind: ParamType,
+    /// Whether it must be given.
+    pub mandatory: bool,
+    pub secrecy: Secrecy,
+    /// Parameters that may be given instead of this one.
+    pub substitutes: &'static [&'static str],
+    /// The help text.
+    pub about: &'static str,
+    /// JSON pointers into a map's value, at and below which every scalar is a string.
+    pub strings: &'static [&'static str],
+}
+
+impl Param {
+    /// A mandatory parameter.
+    pub const fn mandatory(name: &'static str, kind: ParamType, about: &'static str) -> Param {
+        Param { mandatory: true, ..Param::optional(name, kind, about) }
+    }
+
+    /// An optional parameter.
+    pub const fn optional(name: &'static str, kind: ParamType, about: &'static str) -> Param {
+        let strings: &[&str] =
+            if matches!(kind, ParamType::Lines | ParamType::Texts | ParamType::TextDict) {
+                &[""]
+            } else {
+                &[]
+            };
+        let secrecy = Secrecy::Open;
+        Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings }
+    }
+
+    /// Marks the JSON pointers within the value that must be strings. The empty pointer is the
+    /// whole value.
+    #[must_use]
+    pub const fn with_strings_at(self, strings: &'static [&'static str]) -> Param {
+        Param { strings, ..self }
+    }
+
+    /// Sets how records hide the parameter's value.
+    #[must_use]
+    pub const fn with_secrecy(self, secrecy: Secrecy) -> Param {
+        Param { secrecy, ..self }
+    }
+
+    /// Sets the parameters that may be given instead of this one.
+    #[must_use]
+    pub const fn with_substitutes(self, substitutes: &'static [&'static str]) -> Param {
+        Param { substitutes, ..self }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExecutionMode {
+    /// The job function runs before anything is proposed, and the entire job is one log entry.
+    Once,
+    /// The job may run commands. It is submitted and scheduled first, and then run.
+    Long,
+}
+
+/// The calling user and the time of the call.
+#[derive(Clone, Copy, Debug)]
+pub struct Principal<'a> {
+    pub user: &'a str,
+    /// The current time, for checking permit expiry. State's own clocks do not advance while the
+    /// cluster is idle.
+    pub now: crate::credential_expiry::Now,
+}
+
+/// A job's declaration.
+#[derive(Clone, Copy)]
+pub struct Declaration {
+    pub name: &'static str,
+    /// The group under which the job is listed.
+    pub group: &'static str,
+    pub kind: Kind,
+    pub execution: ExecutionMode,
+    /// A one-line description.
+    pub summary: &'static str,
+    /// The full description, in Markdown.
+    pub description: &'static str,
+    pub params: &'static [Param],
+    /// The users who may run the job.
+    pub users: &'static [&'static str],
+    /// The groups that may run the job.
+    pub groups: &'static [&'static str],
+    /// The parameter that names the target user, if users may run the job on their own account.
+    pub self_param: Option<&'static str>,
+    /// Whether every user may run the job.
+    pub everyone: bool,
+    /// Examples: parameter objects as JSON text.
+    pub examples: &'static [&'static str],
+    /// The locks that the job holds while it runs.
+    pub locks: fn(&State, &Params) -> Vec<Lock>,
+    /// Seconds from submission to its deadline; `None`: the setting jobs.deadline_s.
+    pub deadline_s: Option<u64>,
+    /// Whether the job must leave a record (`audit: always`). If so, `volatile` is refused.
+    pub always_recorded: bool,
+    /// Returns the names of further parameters that are secret because of State, such as by a
+    /// schema.
+    pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
+    /// Further validation, from the parameters alone.
+    pub precheck: fn(&Params) -> Result<(), RpcError>,
+    /// Validation against State, such as for an unknown name. It runs after authorization, and not
+    /// for a repeated `request_id`. State may change before the job runs.
+    pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
+    /// For a job that permits can allow: finds the permits that cover a call.
+    pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
+    /// Whether an `act` job supports `dry_run`. An `act` job without this support would really run.
+    pub supports_dry_run: bool,
+    /// Whether the job's deadline starts only when it leaves the queue.
+    pub is_patient: bool,
+    /// The version that introduced the job.
+    pub since: &'static str,
+    /// The lowest feature level at which the job is available.
+    pub since_level: u32,
+}
+
+/// The `locks` function of a job whose changes others cannot observe half done.
+pub fn no_locks(_: &State, _: &Params) -> Vec<Lock> {
+    Vec::new()
+}
+
+/// The default `extra_secrets` function, which marks no further parameter as secret.
+pub fn no_extra_secrets(_: &State, _: &Params) -> Vec<&'static str> {
+    Vec::new()
+}
+
+/// The default `precheck` function, which accepts all parameters.
+pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
+    Ok(())
+}
+
+impl Declaration {
+    /// The base of most declarations: a read job for root and exaadm without parameters.
+    pub const READ: Declaration = Declaration {
+        name: "",
+        group: "",
+        kind: Kind::Read,
+        execution: ExecutionMode::Once,
+        summary: "",
+        description: "",
+        params: &[],
+        users: &["root"],
+        groups: &["root", "exaadm"],
+        self_param: None,
+        everyone: false,
+        examples: &["{}"],
+        locks: no_locks,
+        deadline_s: None,
+        always_recorded: false,
+        extra_secrets: no_extra_secrets,
+        precheck: no_precheck,
+        state_check: |_, _, _| Ok(()),
+        scope: None,
+        supports_dry_run: false,
+        is_patient: false,
+        since: "0.1.0",
+        since_level: 1,
+    };
+
+    /// The base of declarations that change the configuration.
+    pub const MODIFY: Declaration = Declaration { kind: Kind::Modify, ..Declaration::READ };
+
+    /// The base of declarations of jobs that act on nodes.
+    pub const ACT: Declaration = Declaration {
+        kind: Kind::Act,
+        execution: ExecutionMode::Long,
+        deadline_s: Some(3600),
+        ..Declaration::READ
+    };
+
+    /// The parameter of this name.
+    pub fn find_param(&self, name: &str) -> Option<&'static Param> {
+        self.params.iter().find(|param| param.name == name)
+    }
+
+    /// The help text that `job_help(name)` returns.
+    pub fn help_text(&self) -> String {
+        let mut text = format!("Description: {}\n", self.summary);
+        for (title, mandatory) in [("Mandatory", true), ("Optional", false)] {
+            text.push_str(&format!("{title} parameters:"));
+            let wanted = self.params.iter().filter(|param| param.mandatory == mandatory);
+            let lines: String = wanted
+                .map(|p| format!("\n  {} ({}): {}", p.name, p.kind.wire_name(), p.about))
+                .collect();
+            text.push_str(if lines.is_empty() { " none" } else { &lines });
+            text.push('\n');
+        }
+        let substitutes: Vec<String> = self
+            .params
+            .iter()
+            .filter(|param| !param.substitutes.is_empty())
+            .map(|param| format!("{} for {}", param.substitutes.join(" or "), param.name))
+            .collect();
+        let substitutes =
+            if substitutes.is_empty() { "none".to_owned() } else { substitutes.join(", ") };
+        text.push_str(&format!("Substitute parameters: {substitutes}\n"));
+        text.push_str(&format!("Allowed users: [{}]\n", self.allowed_users().join(", ")));
+        text.push_str(&format!("Allowed groups: [{}]\n", self.groups.join(", ")));
+        for example in self.examples {
+            text.push_str(&format!("Example: {} {example}\n", self.name));
+        }
+        text
+    }
+
+    /// The allowed users as shown in help and description, including `self` and `all` if they
+    /// apply.
+    pub fn allowed_users(&self) -> Vec<&'static str> {
+        if self.everyone {
+            return vec!["all"];
+        }
+        let own = self.self_param.map(|_| "self");
+        self.users.iter().copied().chain(own).collect()
+    }
+
+    /// The array of 12 details that `job_desc(name)[1]` returns.
+    pub fn job_desc_details(&self) -> Value {
+        let listed = |mandatory: bool| -> Map<String, Value> {
+            self.params
+                .iter()
+                .filter(|param| param.mandatory == mandatory)
+                .map(|p| (p.name.to_owned(), json!({"desc": p.about, "type": p.kind.wire_name()})))
+                .collect()
+        };
+        let substitutes: Map<String, Value> = self
+            .params
+            .iter()
+            .filter(|param| !param.substitutes.is_empty())
+            .map(|param| (param.name.to_owned(), json!(param.substitutes)))
+            .collect();
+        json!([
+            self.summary,
+            listed(true),
+            listed(false),
+            substitutes,
+            self.allowed_users(),
+            self.groups,
+            self.example_values(),
+            self.kind.name(),
+            self.group,
+            self.params_json_schema(),
+            self.since,
+            self.description,
+        ])
+    }
+
+    /// The examples as values; a test checks that each is JSON and passes admission.
+    pub fn example_values(&self) -> Vec<Value> {
+        self.examples.iter().filter_map(|text| serde_json::from_str(text).ok()).collect()
+    }
+
+    /// JSON Schema of the parameters.
+    pub fn params_json_schema(&self) -> Value {
+        let mut properties = Map::new();
+        let mut required = Vec::new();
+        let mut any_of = Vec::new();
+        for param in self.params {
+            let mut schema = param.kind.json_schema();
+            schema["description"] = json!(param.about);
+            if param.secrecy != Secrecy::Open {
+                schema["writeOnly"] = json!(true);
+            }
+            if !param.strings.is_empty() {
+                schema["x-strings"] = json!(param.strings);
+            }
+            properties.insert(param.name.to_owned(), schema);
+            if param.mandatory && param.substitutes.is_empty() {
+                required.push(param.name);
+            } else if param.mandatory {
+                let names = std::iter::once(&param.name).chain(param.substitutes);
+                any_of.push(json!({
+                    "anyOf": names.map(|name| json!({"required": [name]})).collect::<Vec<_>>()
+                }));
+            }
+        }
+        let mut schema = json!({
+            "$schema": "https://json-schema.org/draft/2020-12/schema",
+            "type": "object",
+            "properties": properties,
+            "required": required,
+            "additionalProperties": false,
+        });
+        // Forms need the parameter order, and JSON objects are unordered.
+        schema["x-order"] = self.params.iter().map(|param| param.name).collect();
+        if self.supports_dry_run {
+            schema["x-previews"] = json!(true);
+        }
+        if !any_of.is_empty() {
+            schema["allOf"] = json!(any_of);
+        }
+        schema
+    }
+}

@@ -1,0 +1,239 @@
+//! A running or waiting job: its partial record and its state in the pipeline.
+
+use crate::device_action::RequestPolicy;
+use crate::path_lock::Lock;
+use crate::raft_proposal::{RequiredRights, Submission};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::sync::Arc;
+use tiebeam_proto::outcome::{IllegalMove, Move};
+use tiebeam_proto::record::{self, JobRecord, ResultRecord, Scheduling, Stages};
+use tiebeam_proto::{Outcome, ResultObject, Stage, time::Time};
+
+/// Time for which a secret in a result may be derived again.
+pub const DERIVED_US: u64 = 600 * 1_000_000;
+
+/// A job that is not yet in the history.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    /// The number after the dot in the job's id.
+    pub sequence: u64,
+    /// The record so far, which is archived at the end.
+    pub record: Arc<JobRecord>,
+    pub stage: Stage,
+    pub needs: Arc<RequiredRights>,
+    /// The locks that the job holds or waits for.
+    pub locks: Arc<[Lock]>,
+    /// The sealed parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
+    pub inputs: Option<String>,
+    /// Cluster time of its submission.
+    pub submitted_us: u64,
+    /// Cluster time of its deadline.
+    pub deadline_us: u64,
+    /// Log index of its change.
+    pub change_index: Option<u64>,
+    /// The user who cancelled the job.
+    pub cancel: Option<String>,
+    /// The commands that have an intent in the log, in log order.
+    pub commands: Vec<Command>,
+    /// Recorded inputs of the job function.
+    pub recorded: OrdMap<String, Value>,
+    /// When the job may begin, if its deadline counts from then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<crate::deferred_jobs::StartCondition>,
+    /// Whether the account that started the job was deleted. Its name may have been reused since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_account_deleted: bool,
+}
+
+/// A command that has an intent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Command {
+    /// Its key, unique within the job.
+    pub key: String,
+    /// The node that is to run it.
+    pub node: u32,
+    /// Keyed digest of its arguments, hex.
+    pub digest: String,
+    /// The command's specification, encrypted.
+    pub spec: String,
+    /// Cluster time of its deadline.
+    pub deadline_us: u64,
+    /// The raft term of the intent, which is the epoch in which the command may start.
+    pub epoch: u64,
+    /// Whether the command has ended. Its result is in the job's record.
+    pub ended: bool,
+    /// Whether the command's node was removed before the result was known.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost: bool,
+    #[serde(default, skip_serializing_if = "RequestPolicy::is_default")]
+    pub terms: RequestPolicy,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CommandRefusal {
+    /// The node stayed offline for the entire wait, so the command never started.
+    NotRun(String),
+    /// The node stopped responding after the intent, so the command's result is unknown.
+    Silent(String),
+    /// The caller is not authorized any more.
+    Denied(String),
+    /// The job was cancelled.
+    Cancelled(String),
+    /// Its deadline passed before the command began.
+    Late(String),
+    /// The command's result is unknown.
+    Indeterminate(String),
+}
+
+/// A job's id as users see it.
+pub fn format_job_id(master: u32, sequence: u64) -> String {
+    format!("{master}.{sequence}")
+}
+
+/// Parses a job id into the master's node id and the sequence number.
+pub fn parse_job_id(id: &str) -> Option<(u32, u64)> {
+    let (node, sequence) = id.split_once('.')?;
+    let canonical = |text: &str| {
+        !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) && !text.starts_with('0')
+    };
+    if !canonical(node) || !canonical(sequence) {
+        return None;
+    }
+    Some((node.parse().ok()?, sequence.parse().ok()?))
+}
+
+impl Job {
+    /// A job in stage submitted.
+    pub fn from_submission(submission: &Submission, sequence: u64, clock_us: u64) -> Job {
+        let s = submission.clone();
+        let record = JobRecord {
+            format: record::FORMAT,
+            job: format_job_id(s.master, sequence).into(),
+            name: s.name,
+            kind: s.kind,
+            log: Vec::new(),
+            right: None,
+            outcome: None,
+            user: s.user,
+            reason: s.reason,
+            mode: s.mode,
+            parameters: s.parameters,
+            nonce: s.nonce,
+            request: s.request,
+            scheduling: Scheduling {
+                master: s.master,
+                term: s.term,
+                locks: s.locks.iter().map(ToString::to_string).collect(),
+                base_revision: 0,
+                waited_us: 0,
+                not_before: s.start.and_then(|start| start.not_before),
+            },
+            stages: Stages { submitted: Some(s.submitted), ..Stages::default() },
+            commands: Vec::new(),
+            result: ResultRecord::default(),
+            change: Arc::default(),
+            nodes: None,
+        };
+        Job {
+            sequence,
+            record: Arc::new(record),
+            stage: Stage::Submitted,
+            needs: s.needs,
+            locks: s.locks,
+            inputs: s.inputs,
+            submitted_us: clock_us,
+            deadline_us: clock_us.saturating_add(s.deadline_us),
+            change_index: None,
+            cancel: None,
+            commands: Vec::new(),
+            recorded: OrdMap::new(),
+            start: s.start,
+            is_account_deleted: false,
+        }
+    }
+
+    /// The record, for changing. Other holders keep the previous version.
+    pub fn record_mut(&mut self) -> &mut JobRecord {
+        Arc::make_mut(&mut self.record)
+    }
+
+    /// Advances the job to its next stage and records the time.
+    pub fn advance_stage(&mut self, by: Move, time: Time) -> Result<Stage, IllegalMove> {
+        let next = self.stage.next(by)?;
+        self.stage = next;
+        let stages = &mut self.record_mut().stages;
+        let slot = match next {
+            Stage::Submitted => &mut stages.submitted,
+            Stage::Scheduled => &mut stages.scheduled,
+            Stage::Executed => &mut stages.executed,
+            Stage::Finished => &mut stages.finished,
+            Stage::Committed => &mut stages.committed,
+        };
+        *slot = Some(time);
+        Ok(next)
+    }
+
+    /// Records the job's outcome and error.
+    pub fn set_outcome(&mut self, outcome: Outcome, error: Option<String>) {
+        let record = self.record_mut();
+        record.outcome = Some(outcome);
+        record.result.result_code = outcome.code();
+        record.result.result_desc = error;
+    }
+
+    /// Whether the job has finished. Only the commit time can still be added to its record.
+    pub fn has_ended(&self) -> bool {
+        self.stage >= Stage::Finished
+    }
+
+    /// The command with this key.
+    pub fn command_by_key(&self, key: &str) -> Option<&Command> {
+        self.commands.iter().find(|command| command.key == key)
+    }
+
+    /// Whether a node cancelled one of the job's commands. If no user cancelled the job, the
+    /// deadline had passed by that node's clock.
+    pub fn has_cancelled_command(&self) -> bool {
+        self.record.commands.iter().any(|command| command.result == "cancelled")
+    }
+
+    /// The expiring commands that have no definite result yet, each with its index.
+    pub fn unresolved_device_requests(&self) -> impl Iterator<Item = (usize, &Command)> {
+        let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
+        expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
+    }
+
+    /// The commands that have an intent and have not ended.
+    pub fn open_commands(&self) -> impl Iterator<Item = &Command> {
+        self.commands.iter().filter(|command| !command.ended)
+    }
+}
+
+/// The result object of a record.
+pub fn result_object(record: &JobRecord) -> ResultObject {
+    let Some(outcome) = record.outcome else { return ResultObject::unfinished(&record.job) };
+    let result = &record.result;
+    ResultObject {
+        result_output: result.result_output.as_deref().cloned(),
+        result_revision: result.result_revision,
+        result_warnings: result.result_warnings.clone(),
+        result_plan: result.result_plan.clone(),
+        result_nodes_pending: record.nodes.as_ref().map(|n| n.pending.clone()).unwrap_or_default(),
+        ..ResultObject::finished(&record.job, outcome, result.result_desc.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_id_has_one_spelling() {
+        assert_eq!(parse_job_id("11.89"), Some((11, 89)));
+        for bad in ["", "11", "11.", ".1", "11.089", "+1.2", "11.8 ", "11.8.9", "a.b", "0.1"] {
+            assert_eq!(parse_job_id(bad), None, "{bad}");
+        }
+    }
+}

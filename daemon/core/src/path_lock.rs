@@ -1,0 +1,199 @@
+//! Read and write locks on paths, which jobs hold while they run.
+//!
+//! Two locks conflict if one path is a prefix of the other and one of them is `write`. `LockSet`
+//! implements this rule as a table. State has tables for running and waiting jobs, and the master
+//! has another for plans in flight.
+
+use crate::config_path::is_path_prefix;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::sync::Arc;
+
+/// The path prefix of service locks. It is followed by a unit and an optional node id.
+const SERVICES: &str = "services/";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Access {
+    /// Shared access.
+    Read,
+    /// Exclusive access.
+    Write,
+}
+
+/// One lock that a job asks for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Lock {
+    pub access: Access,
+    /// The locked path. An empty one means everything, and is shown as `*`.
+    pub path: Arc<str>,
+}
+
+impl Lock {
+    /// A write lock on `path`.
+    pub fn write(path: impl AsRef<str>) -> Lock {
+        Lock { access: Access::Write, path: Arc::from(path.as_ref()) }
+    }
+
+    /// A read lock on `path`.
+    pub fn read(path: impl AsRef<str>) -> Lock {
+        Lock { access: Access::Read, path: Arc::from(path.as_ref()) }
+    }
+
+    /// Whether the two cannot be held at once.
+    pub fn conflicts_with(&self, other: &Lock) -> bool {
+        (self.access == Access::Write || other.access == Access::Write)
+            && (is_path_prefix(&self.path, &other.path) || is_path_prefix(&other.path, &self.path))
+    }
+
+    /// The lock on a service of one node. Without `node`, it covers the service on all nodes,
+    /// including those that join while it is held.
+    pub fn for_service(unit: &str, node: Option<u32>) -> Lock {
+        match node {
+            Some(node) => Lock::write(format!("{SERVICES}{unit}/{node}")),
+            None => Lock::write(format!("{SERVICES}{unit}")),
+        }
+    }
+
+    /// Narrows this lock to these nodes. A service's lock becomes one for each node, and any other
+    /// lock stays as it is.
+    pub fn narrow_to_nodes(&self, nodes: &[u32]) -> Vec<Lock> {
+        let Some(service) = self.path.strip_prefix(SERVICES) else { return vec![self.clone()] };
+        let node_lock = |unit: &str, node: u32| Lock {
+            access: self.access,
+            ..Lock::for_service(unit, Some(node))
+        };
+        match service.split_once('/') {
+            None => nodes.iter().map(|node| node_lock(service, *node)).collect(),
+            Some((unit, own)) => {
+                let own = nodes.iter().filter(|node| node.to_string() == own);
+                own.map(|node| node_lock(unit, *node)).collect()
+            }
+        }
+    }
+}
+
+impl fmt::Display for Lock {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let access = if self.access == Access::Write { "write" } else { "read" };
+        let path = if self.path.is_empty() { "*" } else { &self.path };
+        write!(out, "{access} {path}")
+    }
+}
+
+/// The numbers of readers and writers of a path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Holders {
+    readers: u32,
+    writers: u32,
+}
+
+/// A table of held locks. Cloning it is a pointer copy.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LockSet {
+    paths: OrdMap<Arc<str>, Holders>,
+}
+
+impl LockSet {
+    /// An empty table.
+    pub fn new() -> LockSet {
+        LockSet::default()
+    }
+
+    /// Whether nothing is held.
+    pub fn is_empty(&self) -> bool {
+        self.paths.is_empty()
+    }
+
+    /// Whether any of `locks` conflicts with one that is held.
+    pub fn conflicts_with_any(&self, locks: &[Lock]) -> bool {
+        !self.paths.is_empty() && locks.iter().any(|lock| self.conflicts_with_lock(lock))
+    }
+
+    fn conflicts_with_lock(&self, lock: &Lock) -> bool {
+        let blocks =
+            |held: &Holders| held.writers > 0 || (lock.access == Access::Write && held.readers > 0);
+        let path: &str = &lock.path;
+        if path.is_empty() {
+            return self.paths.values().any(blocks);
+        }
+        let ancestors = std::iter::once("")
+            .chain(path.match_indices('/').map(|(at, _)| &path[..at]))
+            .chain(std::iter::once(path));
+        for above in ancestors {
+            if self.paths.get(above).is_some_and(blocks) {
+                return true;
+            }
+        }
+        let below: Arc<str> = Arc::from(format!("{path}/"));
+        self.paths
+            .range(below.clone()..)
+            .take_while(|(held, _)| held.starts_with(&*below))
+            .any(|(_, held)| blocks(held))
+    }
+
+    /// Increments the holder count of each lock.
+    pub fn acquire(&mut self, locks: &[Lock]) {
+        for lock in locks {
+            let mut held = self.paths.get(&lock.path).copied().unwrap_or_default();
+            match lock.access {
+                Access::Read => held.readers += 1,
+                Access::Write => held.writers += 1,
+            }
+            self.paths.insert(lock.path.clone(), held);
+        }
+    }
+
+    /// Decrements the holder count of each lock. Panics if a lock is not held, because the table is
+    /// then corrupt.
+    pub fn release(&mut self, locks: &[Lock]) {
+        for lock in locks {
+            let mut held = self.paths.get(&lock.path).copied().expect("a released lock is held");
+            match lock.access {
+                Access::Read => held.readers -= 1,
+                Access::Write => held.writers -= 1,
+            }
+            if held == Holders::default() {
+                self.paths.remove(&lock.path);
+            } else {
+                self.paths.insert(lock.path.clone(), held);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_on_a_service_shrinks_to_the_nodes_that_need_it() {
+        let all_nodes = Lock::for_service("web.service", None);
+        let on = |node| Lock::for_service("web.service", Some(node));
+        assert_eq!(all_nodes.narrow_to_nodes(&[12, 13]), [on(12), on(13)]);
+        assert_eq!(on(12).narrow_to_nodes(&[12, 13]), [on(12)]);
+        assert_eq!(on(11).narrow_to_nodes(&[12, 13]), []);
+        assert!(all_nodes.conflicts_with(&on(12)) && !on(11).conflicts_with(&on(12)));
+        assert_eq!(Lock::write("ssl").narrow_to_nodes(&[12]), [Lock::write("ssl")]);
+    }
+
+    #[test]
+    fn the_table_agrees_with_the_definition() {
+        let paths = ["", "a", "a/b", "a/b/c", "a/bc", "ab", "b"];
+        let locks: Vec<Lock> = paths.iter().flat_map(|p| [Lock::read(p), Lock::write(p)]).collect();
+        for held in &locks {
+            let mut table = LockSet::new();
+            table.acquire(std::slice::from_ref(held));
+            for wanted in &locks {
+                assert_eq!(
+                    table.conflicts_with_any(std::slice::from_ref(wanted)),
+                    held.conflicts_with(wanted),
+                    "{held} against {wanted}"
+                );
+            }
+            table.release(std::slice::from_ref(held));
+            assert!(table.is_empty());
+        }
+    }
+}

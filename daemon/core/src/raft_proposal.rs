@@ -1,0 +1,649 @@
+//! The payloads of raft log entries. Their numbers are a stored format, so variants are only
+//! appended.
+//!
+//! A number is never reused and a body's fields are only ever added, with defaults; so a log of any
+//! released version can be read. Everything that depends on a job's declaration was evaluated by
+//! the proposer and travels here as plain values: apply never looks into a catalogue. Secrets are
+//! sealed or hashed before they come here.
+//!
+//! Bodies are encoded as JSON, because the values are already JSON, fields can be added with
+//! defaults, and entries stay readable.
+
+use crate::config_tree::Hash;
+use crate::device_action::{DeviceScope, RequestPolicy};
+use crate::device_permit::Permit;
+use crate::membership::{JoinToken, MemberChange, MemberStep};
+use crate::node_notice::Notice;
+use crate::node_observation::ObservationBatch;
+use crate::path_lock::Lock;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+use tiebeam_proto::{
+    Kind, Outcome,
+    record::{AuditRecord, CommandRecord, Mode, RequestFacts, Stages},
+    time::Time,
+};
+
+/// First byte of every encoded proposal.
+pub const FORMAT: u8 = 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// The proposer's wall clock, for display.
+    pub wall: Time,
+    /// Microseconds on the proposer's monotonic clock since its last proposal.
+    pub elapsed_us: u64,
+    /// The proposer's node id.
+    pub proposer: u32,
+}
+
+/// An entry's content.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Proposal {
+    /// Time and proposer.
+    pub header: Header,
+    pub body: Body,
+}
+
+/// The rights that the declaration required when the job was submitted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequiredRights {
+    /// Users by name.
+    #[serde(default)]
+    pub users: Vec<String>,
+    /// Groups by name.
+    #[serde(default)]
+    pub groups: Vec<String>,
+    /// The target user, if users may run the job on their own account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub self_user: Option<String>,
+    /// Whether every user may run the job.
+    #[serde(default)]
+    pub everyone: bool,
+    /// For a call on devices: the permits that cover it, and its action.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Box<DeviceScope>>,
+}
+
+/// An idempotency key and the digest of the call that used it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestKey {
+    /// The caller's key.
+    pub key: String,
+    /// Keyed digest of job name, parameters and `dry_run`, hex.
+    pub digest: String,
+}
+
+/// A request to run a job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Submission {
+    /// The job's name.
+    pub name: Arc<str>,
+    pub kind: Kind,
+    pub user: Arc<str>,
+    /// The revision of the user's entry at admission. The revision at login would not work, because
+    /// a multicall that changes the caller's own entry would have its next call declined.
+    pub credential_revision: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    #[serde(default)]
+    pub mode: Mode,
+    /// The parameters as the record shows them.
+    pub parameters: Arc<Map<String, Value>>,
+    /// The seed of the commitments' salts. The job's id cannot serve, because apply assigns it
+    /// later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nonce: Option<String>,
+    /// The sealed parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inputs: Option<String>,
+    /// Metadata of the request, for the record.
+    pub request: Arc<RequestFacts>,
+    /// The idempotency key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_key: Option<RequestKey>,
+    pub needs: Arc<RequiredRights>,
+    /// The locks that the job holds while it runs.
+    pub locks: Arc<[Lock]>,
+    /// The node id of the master that accepted the submission.
+    pub master: u32,
+    /// That master's term.
+    pub term: u64,
+    /// Microseconds of cluster time from submission to the deadline.
+    pub deadline_us: u64,
+    /// When the call was admitted.
+    pub submitted: Time,
+    /// When the job may begin, if its deadline counts from then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<crate::deferred_jobs::StartCondition>,
+}
+
+/// A path that a plan read, for conflict detection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanRead {
+    pub path: String,
+    /// The path's revision when it was read; `None` if the path did not exist.
+    pub seen: Option<u64>,
+}
+
+/// A single change to State in a plan.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+pub enum Write {
+    /// Puts a value into the configuration.
+    Set { path: String, value: Value },
+    /// Removes a path from the configuration.
+    Remove { path: String },
+    /// Sets a user's password hash or one-time secret.
+    Credential {
+        user: String,
+        /// The PHC string; `None` leaves the user without a password.
+        hash: Option<String>,
+        /// The hash of a one-time secret, and its lifetime in microseconds of cluster time.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        one_time: Option<(String, u64)>,
+    },
+    /// Deletes a user's password.
+    CredentialRemove { user: String },
+    /// Stores a join token.
+    JoinToken {
+        /// Its id.
+        id: String,
+        /// The stored token. `expires_us` is its lifetime in microseconds.
+        token: JoinToken,
+    },
+    /// Binds a token to the node that joined with it.
+    JoinTokenUsed {
+        /// Its id.
+        id: String,
+        /// SHA-256 of the node's public key.
+        key_hash: String,
+    },
+    /// Releases the locks that an indeterminate job kept.
+    LockRelease {
+        /// The job's id.
+        job: String,
+    },
+    /// Accepts a node's wall clock despite its offset.
+    ClockAccept {
+        node: u32,
+        /// The clock's offset in microseconds.
+        off_us: i64,
+    },
+    /// Issues a permit.
+    Permit {
+        /// Its number.
+        id: u64,
+        permit: Box<Permit>,
+    },
+    /// Revokes a permit.
+    PermitRevoke {
+        /// Its number.
+        id: u64,
+    },
+}
+
+/// A secret in a result that can be derived again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DerivedSecretRef {
+    /// Key of the output object that holds it.
+    pub field: String,
+    pub purpose: String,
+    /// The user or node for which the secret is derived.
+    pub subject: String,
+    /// The nonce it was derived with.
+    pub nonce: String,
+    /// A template in which `{}` is replaced by the secret. Without a template, the bare secret is
+    /// shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub form: Option<String>,
+}
+
+impl DerivedSecretRef {
+    /// The value that the caller sees in the output, given the derived secret.
+    pub fn render_secret(&self, secret: &str) -> String {
+        self.form.as_ref().map_or_else(|| secret.to_owned(), |form| form.replace("{}", secret))
+    }
+}
+
+/// The result of a job function: its reads, writes and output.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Plan {
+    /// The revision on which the plan is based.
+    pub base_revision: u64,
+    /// Every path that the job function read.
+    #[serde(default)]
+    pub reads: Vec<PlanRead>,
+    /// The writes; empty unless the outcome is ok.
+    #[serde(default)]
+    pub writes: Vec<Write>,
+    pub outcome: Outcome,
+    /// The error message, for every outcome except ok.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Arc<Value>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The plan of a dry run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dry_run: Option<Value>,
+    /// Secrets of the output.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub derived: Vec<DerivedSecretRef>,
+    /// A membership change. If set, the proposal is stored as the context of a raft conf change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<MemberChange>,
+    /// The keys of the commands whose unknown results made the job indeterminate. Empty if the job
+    /// is indeterminate for another reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub open: Vec<String>,
+}
+
+impl Plan {
+    /// A plan that ended without success and changes nothing.
+    pub fn unsuccessful(base_revision: u64, outcome: Outcome, error: impl Into<String>) -> Plan {
+        Plan {
+            base_revision,
+            reads: Vec::new(),
+            writes: Vec::new(),
+            outcome,
+            error: Some(error.into()),
+            output: None,
+            warnings: Vec::new(),
+            dry_run: None,
+            derived: Vec::new(),
+            member: None,
+            open: Vec::new(),
+        }
+    }
+}
+
+/// A job that is done in one entry.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RunOnce {
+    pub submission: Submission,
+    pub plan: Plan,
+    /// When each stage was reached.
+    pub times: Stages,
+}
+
+/// The intent to run a command. It is durable before the command can have any external effect.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Intent {
+    /// The job's sequence number.
+    pub job: u64,
+    /// The command's key, unique within the job.
+    pub key: String,
+    /// The node that is to run it.
+    pub node: u32,
+    /// Keyed digest of the arguments, hex.
+    pub digest: String,
+    /// The command's specification, encrypted.
+    pub spec: String,
+    /// The command's time limit, in microseconds of cluster time.
+    pub deadline_us: u64,
+    /// The time at which the intent was proposed.
+    pub time: Time,
+    #[serde(default, skip_serializing_if = "RequestPolicy::is_default")]
+    pub terms: RequestPolicy,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CommandEnded {
+    /// The job's sequence number.
+    pub job: u64,
+    /// The command's key.
+    pub key: String,
+    /// The command's entry in the job's record.
+    pub record: CommandRecord,
+}
+
+/// Finishes a job with `ExecutionMode::Long`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Finish {
+    /// The job's sequence number.
+    pub job: u64,
+    pub plan: Plan,
+    /// When the plan began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub executed: Option<Time>,
+    /// The time at which the job finished.
+    pub finished: Time,
+}
+
+/// Moves finished jobs to the stage `committed`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Committed {
+    /// Sequence numbers of the jobs.
+    pub jobs: Vec<u64>,
+    /// When the awaited members had applied, or the wait ended.
+    pub time: Time,
+    pub applied: Vec<u32>,
+    /// The nodes that had not applied the change, each with its reason.
+    #[serde(default)]
+    pub pending: Vec<(u32, String)>,
+}
+
+macro_rules! bodies {
+    ($($(#[$doc:meta])* $name:ident($inner:ty) = $number:literal,)*) => {
+        /// The body of a proposal. The numbers are a stored format.
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum Body { $($(#[$doc])* $name($inner),)* }
+
+        impl Body {
+            /// The number on disk.
+            pub fn number(&self) -> u16 {
+                match self { $(Body::$name(_) => $number,)* }
+            }
+
+            fn write_json(&self, out: &mut Vec<u8>) {
+                let written = match self {
+                    $(Body::$name(inner) => serde_json::to_writer(out, inner),)*
+                };
+                written.expect("a proposal has only types that JSON can hold")
+            }
+
+            fn from_json(number: u16, json: &[u8]) -> Result<Body, DecodeError> {
+                match number {
+                    $($number => decode_json_body::<$inner>(json).map(Body::$name),)*
+                    _ => Err(DecodeError::UnknownNumber(number)),
+                }
+            }
+        }
+    };
+}
+
+bodies! {
+    /// A job for the queue.
+    Submit(Box<Submission>) = 1,
+    /// A job that is done in this entry.
+    RunOnce(Box<RunOnce>) = 2,
+    /// The scheduler takes a waiting job's locks, or declines it.
+    Schedule(Schedule) = 3,
+    /// A command is about to be started.
+    Intent(Intent) = 4,
+    /// A command ended.
+    CommandEnded(Box<CommandEnded>) = 5,
+    /// A job with `ExecutionMode::Long` finished.
+    Finish(Box<Finish>) = 6,
+    /// The awaited members have applied these changes.
+    Committed(Committed) = 7,
+    /// A request to stop a job.
+    Cancel(Cancel) = 8,
+    /// Access records, such as logins and denied calls.
+    Audit(Vec<AuditRecord>) = 9,
+    /// Revokes a bearer token before it expires.
+    Revoke(RevokeToken) = 10,
+    /// A migrated password hash is replaced after a login.
+    Rehash(Rehash) = 11,
+    /// Truncates the history below an index.
+    Cut(TruncateHistory) = 12,
+    /// Records a nondeterministic input of a job function.
+    Recorded(RecordedValue) = 13,
+    /// A change of a member's status.
+    Member(MemberStep) = 14,
+    /// Replaces an entry that could not be applied. An operator skipped it on all members.
+    Skipped(SkippedEntry) = 15,
+    /// The cluster rises to a feature level that every member supports.
+    Raise(RaiseLevel) = 16,
+    /// A step of the rotation of the cluster key.
+    Key(KeyStep) = 17,
+    /// A node's status notice.
+    Notice(Notice) = 18,
+    /// A node's observations.
+    Told(ObservationBatch) = 19,
+    /// A request to a device has expired.
+    Expire(ExpireRequest) = 20,
+    /// A running job takes one more lock, if that is free.
+    Acquire(AcquireLock) = 21,
+    /// A deferred job is due.
+    Enqueue(crate::deferred_jobs::Enqueue) = 22,
+    /// A feed's cursor moves.
+    Fed(crate::feed_cursor::FeedCursorMoved) = 23,
+}
+
+/// Expires a device request whose result was never reported.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ExpireRequest {
+    /// The job's sequence number.
+    pub job: u64,
+    /// The command's key.
+    pub key: String,
+}
+
+/// A lock that a job needs only for its last steps.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AcquireLock {
+    /// The job's sequence number.
+    pub job: u64,
+    /// Held until the job ends.
+    pub lock: Lock,
+}
+
+/// The scheduler's proposal to start a waiting job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// The job's sequence number.
+    pub job: u64,
+    /// The time at which the job was scheduled.
+    pub time: Time,
+}
+
+/// A request to stop a job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Cancel {
+    /// The job's sequence number.
+    pub job: u64,
+    pub user: String,
+    /// The time of the request.
+    pub time: Time,
+    /// Set if the job's deadline passed in the queue, rather than a user cancelling it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub late: bool,
+}
+
+/// The maximum number of stored token revocations. It guards against a caller that logs in and out
+/// endlessly.
+pub const REVOKED_MAX: usize = 100_000;
+
+/// Revokes a bearer token before it expires.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RevokeToken {
+    /// The token's id.
+    pub token: String,
+    /// The token's original expiry time, in cluster time.
+    pub expires_us: u64,
+}
+
+/// Replaces a password hash with a stronger hash of the same password.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Rehash {
+    pub user: String,
+    /// The hash that was verified.
+    pub old: String,
+    /// The replacement hash.
+    pub new: String,
+}
+
+/// Drops all records below `floor_index`, and the records of read jobs below `reads_below`. An
+/// index that is not above the current one in State has no effect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TruncateHistory {
+    /// The lowest chain index that is kept.
+    pub floor_index: u64,
+    /// The hash of the record before the floor. The proposer reads it from the history, because
+    /// State does not have it.
+    #[serde(default)]
+    pub floor_previous: Hash,
+    /// The second chain's hash before the floor, if that chain exists and the proposer could
+    /// compute it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floor_proof: Option<Hash>,
+    /// Records of reads below this chain index are pruned; 0 leaves that as it is.
+    #[serde(default)]
+    pub reads_below: u64,
+}
+
+/// Replaces an entry that cannot be applied. `tiebeamd recover --skip-entry` derives it from the
+/// old entry alone, so it is the same in every member's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkippedEntry {
+    /// The body number of the replaced entry; 0 if it could not be read.
+    pub number: u16,
+    /// SHA-256 of the replaced entry.
+    pub digest: String,
+}
+
+/// The body number of [`Body::Raise`], for finding such an entry without decoding the log.
+pub const RAISE: u16 = 16;
+
+/// A new feature level.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseLevel {
+    /// The new level. Apply checks that every member supports it.
+    pub level: u32,
+}
+
+/// A step of the cluster key's rotation. No step contains the key itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "snake_case")]
+pub enum KeyStep {
+    /// The master generated a new key, which the members fetch.
+    Made {
+        /// The key's number, which is higher than all earlier ones.
+        number: u32,
+        /// Its fingerprint.
+        print: String,
+    },
+    /// Every online member has the new key, so it becomes the active key.
+    Used {
+        /// Its number.
+        number: u32,
+    },
+}
+
+/// A recorded input of a job function.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecordedValue {
+    /// The job's sequence number.
+    pub job: u64,
+    /// The key of the recorded value.
+    pub key: String,
+    pub value: Value,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// The entry is shorter than its header.
+    #[error("the entry has only {0} bytes")]
+    Short(usize),
+    /// Written by a version that this one does not know.
+    #[error("the entry has format {0}; this version reads format {FORMAT}")]
+    Format(u8),
+    /// A proposal that this version does not know.
+    #[error("the entry holds proposal number {0}, which this version does not know")]
+    UnknownNumber(u16),
+    /// The body does not decode as the type that its number denotes.
+    #[error("the entry's body does not fit its number")]
+    Body(#[source] serde_json::Error),
+}
+
+fn decode_json_body<T: DeserializeOwned>(json: &[u8]) -> Result<T, DecodeError> {
+    // Validating UTF-8 once for the entire body is cheaper than once per string.
+    let read = match std::str::from_utf8(json) {
+        Ok(text) => serde_json::from_str(text),
+        Err(_) => serde_json::from_slice(json),
+    };
+    read.map_err(DecodeError::Body)
+}
+
+/// Bytes before the body: format, number, wall, elapsed, proposer.
+const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 4;
+
+fn decode_header(head: &[u8; HEADER_BYTES]) -> (u16, Header) {
+    fn bytes_at<const N: usize>(head: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
+        let mut out = [0; N];
+        out.copy_from_slice(&head[at..at + N]);
+        out
+    }
+    let header = Header {
+        wall: Time(i64::from_le_bytes(bytes_at(head, 3))),
+        elapsed_us: u64::from_le_bytes(bytes_at(head, 11)),
+        proposer: u32::from_le_bytes(bytes_at(head, 19)),
+    };
+    (u16::from_le_bytes(bytes_at(head, 1)), header)
+}
+
+impl Proposal {
+    /// The level to which the entry wants to raise the cluster, if it is such an entry.
+    pub fn peek_raised_level(entry: &[u8]) -> Option<u32> {
+        let (head, body) = entry.split_first_chunk::<HEADER_BYTES>()?;
+        let is_raise = head[0] == FORMAT && decode_header(head).0 == RAISE;
+        is_raise.then(|| decode_json_body::<RaiseLevel>(body).map_or(u32::MAX, |raise| raise.level))
+    }
+
+    /// The bytes of the entry.
+    pub fn encode(&self) -> Vec<u8> {
+        // The capacity fits a typical job. The buffer is shrunk afterwards, because raft keeps
+        // entries in memory.
+        let mut out = Vec::with_capacity(2048);
+        out.push(FORMAT);
+        out.extend_from_slice(&self.body.number().to_le_bytes());
+        out.extend_from_slice(&self.header.wall.0.to_le_bytes());
+        out.extend_from_slice(&self.header.elapsed_us.to_le_bytes());
+        out.extend_from_slice(&self.header.proposer.to_le_bytes());
+        self.body.write_json(&mut out);
+        out.shrink_to_fit();
+        out
+    }
+
+    /// The replacement for an entry that cannot be applied.
+    pub fn skip_marker_for(old: &[u8]) -> Proposal {
+        let head =
+            old.first_chunk::<HEADER_BYTES>().filter(|head| head[0] == FORMAT).map(decode_header);
+        let unreadable = Header { wall: Time(0), elapsed_us: 0, proposer: 0 };
+        let (number, header) = head.unwrap_or((0, unreadable));
+        let digest = tiebeam_proto::canonical::hex(&Sha256::digest(old));
+        Proposal { header, body: Body::Skipped(SkippedEntry { number, digest }) }
+    }
+
+    /// Reads an entry.
+    pub fn decode(bytes: &[u8]) -> Result<Proposal, DecodeError> {
+        let (head, body) =
+            bytes.split_first_chunk::<HEADER_BYTES>().ok_or(DecodeError::Short(bytes.len()))?;
+        if head[0] != FORMAT {
+            return Err(DecodeError::Format(head[0]));
+        }
+        let (number, header) = decode_header(head);
+        Ok(Proposal { header, body: Body::from_json(number, body)? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proposal_round_trips_and_bad_bytes_give_errors() {
+        let header = Header { wall: Time(1_800_000_000_000_001), elapsed_us: 7, proposer: 11 };
+        let body = Body::Revoke(RevokeToken { token: "t".into(), expires_us: 9 });
+        let proposal = Proposal { header, body };
+        let bytes = proposal.encode();
+        assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);
+        assert!(matches!(Proposal::decode(&bytes[..5]), Err(DecodeError::Short(5))));
+        let mut newer = bytes.clone();
+        newer[1] = 250;
+        assert!(matches!(Proposal::decode(&newer), Err(DecodeError::UnknownNumber(250))));
+        let skipped = Proposal::skip_marker_for(&newer);
+        assert_eq!(skipped.header, header);
+        assert!(matches!(&skipped.body, Body::Skipped(body) if body.number == 250));
+        assert_eq!(Proposal::decode(&skipped.encode()).unwrap(), skipped);
+        newer[0] = 9;
+        assert!(matches!(Proposal::decode(&newer), Err(DecodeError::Format(9))));
+        let unknown = Proposal::skip_marker_for(&newer);
+        assert!(matches!(&unknown.body, Body::Skipped(body) if body.number == 0));
+    }
+}

@@ -1,0 +1,210 @@
+//! The request that a job sends to the probe to change a device.
+//!
+//! An intent holds the digest of this JSON. A newly added field must therefore be omitted when it
+//! has its default value. Otherwise a job that an older version started would end as indeterminate.
+
+use crate::device_config::ProbeTarget;
+use crate::firmware::image::ImageFile;
+use crate::pdu::PowerFeed;
+use crate::probe_protocol::{DeviceCredentials, ExecGrant};
+use crate::site_program::SiteProgram;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// Exit status: the request was definitely not sent. After any other status, a poll of the device
+/// determines the outcome.
+pub const NOT_SENT: u8 = 3;
+/// Exit status: a request was sent, but had only part of its intended effect.
+pub const INCOMPLETE: u8 = 4;
+
+/// Seconds reserved for the BMC's response. Nothing is sent to a BMC this close to a request's
+/// deadline.
+pub const BMC_RESPONSE_S: u64 = 30;
+/// Seconds of a power cycle's time limit that are reserved for the pause and for powering on.
+pub const POWER_ON_RESERVE_S: u64 = 70;
+/// Seconds in which a request to a BMC or an outlet may begin.
+const SEND_WINDOW_S: u64 = 30;
+
+/// One request to a device, with everything that the probe needs for it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DeviceAction {
+    pub target: ProbeTarget,
+    /// The credentials that the step needs.
+    pub logins: DeviceCredentials,
+    pub to: DeviceRequest,
+    /// The acting node's permission to run a program. That node fills in this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grant: Option<Result<ExecGrant, String>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeviceRequest {
+    /// Asks the system to reboot.
+    Ssh,
+    /// Powers off, confirms that within `down_s`, then powers on and confirms again. Uses the BMC
+    /// if `feeds` is empty.
+    Cycle { down_s: u64, feeds: Vec<PowerFeed> },
+    /// Switches outlets on.
+    Feed(Vec<PowerFeed>),
+    /// Runs a site's program. `words` holds additional placeholder values.
+    Program { program: SiteProgram, words: BTreeMap<String, String> },
+    /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
+    Slurm { change: DrainRequest, node: String, reason: String },
+    /// One request of a firmware update. The output is a [`UpdateResponse`].
+    Update(UpdateRequest),
+    /// Moves a host into or out of maintenance mode. The action's target is the vCenter.
+    Maintenance { host: String, enters: bool },
+    /// One request to the BMC.
+    #[serde(untagged)]
+    Power(PowerRequest),
+}
+
+/// A request to a BMC during a firmware update.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpdateRequest {
+    /// Fetch `url` for the `item` at this path, and apply it `at_once` or at the next restart.
+    Fetch { url: String, item: String, at_once: bool },
+    /// Upload the file in the request.
+    Upload(ImageUpload),
+    /// The BMC restarts itself.
+    RestartBmc,
+    /// Delete the `task` at this path, if it still waits for a restart.
+    Withdraw { task: String },
+    /// Delete all jobs in the BMC's queue. With `force`, this includes a running job.
+    ClearQueue { force: bool },
+}
+
+/// A file upload, for a BMC that cannot fetch images itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageUpload {
+    pub file: ImageFile,
+    /// The path of the item that the file is for.
+    pub item: String,
+    /// Whether the BMC is to apply the file at once, or at the next restart.
+    pub at_once: bool,
+    /// The path of the acting node's complete copy of the file. That node fills in this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<PathBuf>,
+}
+
+impl UpdateRequest {
+    /// The response timeout in seconds. Some BMCs fetch the image before they respond.
+    pub const fn response_timeout_s(&self) -> u64 {
+        match self {
+            UpdateRequest::Fetch { .. } | UpdateRequest::ClearQueue { .. } => 120,
+            UpdateRequest::Upload(_) => 900,
+            UpdateRequest::RestartBmc | UpdateRequest::Withdraw { .. } => BMC_RESPONSE_S,
+        }
+    }
+}
+
+/// A BMC's response to an `UpdateRequest`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct UpdateResponse {
+    /// The HTTP status; `None` if there was no response.
+    pub status: Option<u16>,
+    /// The path of the task that the BMC named.
+    pub task: Option<String>,
+    /// A summary of the response, for use in messages.
+    pub said: String,
+    /// The seconds of the header `Retry-After`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after_s: Option<u64>,
+}
+
+impl UpdateResponse {
+    /// Whether the BMC accepted the request with a 2xx status; `None` if there was no response.
+    pub fn is_accepted(&self) -> Option<bool> {
+        self.status.map(|status| (200..300).contains(&status))
+    }
+}
+
+/// A change of a node's state in Slurm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DrainRequest {
+    /// Prevents new Slurm jobs from starting on the node.
+    Drain,
+    /// Reverts this job's own drain.
+    Undrain,
+    /// Brings a restarted machine back into service.
+    Resume,
+}
+
+/// The prefix of Tiebeam's drain reasons. The job's id follows.
+pub const DRAIN_REASON_PREFIX: &str = "tiebeam job ";
+/// Slurm's reason for an unresponsive node. Slurm may clear it by itself, so it does not count as a
+/// drain.
+pub const NOT_RESPONDING: &str = "Not responding";
+/// The prefix of the output when a drain reason that this job did not set was left unchanged.
+pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
+
+/// A power request to a BMC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PowerRequest {
+    On,
+    /// Off at once.
+    Off,
+    /// Off after a graceful shutdown.
+    SoftOff,
+    /// A restart without a power cut.
+    Reset,
+}
+
+impl PowerRequest {
+    /// The resulting power state, spelled as the check `power` reports it.
+    pub const fn resulting_power_state(self) -> &'static str {
+        match self {
+            PowerRequest::On | PowerRequest::Reset => "on",
+            PowerRequest::Off | PowerRequest::SoftOff => "off",
+        }
+    }
+
+    /// Parses `on` or `off`.
+    pub fn from_name(word: &str) -> Option<PowerRequest> {
+        [PowerRequest::On, PowerRequest::Off]
+            .into_iter()
+            .find(|power| power.resulting_power_state() == word)
+    }
+}
+
+impl DeviceRequest {
+    /// The time limit in seconds, counted from the intent. Nothing is sent after it.
+    pub fn time_limit_s(&self) -> u64 {
+        match self {
+            DeviceRequest::Ssh => 15,
+            DeviceRequest::Power(_)
+            | DeviceRequest::Feed(_)
+            | DeviceRequest::Maintenance { .. } => SEND_WINDOW_S + BMC_RESPONSE_S,
+            DeviceRequest::Update(update) => SEND_WINDOW_S + update.response_timeout_s(),
+            DeviceRequest::Cycle { down_s, .. } => SEND_WINDOW_S + down_s + POWER_ON_RESERVE_S,
+            DeviceRequest::Program { program, .. } => SEND_WINDOW_S + program.effective_timeout_s(),
+            DeviceRequest::Slurm { .. } => 30,
+        }
+    }
+
+    /// The names of the credentials that the step needs.
+    pub fn required_credential_names<'a>(&'a self, target: &'a ProbeTarget) -> Vec<&'a String> {
+        let of_ssh = target.ssh.iter().flat_map(|ssh| &ssh.credential);
+        match self {
+            DeviceRequest::Cycle { feeds, .. } | DeviceRequest::Feed(feeds)
+                if !feeds.is_empty() =>
+            {
+                feeds.iter().map(|feed| &feed.credential).collect()
+            }
+            DeviceRequest::Power(_)
+            | DeviceRequest::Cycle { .. }
+            | DeviceRequest::Update(_)
+            | DeviceRequest::Maintenance { .. } => {
+                target.bmc.iter().flat_map(|bmc| &bmc.credential).collect()
+            }
+            DeviceRequest::Ssh => of_ssh.collect(),
+            DeviceRequest::Program { program, .. } => of_ssh.chain(&program.credential).collect(),
+            DeviceRequest::Slurm { .. } | DeviceRequest::Feed(_) => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Advice rules, which suggest an action for a device's status, and their success counts.
+
+use crate::device_config::deserialize_fields;
+use crate::registry::DeviceRegistry;
+use crate::status_table::RowFilter;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use tiebeam_core::device_action::{DAY_US, PastAct};
+use tiebeam_proto::{Outcome, RpcError};
+
+/// An entry of the section `advice`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AdviceRule {
+    when: Map<String, Value>,
+    /// The job that the rule advises.
+    #[serde(rename = "do")]
+    pub job: Option<String>,
+    /// The job's parameters, other than `devices`.
+    pub with: Map<String, Value>,
+    /// A message for the operator, used instead of a job.
+    pub say: Option<String>,
+    /// The entry's name.
+    #[serde(skip)]
+    pub name: String,
+    /// The conditions of `when`.
+    #[serde(skip)]
+    pub filter: RowFilter,
+}
+
+impl AdviceRule {
+    /// Parses and validates an entry of the section `advice`.
+    ///
+    /// # Errors
+    /// Returns an error that names the invalid field.
+    pub fn parse(
+        registry: &DeviceRegistry,
+        name: &str,
+        fields: &Value,
+    ) -> Result<AdviceRule, RpcError> {
+        let rule: AdviceRule = deserialize_fields(fields)?;
+        if rule.when.is_empty() {
+            return Err(RpcError::invalid("when", "give conditions, such as {state: hung}"));
+        }
+        if rule.job.is_some() == rule.say.is_some() {
+            return Err(RpcError::invalid("do", "give either a job as `do` or a string as `say`"));
+        }
+        if let Some(program) = rule.with.get("program").and_then(Value::as_str) {
+            registry.find_action_program("with", program)?;
+        }
+        let filter = RowFilter::parse(registry, "when", &fields["when"])?;
+        Ok(AdviceRule { name: name.to_owned(), filter, ..rule })
+    }
+
+    /// Returns the number of successful actions that followed this rule, and their total number.
+    /// `devices` yields each device's recent actions.
+    pub fn success_counts<'a>(
+        &self,
+        devices: impl Iterator<Item = &'a [PastAct]>,
+    ) -> (usize, usize) {
+        let (mut worked, mut all) = (0, 0);
+        for acts in devices {
+            for (at, act) in acts.iter().enumerate() {
+                let followed = act.advice.as_ref() == Some(&self.name);
+                let lasted =
+                    acts.get(at + 1).is_none_or(|next| next.ended_us >= act.ended_us + DAY_US);
+                all += usize::from(followed);
+                worked += usize::from(followed && lasted && act.outcome == Outcome::Ok);
+            }
+        }
+        (worked, all)
+    }
+}
+
+impl DeviceRegistry {
+    /// The rules in the order in which they are tried.
+    pub fn advice_rules(&self) -> Vec<AdviceRule> {
+        self.advice
+            .iter()
+            .filter_map(|(name, fields)| AdviceRule::parse(self, name, fields).ok())
+            .collect()
+    }
+}

@@ -1,0 +1,71 @@
+//! A hold: a claim on a device by a user, or by a job that has taken the machine out of service.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use tiebeam_core::{Tree, account_identity};
+
+/// The field `held`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// The user who placed the hold. If `job` is unset, only this user may act on the device.
+    pub by: String,
+    /// The reason that the user gave.
+    pub why: String,
+    /// The job that holds the device. Only its child jobs may act on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
+    /// The steps that `device_return` undoes. Each is recorded before it is done.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub undo: BTreeSet<EvacuationStep>,
+    /// The state that `device_return` waits for: `up`, `on` or `off`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub was: Option<String>,
+    /// The user's hold that is restored when the job's hold ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub over: Option<Box<Hold>>,
+}
+
+/// A step that took a machine out of service, and that `device_return` undoes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EvacuationStep {
+    /// The host was put into vCenter's maintenance mode.
+    Vcenter,
+    /// The node was drained in Slurm.
+    Scheduler,
+    /// The cluster node was suspended.
+    Node,
+}
+
+impl Hold {
+    /// Reads a device's hold from the configuration.
+    pub fn for_device(config: &Tree, device: &str) -> Option<Hold> {
+        let node = config.get_by_segments(&["devices", device, "held"])?;
+        let mut hold: Hold = serde_json::from_value(node.to_redacted_value()).ok()?;
+        // A newer account with the holder's name must not inherit the hold.
+        let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
+        if let Some(Hold { by, .. }) = personal
+            && account_identity::account_creation_revision(config, by) > Some(node.revision())
+        {
+            by.push_str(" (deleted)");
+        }
+        Some(hold)
+    }
+
+    /// The user's hold: either this one, or the one that a job's hold replaced.
+    pub fn user_hold(&self) -> Option<&Hold> {
+        if self.job.is_some() { self.over.as_deref() } else { Some(self) }
+    }
+
+    /// Whether a job of this user may act on the device. `parent` is that job's parent job, if any.
+    pub fn allows_action(&self, user: &str, parent: Option<&str>) -> bool {
+        self.job.as_deref().map_or(self.by == user, |job| Some(job) == parent)
+    }
+}
+
+impl std::fmt::Display for Hold {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "held by {}: {}", self.by, crate::check_result::sanitize_line(&self.why))?;
+        self.job.iter().try_for_each(|job| write!(out, " (job {job})"))
+    }
+}

@@ -1,0 +1,184 @@
+//! Selects devices by names, ranges, groups, labels and makers. `!` excludes.
+
+use crate::hostlist;
+use crate::registry::RegistrySection;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_proto::RpcError;
+
+/// The selector for devices that have a reason set in Slurm.
+pub const SINFO: &str = "group:sinfo";
+/// The maximum number of selectors per call. It is limited because each one may scan all devices.
+const SELECTORS_MAX: usize = 256;
+
+/// Resolves selectors to device names.
+pub struct DeviceSelector<'a> {
+    devices: &'a RegistrySection,
+    /// Maps each lower-case name and alias to the device's canonical name.
+    names: BTreeMap<String, &'a str>,
+    /// The parameter that errors name.
+    pub field: &'a str,
+    /// The devices that match [`SINFO`], if Slurm was queried.
+    pub sinfo: Option<Vec<&'a str>>,
+    /// Whether an unknown name is accepted as a new device.
+    pub accepts_new: bool,
+    /// Whether selectors that match nothing are ignored. Permits need this, because their devices
+    /// may be deleted.
+    pub skips_unknown: bool,
+}
+
+/// The strings in a JSON array.
+pub fn json_array_strings(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+/// Splits the comma-separated lists of a parameter into single selectors.
+pub fn split_selectors(lists: &[String]) -> impl Iterator<Item = &str> {
+    lists.iter().flat_map(|list| hostlist::split_items(list))
+}
+
+/// Whether a string matches a pattern in which `*` matches any substring.
+pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
+    let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
+    let (middle, end) = tail.rsplit_once('*').unwrap_or(("", tail));
+    let between = text.strip_prefix(head).and_then(|rest| rest.strip_suffix(end));
+    let walk =
+        |rest| middle.split('*').try_fold(rest, |rest: &str, part| Some(rest.split_once(part)?.1));
+    between.and_then(walk).is_some()
+}
+
+impl<'a> DeviceSelector<'a> {
+    /// A selector for the parameter `devices`.
+    pub fn new(devices: &'a RegistrySection) -> DeviceSelector<'a> {
+        let names = devices.iter().flat_map(|(name, entry)| {
+            let all = json_array_strings(&entry["also"]).chain([name.as_str()]);
+            all.map(move |alias| (alias.to_ascii_lowercase(), name.as_str()))
+        });
+        let names = names.collect();
+        DeviceSelector {
+            devices,
+            names,
+            field: "devices",
+            sinfo: None,
+            accepts_new: false,
+            skips_unknown: false,
+        }
+    }
+
+    /// The canonical name of the device with this name or alias, ignoring case.
+    pub fn canonical_name(&self, name: &str) -> Option<&'a str> {
+        self.names.get(&name.to_ascii_lowercase()).copied()
+    }
+
+    /// The canonical names of the selected devices.
+    ///
+    /// # Errors
+    /// A selector is malformed or matches nothing.
+    pub fn select_device_names(&self, lists: &[String]) -> Result<BTreeSet<String>, RpcError> {
+        if split_selectors(lists).all(|item| item.starts_with('!')) {
+            return Err(RpcError::invalid(self.field, "name some devices, or begin with `all`"));
+        }
+        if split_selectors(lists).filter(|item| self.canonical_name(item).is_none()).count()
+            > SELECTORS_MAX
+        {
+            let why = format!("give {SELECTORS_MAX} ranges, groups, labels or new names at most");
+            return Err(RpcError::invalid(self.field, why));
+        }
+        let (mut chosen, mut excluded) = (BTreeSet::new(), BTreeSet::new());
+        for item in split_selectors(lists) {
+            match item.strip_prefix('!') {
+                Some(item) => excluded.extend(self.expand_selector(item)?),
+                None => chosen.extend(self.expand_selector(item)?),
+            }
+            if chosen.len().max(excluded.len()) > hostlist::NAMES_MAX {
+                return Err(RpcError::invalid(self.field, "these are too many names"));
+            }
+        }
+        Ok(&chosen - &excluded)
+    }
+
+    fn expand_selector(&self, item: &str) -> Result<Vec<String>, RpcError> {
+        if item == "all" {
+            return Ok(self.devices.keys().cloned().collect());
+        }
+        if item == SINFO {
+            let only = || RpcError::invalid(self.field, "only device_status knows group:sinfo");
+            return Ok(self.sinfo.as_ref().ok_or_else(only)?.iter().map(|n| (*n).into()).collect());
+        }
+        if let Some(group) = item.strip_prefix("group:") {
+            return self.filter_by_value("group", group, |entry| {
+                json_array_strings(&entry["groups"]).collect()
+            });
+        }
+        if let Some((key, pattern)) = item.split_once('=') {
+            let fact =
+                |entry: &'a Value| entry["is"][key].as_str().or(entry["labels"][key].as_str());
+            let kind = format!("device with the {key:.63}");
+            return self.filter_by_value(&kind, pattern, |entry| fact(entry).into_iter().collect());
+        }
+        let names = hostlist::expand(item).map_err(|why| RpcError::invalid(self.field, why))?;
+        let counts = |name: &String| !self.skips_unknown || self.canonical_name(name).is_some();
+        names.into_iter().filter(counts).map(|name| self.resolve_name(name)).collect()
+    }
+
+    fn resolve_name(&self, name: String) -> Result<String, RpcError> {
+        let known = self.devices.keys().map(String::as_str);
+        match self.canonical_name(&name) {
+            // The registry refuses a new name that differs from another one in case alone.
+            Some(own) if self.accepts_new && own.eq_ignore_ascii_case(&name) => Ok(name),
+            Some(own) => Ok(own.to_owned()),
+            None if self.accepts_new => Ok(name),
+            None => Err(RpcError::no_such(self.field, "device", &name, known)),
+        }
+    }
+
+    /// The devices that have a value that matches the pattern.
+    fn filter_by_value(
+        &self,
+        kind: &str,
+        pattern: &str,
+        values: impl Fn(&'a Value) -> Vec<&'a str>,
+    ) -> Result<Vec<String>, RpcError> {
+        let has = |entry| values(entry).iter().any(|value| glob_matches(pattern, value));
+        let found = self.devices.iter().filter(|(_, entry)| has(*entry));
+        let found: Vec<String> = found.map(|(name, _)| name.clone()).collect();
+        if found.is_empty() && !self.skips_unknown {
+            let known: BTreeSet<&str> = self.devices.values().flat_map(&values).collect();
+            return Err(RpcError::no_such(self.field, kind, pattern, known));
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn selectors_add_up_and_one_unknown_name_refuses_all() {
+        let devices: RegistrySection = serde_json::from_value(json!({
+            "n1": {"groups": ["gpu"], "also": ["worker-1"], "is": {"maker": "GIGABYTE"}},
+            "n2": {"groups": ["gpu"], "labels": {"rack": "r1"}},
+            "n3": {"labels": {"rack": "r12"}},
+        }))
+        .unwrap();
+        let choose =
+            |list: &str| DeviceSelector::new(&devices).select_device_names(&[list.to_owned()]);
+        for (list, names) in [
+            ("all,!n2", "n1 n3"),
+            ("!group:gpu, n[1-3]", "n3"),
+            ("worker-1,N2", "n1 n2"),
+            ("rack=r1", "n2"),
+            ("maker=G*GA*E,rack=*2", "n1 n3"),
+        ] {
+            assert_eq!(Vec::from_iter(choose(list).unwrap()).join(" "), names, "{list}");
+        }
+        for list in ["n[1-4]", "all,!n9", "group:cpu", "rack=r2", "rack=r1*1"] {
+            assert!(choose(list).unwrap_err().is_no_such(), "{list}");
+        }
+        for list in ["", "!n1", "group:sinfo", "n[1"] {
+            assert!(!choose(list).unwrap_err().is_no_such(), "{list}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Derives a device's state from its checks. A device that does not respond is never reported as
+//! off.
+
+use crate::check_result::{Cell, CheckFailureKind};
+use serde::{Deserialize, Serialize};
+
+/// The states, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DeviceState {
+    /// The power is on, but the machine does not respond.
+    Hung,
+    /// The machine does not respond, and its power state is unknown.
+    Unknown,
+    /// The machine responds to some check, but the login fails.
+    Partly,
+    /// The BMC reports that the power is off.
+    Off,
+    /// The SSH login worked or, on a device without SSH, a port accepts connections.
+    Up,
+}
+
+/// Derives the state of a device that is not up. `signs` are the results of the echo, port and ssh
+/// checks. Returns `None` if the survey ended before there was enough evidence.
+pub fn derive_state(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
+    let fault = |cell: &Cell| cell.as_ref().err().map(|failure| failure.fault);
+    let any = |wanted: CheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
+    let answers = signs.iter().flatten().any(|value| !value.is_null());
+    Some(match power.as_ref().ok().and_then(|word| word.as_str()) {
+        Some("off") => DeviceState::Off,
+        _ if any(CheckFailureKind::Late) => return None,
+        _ if answers || any(CheckFailureKind::Refused) || any(CheckFailureKind::Changed) => {
+            DeviceState::Partly
+        }
+        _ if fault(power) == Some(CheckFailureKind::Late) => return None,
+        Some("on") if any(CheckFailureKind::Silent) => DeviceState::Hung,
+        _ => DeviceState::Unknown,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DeviceState::{Hung, Off, Partly, Unknown};
+    use super::*;
+
+    #[test]
+    fn a_state_needs_evidence() {
+        let cell = |word: &str| match word {
+            "silent" => Err(CheckFailureKind::Silent.into_failure("")),
+            "refused" => Err(CheckFailureKind::Refused.into_failure("")),
+            "failed" => Err(CheckFailureKind::Failed.into_failure("")),
+            "late" => Err(CheckFailureKind::Late.into_failure("")),
+            word => Ok(word.into()),
+        };
+        for (echo, ssh, power, state) in [
+            ("silent", "silent", "on", Some(Hung)),
+            ("silent", "silent", "off", Some(Off)),
+            ("silent", "silent", "silent", Some(Unknown)),
+            ("silent", "silent", "PoweringOff", Some(Unknown)),
+            ("failed", "failed", "on", Some(Unknown)),
+            ("ok", "silent", "on", Some(Partly)),
+            ("silent", "refused", "on", Some(Partly)),
+            ("ok", "late", "on", None),
+            ("silent", "silent", "late", None),
+        ] {
+            assert_eq!(
+                derive_state(&[cell(echo), cell(ssh)], &cell(power)),
+                state,
+                "{echo} {ssh} {power}"
+            );
+        }
+    }
+}

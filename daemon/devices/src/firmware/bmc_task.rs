@@ -1,0 +1,199 @@
+//! A BMC's Redfish task or job. Tiebeam's jobs record these types, so the fields are a stored
+//! format.
+
+use crate::check_result::sanitized_string;
+use crate::device_selector::json_array_strings;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The states of an unfinished task. Only in these can a message change the phase to
+/// [`TaskPhase::Staged`].
+const OPEN_STATES: [&str; 11] = [
+    "New",
+    "Starting",
+    "Running",
+    "Suspended",
+    "Interrupted",
+    "Pending",
+    "Stopping",
+    "Service",
+    "UserIntervention",
+    "PendingActivation",
+    "RebootPending",
+];
+
+/// A task of a BMC.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BmcTask {
+    /// The task's URI on the BMC.
+    pub path: String,
+    /// The phase, derived from the task's state and last message.
+    pub phase: TaskPhase,
+    /// The BMC's description of the task: its name, state and last message.
+    pub said: String,
+    /// The progress, for display only. Many BMCs keep writing after they report 100.
+    pub percent: Option<u8>,
+    /// Whether the task stopped in a state that Tiebeam does not recognise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unclear: bool,
+    /// Whether the image runs only after the machine has lost its standby power.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_ac_cycle: bool,
+    /// Whether this is the update service's own state, which does not distinguish one update from
+    /// the next.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_service_state: bool,
+}
+
+/// A task's state, reduced to the cases that an update distinguishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TaskPhase {
+    /// The task has not ended, and does not wait for a restart. An unknown state counts as this.
+    Running,
+    /// The image waits for a restart.
+    Staged,
+    /// The task succeeded.
+    Done,
+    /// The task failed.
+    Failed,
+}
+
+fn task_messages(resource: &Value) -> &[Value] {
+    resource["Messages"].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn last_message(resource: &Value) -> &Value {
+    task_messages(resource).last().unwrap_or(resource)
+}
+
+fn is_restart_required(message: &Value) -> bool {
+    let words = format!("{} {}", message["MessageId"], message["Message"]).to_lowercase();
+    let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
+    // Exclude negations. "Wait, and do not restart" would otherwise match the keywords.
+    has(&["awaittoactivate", "awaittoupdate", "successfully scheduled"])
+        || has(&["restart", "reboot", "reset"])
+            && has(&["pending", "required", "awaiting", "waiting for", "next "])
+            && !has(&[" not ", "no re", "n't"])
+}
+
+/// Whether a message reports a failure. Some BMCs mark a task as completed despite such a last
+/// message.
+fn is_failure_message(message: &Value) -> bool {
+    let id = message["MessageId"].as_str().unwrap_or_default();
+    id.ends_with("Failed")
+        || id.ends_with("Aborted")
+        || [&message["Severity"], &message["MessageSeverity"]]
+            .iter()
+            .any(|word| *word == "Critical")
+}
+
+impl BmcTask {
+    fn new(path: String, phase: TaskPhase, message: String) -> BmcTask {
+        BmcTask {
+            path,
+            phase,
+            said: message,
+            percent: None,
+            is_unclear: false,
+            needs_ac_cycle: false,
+            is_service_state: false,
+        }
+    }
+
+    /// Parses a Redfish task or job; `None` if the resource is neither.
+    pub fn from_resource(path: &str, resource: &Value) -> Option<BmcTask> {
+        let state =
+            sanitized_string(&resource["TaskState"]).or(sanitized_string(&resource["JobState"]))?;
+        let status = resource["TaskStatus"].as_str().or(resource["JobStatus"].as_str());
+        let last = last_message(resource);
+        let is_completed = state == "Completed";
+        let has_failed = is_completed && (status == Some("Critical") || is_failure_message(last));
+        let has_warned = is_completed && !has_failed && status == Some("Warning");
+        let is_unclear = (has_warned || state == "UserIntervention") && !is_restart_required(last);
+        let phase = match state.as_str() {
+            "Completed" if !has_failed && !is_unclear => TaskPhase::Done,
+            "Completed" | "CompletedWithErrors" => TaskPhase::Failed,
+            "Exception" | "Killed" | "Cancelled" | "Failed" => TaskPhase::Failed,
+            "Scheduled" => TaskPhase::Staged,
+            open if OPEN_STATES.contains(&open) && is_restart_required(last) => TaskPhase::Staged,
+            _ => TaskPhase::Running,
+        };
+        let message = sanitized_string(&last["Message"]).or(sanitized_string(&last["MessageId"]));
+        let parts = [sanitized_string(&resource["Name"]), Some(state), message];
+        let summary = Vec::from_iter(parts.into_iter().flatten()).join(": ");
+        let percent = resource["PercentComplete"].as_u64().and_then(|n| n.try_into().ok());
+        Some(BmcTask { percent, is_unclear, ..BmcTask::new(path.to_owned(), phase, summary) })
+    }
+
+    /// The state of an update service, as a task.
+    pub fn from_update_service(service: &Value, phase: TaskPhase, message: String) -> BmcTask {
+        let path = sanitized_string(&service["@odata.id"]).unwrap_or_default();
+        BmcTask { is_service_state: true, ..BmcTask::new(path, phase, message) }
+    }
+
+    /// The id of the last message; empty without one.
+    pub fn last_message_id(resource: &Value) -> &str {
+        last_message(resource)["MessageId"].as_str().unwrap_or_default()
+    }
+
+    /// The path of the job that continues a completed task, from its `OperationTransitionedToJob`
+    /// message.
+    pub fn successor_job_path(resource: &Value) -> Option<&str> {
+        let mut arguments =
+            task_messages(resource).iter().flat_map(|one| json_array_strings(&one["MessageArgs"]));
+        let job = arguments.find(|path| path.starts_with('/') && path.contains("/Jobs/"));
+        job.filter(|_| resource["TaskState"] == "Completed")
+    }
+
+    /// Whether a task is a firmware update. This matches keywords, because vendors label such tasks
+    /// differently.
+    pub fn is_firmware_update(resource: &Value) -> bool {
+        let words = resource.to_string().to_lowercase();
+        ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
+    }
+
+    /// Whether the task may still write.
+    pub fn is_unfinished(&self) -> bool {
+        matches!(self.phase, TaskPhase::Running | TaskPhase::Staged)
+    }
+
+    /// Overrides the phase, for vendor profiles, and clears `is_unclear`.
+    pub fn set_phase(&mut self, phase: TaskPhase) {
+        self.phase = phase;
+        self.is_unclear = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_known_states_count_as_done_or_staged() {
+        for (state, status, id, message, phase) in [
+            ("New", "OK", "", "", TaskPhase::Running),
+            ("Pending", "OK", "", "", TaskPhase::Running),
+            ("Running", "OK", "", "Write pending. Do not restart the server.", TaskPhase::Running),
+            ("Running", "OK", "", "No reboot required.", TaskPhase::Running),
+            ("Pending", "OK", "", "A restart is required.", TaskPhase::Staged),
+            ("Blinking", "OK", "", "A restart is required.", TaskPhase::Running),
+            ("Starting", "OK", "", "Task successfully scheduled.", TaskPhase::Staged),
+            ("Completed", "Warning", "", "Restart pending", TaskPhase::Done),
+            ("Completed", "Warning", "", "Something else", TaskPhase::Failed),
+            ("Completed", "OK", "Update.1.0.ApplyFailed", "", TaskPhase::Failed),
+            ("Completed", "Critical", "", "", TaskPhase::Failed),
+            ("Exception", "OK", "", "", TaskPhase::Failed),
+        ] {
+            let task = json!({
+                "TaskState": state,
+                "TaskStatus": status,
+                "Messages": [{"MessageId": id, "Message": message}],
+            });
+            let task = BmcTask::from_resource("/1", &task).unwrap();
+            assert_eq!(task.phase, phase, "{state} {message}");
+            assert_eq!(task.is_unclear, message == "Something else");
+        }
+    }
+}

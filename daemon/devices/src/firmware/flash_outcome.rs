@@ -1,0 +1,133 @@
+//! Decides the outcome of a firmware write from polls of the BMC. Timeouts are counted in polls,
+//! which are 30 seconds apart by default.
+
+use super::bmc_inventory::Inventory;
+use super::image::Image;
+use super::image_store_protocol::TransferState;
+use super::version_ordering::is_not_installed;
+use serde::{Deserialize, Serialize};
+
+/// Polls that must agree on the version.
+pub const AGREEING_POLLS: u32 = 3;
+/// The number of polls that may still show the old version. BMCs refresh their inventory with a
+/// delay after a restart.
+pub const STALE_VERSION_POLLS: u32 = 20;
+/// Polls in which a BMC must begin to fetch.
+pub const FETCH_POLLS: u32 = 10;
+/// The number of polls for which a BMC may be unresponsive or show no task. Many BMCs restart
+/// during an update and lose the task.
+pub const UNRESPONSIVE_POLLS: u32 = 60;
+
+/// The outcome of watching a write. Jobs record it, so the names are a stored format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteOutcome {
+    /// The BMC finished all the work that precedes a restart.
+    Yes,
+    /// The BMC rejected the request permanently.
+    Refused(String),
+    /// The BMC was busy, or shows no sign of the request.
+    NotTaken(String),
+    /// The BMC says that its task failed.
+    Failed(String),
+}
+
+/// The next step of an update after an attempt is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AfterAttempt {
+    /// The attempt has written nothing and never will.
+    Retry,
+    /// The update has failed.
+    GiveUp,
+    /// The BMC may have the image, so further polls determine the outcome.
+    Watch,
+}
+
+impl WriteOutcome {
+    /// Decides the next step such that an image is never written twice. `transfer` is `None` if the
+    /// serving node did not respond.
+    pub fn next_step(&self, transfer: Option<TransferState>) -> AfterAttempt {
+        match (self, transfer) {
+            (WriteOutcome::Failed(_), Some(TransferState::Whole)) => AfterAttempt::GiveUp,
+            (WriteOutcome::Failed(_), _) => AfterAttempt::Retry,
+            (WriteOutcome::Yes, _) | (_, Some(TransferState::Whole) | None) => AfterAttempt::Watch,
+            (WriteOutcome::Refused(_), _) => AfterAttempt::GiveUp,
+            (WriteOutcome::NotTaken(_), _) => AfterAttempt::Retry,
+        }
+    }
+}
+
+/// Judges from the HTTP status whether the BMC may have stored an upload. An upload has no fence,
+/// so only a clear refusal counts. A 5xx may come from a proxy whose BMC has the file.
+pub fn upload_transfer_state(status: Option<u16>) -> TransferState {
+    if matches!(status, Some(300..500)) { TransferState::Nothing } else { TransferState::Whole }
+}
+
+/// The target's version in one poll.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunningVersion {
+    /// The image's version, as the BMC reports it.
+    New(String),
+    /// The version from before the update.
+    Old,
+    /// An unexpected version, or a change of another target.
+    Other(String),
+}
+
+impl RunningVersion {
+    /// Compares two polls; `None` if the later one lacks the target.
+    pub fn from_polls(
+        image: &Image,
+        target: &str,
+        before: &Inventory,
+        now: &Inventory,
+    ) -> Option<RunningVersion> {
+        let version = &now
+            .find_item_by_target(target)
+            .filter(|item| !is_not_installed(&item.version))?
+            .version;
+        if image.matches_version(version) {
+            return Some(RunningVersion::New(version.clone()));
+        }
+        if *version != before.find_item_by_target(target)?.version {
+            return Some(RunningVersion::Other(format!("a third version runs: {version}")));
+        }
+        let changed = now.items.iter().find(|item| {
+            let old = before
+                .find_item_by_target(&item.target)
+                .filter(|old| !is_not_installed(&old.version));
+            !is_not_installed(&item.version) && old.is_some_and(|old| old.version != item.version)
+        });
+        Some(changed.map_or(RunningVersion::Old, |item| {
+            RunningVersion::Other(format!(
+                "another target has changed: {} runs {}",
+                item.target, item.version
+            ))
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fully_transferred_image_is_never_sent_again() {
+        use AfterAttempt::{GiveUp, Retry, Watch};
+        let words = [
+            Some(TransferState::Nothing),
+            Some(TransferState::Part),
+            Some(TransferState::Whole),
+            None,
+        ];
+        for (written, next) in [
+            (WriteOutcome::Yes, [Watch, Watch, Watch, Watch]),
+            (WriteOutcome::Refused(String::new()), [GiveUp, GiveUp, Watch, Watch]),
+            (WriteOutcome::NotTaken(String::new()), [Retry, Retry, Watch, Watch]),
+            (WriteOutcome::Failed(String::new()), [Retry, Retry, GiveUp, Retry]),
+        ] {
+            assert_eq!(words.map(|given| written.next_step(given)), next, "{written:?}");
+        }
+    }
+}

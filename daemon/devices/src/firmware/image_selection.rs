@@ -1,0 +1,227 @@
+//! Selects the image for a component, or names the rule that prevents an update.
+
+use super::bmc_inventory::FirmwareItem;
+use super::compatibility::ImageMismatch;
+use super::image::{DEFAULT_TAG, Image, Images};
+use super::version_ordering::{VersionKey, is_not_installed};
+use crate::probe_protocol::BmcSystem;
+use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+
+/// The job parameters that affect image selection.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct SelectionOptions {
+    pub to: Option<String>,
+    pub tag: Option<String>,
+    pub any_device: bool,
+    pub no_way_back: bool,
+    pub older: bool,
+    pub same: bool,
+}
+
+/// The order of an image's version relative to the running version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum VersionOrder {
+    Newer,
+    Same,
+    Older,
+    #[serde(rename = "no order")]
+    NoOrder,
+}
+
+/// An image with its name.
+pub type NamedImage<'a> = (&'a String, &'a Image);
+
+/// Selects among the stored images for one firmware item of one machine.
+#[derive(Clone, Copy)]
+pub struct ImageSelector<'a> {
+    pub images: &'a Images,
+    pub system: &'a BmcSystem,
+    pub item: &'a FirmwareItem,
+}
+
+impl<'a> ImageSelector<'a> {
+    fn rollback_image(self) -> Option<NamedImage<'a>> {
+        self.image_for_version(&self.item.version)
+    }
+
+    /// The compatible image with this version, regardless of its tags.
+    pub fn image_for_version(self, version: &str) -> Option<NamedImage<'a>> {
+        let mut running = self.images.iter().filter(|(_, one)| one.matches_version(version));
+        running.find(|(_, image)| self.is_compatible(image))
+    }
+
+    fn is_compatible(self, image: &Image) -> bool {
+        image.fits.find_mismatch(self.system, self.item).is_none()
+    }
+
+    /// Compares an image with the running version by a catalog's dates. `None` if the image
+    /// has no date, or if both versions are dotted numbers.
+    fn compare_release_dates(self, image: &Image) -> Option<Ordering> {
+        let released = image.release_time()?;
+        if VersionKey::parse_strict(&image.version)
+            .and(VersionKey::parse_strict(&self.item.version))
+            .is_some()
+        {
+            return None;
+        }
+        if let Some(running) = self.rollback_image().and_then(|(_, running)| running.release_time())
+        {
+            return Some(released.cmp(&running));
+        }
+        // Only the catalog's newest image is assumed to be newer than an unknown version.
+        let is_newer =
+            |other: &Image| other.release_time() > Some(released) && self.is_compatible(other);
+        Some(if self.images.values().any(is_newer) { Ordering::Equal } else { Ordering::Greater })
+    }
+
+    fn running_version_key(self) -> Option<VersionKey> {
+        self.rollback_image()
+            .map_or_else(|| VersionKey::parse(&self.item.version), |(_, image)| image.version_key())
+    }
+
+    /// Compares an image with the installed version.
+    pub fn compare_with_installed(self, image: &Image) -> VersionOrder {
+        let by_number = || {
+            image
+                .version_key()
+                .zip(self.running_version_key())
+                .map(|(theirs, own)| theirs.cmp(&own))
+        };
+        match self.compare_release_dates(image).or_else(by_number) {
+            _ if image.matches_version(&self.item.version) => VersionOrder::Same,
+            Some(Ordering::Greater) => VersionOrder::Newer,
+            Some(Ordering::Less) => VersionOrder::Older,
+            Some(Ordering::Equal) | None => VersionOrder::NoOrder,
+        }
+    }
+
+    /// The rule that excludes an image, with an explanation; `None` if the image is a candidate.
+    fn exclusion_reason(
+        self,
+        (name, image): NamedImage<'_>,
+        request: &SelectionOptions,
+    ) -> Option<(ExclusionRule, String)> {
+        let (to, tag) = (request.to.as_deref(), request.tag.as_deref().unwrap_or(DEFAULT_TAG));
+        let is_named = to == Some(name);
+        let counts = |rule: &ImageMismatch| {
+            !(is_named && request.any_device) || *rule == ImageMismatch::Target
+        };
+        if let Some(rule) = image.fits.find_mismatch(self.system, self.item).filter(counts) {
+            return Some((
+                ExclusionRule::Fit(rule),
+                image.fits.describe_mismatch(rule, &self.system.is, self.item),
+            ));
+        }
+        let is_other = |to: &&str| {
+            !image.matches_version(to)
+                && VersionKey::parse_strict(to).is_none_or(|o| Some(o) != image.version_key())
+        };
+        let version = to.filter(|to| !is_named && !["newest", "oldest"].contains(to));
+        if let Some(to) = version.filter(is_other) {
+            return Some((
+                ExclusionRule::Version,
+                format!("has the version {}, not {to}", image.version),
+            ));
+        }
+        if !is_named && !image.effective_tags().any(|own| own == tag) {
+            return Some((ExclusionRule::Tag, format!("lacks the tag {tag}")));
+        }
+        let from =
+            image.needs.from.as_ref().filter(|_| !image.matches_version(&self.item.version))?;
+        (self.running_version_key() < VersionKey::parse(from)).then(|| {
+            (ExclusionRule::MinimumVersion, format!("needs {from} to run first (needs.from)"))
+        })
+    }
+
+    /// Selects the image for the options. Also returns a note if a newer image needs a second
+    /// update.
+    ///
+    /// # Errors
+    /// Returns the closest image and the rule that excluded it.
+    pub fn select_image(
+        self,
+        request: &SelectionOptions,
+    ) -> Result<(NamedImage<'a>, Option<String>), String> {
+        if is_not_installed(&self.item.version) {
+            return Err("nothing is installed there".to_owned());
+        }
+        let named = request.to.as_ref().filter(|to| self.images.contains_key(*to));
+        let (mut fitting, mut objections) = (Vec::new(), Vec::new());
+        for one in self.images.iter().filter(|(name, _)| named.is_none_or(|to| to == *name)) {
+            match self.exclusion_reason(one, request) {
+                None => fitting.push(one),
+                Some((rule, why)) => {
+                    objections.push((rule, one.1.version_key(), format!("{} {why}", one.0)))
+                }
+            }
+        }
+        let is_meant =
+            |image: &Image| request.to.as_ref().is_some_and(|to| image.matches_version(to));
+        let name_key = tiebeam_proto::natural::key;
+        let goes_by_date = fitting.iter().all(|(_, one)| one.release_time().is_some())
+            && fitting.iter().any(|(_, one)| VersionKey::parse_strict(&one.version).is_none());
+        fitting.sort_by_cached_key(|(_, one)| {
+            let date = one.release_time().filter(|_| goes_by_date);
+            (is_meant(one), date, one.version_key(), name_key(&one.version))
+        });
+        let wants_oldest = request.to.as_deref() == Some("oldest");
+        let best = if wants_oldest { fitting.first() } else { fitting.last() };
+        match (best, objections.into_iter().max()) {
+            (Some(best), Some((ExclusionRule::MinimumVersion, order, why)))
+                if !wants_oldest && order > best.1.version_key() =>
+            {
+                Ok((*best, Some(format!("then plan again: {why}"))))
+            }
+            (Some(best), _) => Ok((*best, None)),
+            (None, Some((rule, _, why)))
+                if named.is_some() || rule > ExclusionRule::Fit(ImageMismatch::Target) =>
+            {
+                Err(format!("nearest: {why}"))
+            }
+            (None, _) => Err("no image names this target".to_owned()),
+        }
+    }
+
+    /// A note for the operator if the BMC holds the only copy of the version to roll back to.
+    pub fn rollback_note(self, image: &Image) -> Option<String> {
+        let is_only_way = image.bmc_keeps_previous && self.rollback_image().is_none();
+        is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
+    }
+
+    /// The reason why a compatible image must not be flashed.
+    pub fn flash_refusal_reason(self, image: &Image, request: &SelectionOptions) -> Option<String> {
+        let power = self.system.power.clone().unwrap_or_default();
+        let why = match self.compare_with_installed(image) {
+            _ if self.item.is_fixed => "the BMC cannot update this target",
+            _ if !image.needs.power.is_empty() && !image.needs.power.contains(&power) => {
+                &format!("the power is {power}; the image needs {}", image.needs.power.join(" or "))
+            }
+            VersionOrder::Older if !request.older => {
+                "the image is older; `older: true` allows that"
+            }
+            VersionOrder::NoOrder if !request.older => {
+                "the versions have no order; see `older: true`"
+            }
+            _ if !request.no_way_back
+                && !image.bmc_keeps_previous
+                && self.rollback_image().is_none() =>
+            {
+                "no image of the running version is stored; `no_way_back: true` allows that"
+            }
+            _ => return None,
+        };
+        Some(why.to_owned())
+    }
+}
+
+/// The rule that excludes an image. Later variants are closer to being selected.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ExclusionRule {
+    Fit(ImageMismatch),
+    Version,
+    Tag,
+    MinimumVersion,
+}

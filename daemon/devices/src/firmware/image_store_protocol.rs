@@ -1,0 +1,184 @@
+//! Requests to a node's image store. Nodes of different versions exchange them, so fields may only
+//! be added, each with a default.
+
+use super::bmc_inventory::FirmwareItem;
+use super::image::ImageFile;
+use crate::network_address::Address;
+use crate::probe_protocol::{BmcSystem, DeviceCredentials};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// The maximum size of an image file.
+pub const FILE_BYTES_MAX: u64 = 1 << 30;
+/// The timeout in seconds for an import, and for a copy between nodes.
+pub const LOAD_S: u64 = 3600;
+/// Some BMCs reject longer URLs.
+const URL_BYTES_MAX: usize = 128;
+
+/// An idempotent request to one node's image store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ImageRequest {
+    /// Imports files. The response is an [`ImportResult`].
+    Load(Box<ImportRequest>),
+    /// Verifies the node's copy, and fetches one from another node if needed. The response says
+    /// whether the node serves images to BMCs.
+    Keep(ImageFile),
+    /// Returns the `IP:PORT` at which this BMC can reach the node.
+    Locate(Address),
+    /// Returns the attempt's current [`TransferState`].
+    Count(TransferAttempt),
+    /// Ends the attempt and returns its final transfer state.
+    Close(TransferAttempt),
+}
+
+/// Identifies one attempt of a job to transfer an image to a BMC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferAttempt {
+    /// The job's sequence number.
+    pub job: u64,
+    /// The attempt's number, starting at 1.
+    pub nth: u32,
+}
+
+/// The part of a file that a node served in one attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TransferState {
+    /// No bytes were served.
+    Nothing,
+    /// Some bytes were served, but not the last one.
+    Part,
+    /// The last byte was served.
+    Whole,
+}
+
+/// The details of an image's download URL. Recording this value opens a transfer attempt.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ImageOffer {
+    /// The member that serves the file.
+    pub node: u32,
+    /// The node's address as the BMC reaches it.
+    pub address: String,
+    /// Authenticates the URL as issued by the master.
+    pub code: String,
+    pub file: ImageFile,
+}
+
+impl TransferAttempt {
+    /// The key of the [`ImageOffer`].
+    pub fn offer_key(self) -> String {
+        format!("offer-{}", self.nth)
+    }
+
+    /// The key of the value that closes the attempt.
+    pub fn closed_key(self) -> String {
+        format!("closed-{}", self.nth)
+    }
+
+    /// The download URL for the BMC. An overlong file name is truncated at its start.
+    pub fn download_url(self, ImageOffer { address, code, file, .. }: &ImageOffer) -> String {
+        let start = format!("http://{address}/i/{}/{}/{code}/", self.job, self.nth);
+        let name = file.url_safe_name();
+        let cut = (start.len() + name.len()).saturating_sub(URL_BYTES_MAX);
+        start + name.get(cut..).unwrap_or_default()
+    }
+
+    /// Parses the path of a download URL into the attempt and the authentication code.
+    pub fn parse_download_path(path: &str) -> Option<(TransferAttempt, &str)> {
+        let ["", "i", job, nth, code, _] = path.split('/').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some((TransferAttempt { job: job.parse().ok()?, nth: nth.parse().ok()? }, code))
+    }
+}
+
+/// An entry below `remote_volumes`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RemoteVolume {
+    /// The volume's id in ConfD.
+    pub id: u32,
+    /// `file` or `s3`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The folder or the bucket.
+    pub url: String,
+    /// The name of the access key and its secret.
+    pub credential: Option<String>,
+    /// The S3 region, for signing requests.
+    pub region: Option<String>,
+    /// The server's CA certificate, PEM.
+    pub authority: Option<String>,
+}
+
+/// The request to the process that imports files.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImportRequest {
+    /// A path, a URL, or a key in `bucket`.
+    pub from: String,
+    /// The volume of type s3 that has the files.
+    pub bucket: Option<RemoteVolume>,
+    /// The credential of that volume.
+    pub logins: DeviceCredentials,
+    /// The image's name and fields, if `from` is a single file without metadata.
+    pub bare: Option<(String, Value)>,
+    /// The node's `images.folder` setting. That node fills in this field.
+    pub folder: Option<PathBuf>,
+    /// The SHA-256 that the file `from` must have.
+    pub sha256: Option<String>,
+    /// The packages to import from a catalog. If unset, the import only reports that it found a
+    /// catalog.
+    pub selection: Option<CatalogSelection>,
+    /// Previously imported catalogs, used to look up the metadata of a single package.
+    pub known_catalogs: Vec<String>,
+}
+
+/// The options that choose and fetch the packages of a catalog.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CatalogSelection {
+    /// Each model among the registered machines, with the parts that any of them has.
+    pub machines: Vec<(BmcSystem, Vec<FirmwareItem>)>,
+    /// Patterns of further models, for which every package is wanted.
+    pub models: Vec<String>,
+    /// Whether every package is wanted.
+    pub all: bool,
+    /// Whether driver packs and diagnostics are wanted, too.
+    pub tools: bool,
+    /// Whether a missing file is downloaded from the location that the catalog specifies.
+    pub download: bool,
+    /// Whether the packages are only listed.
+    pub is_dry_run: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ImportResult {
+    /// Name and fields of each image, with `file`.
+    pub images: Vec<(String, Value)>,
+    /// The reasons for refusals, by file.
+    pub refused: BTreeMap<String, String>,
+    /// Whether nothing was imported, because the source is a catalog and the request has no
+    /// selection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_selection: bool,
+    /// Components of a catalog that were not selected; `None` without a catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<u64>,
+    /// The packages of a catalog that a dry run would load.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listed: Vec<ListedPackage>,
+}
+
+/// A file in the output of a dry run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ListedPackage {
+    /// The name of its image.
+    pub image: String,
+    /// The file's name.
+    pub file: String,
+    pub bytes: u64,
+}

@@ -1,0 +1,30 @@
+//! The profile for HPE Cray EX controllers. They use plain Redfish. Their image metadata is written
+//! for HPE's Firmware Action Service, which has its own names for maker and model.
+
+use super::{RedfishResources, VendorProfile};
+use crate::check_result::sanitized_string;
+use crate::device_config::MachineIdentity;
+use crate::probe_protocol::BmcSystem;
+
+struct Cray;
+
+pub fn detect_cray_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
+    let maker = resources.enclosure["Manufacturer"].as_str()?;
+    (maker.starts_with("HPE") || maker.starts_with("Cray")).then_some(&Cray)
+}
+
+impl VendorProfile for Cray {
+    fn name(&self) -> &'static str {
+        "HPE Cray EX"
+    }
+
+    /// The Firmware Action Service calls the maker "cray", and takes the model from the enclosure.
+    fn add_oem_system_details(&self, resources: RedfishResources<'_>, system: &mut BmcSystem) {
+        let model = sanitized_string(&resources.enclosure["Model"]);
+        system.alias = Some(MachineIdentity {
+            maker: Some("cray".to_owned()),
+            model,
+            ..MachineIdentity::default()
+        });
+    }
+}

@@ -1,0 +1,64 @@
+//! The profile for HPE's iLO 5 and later, based on HPE's ilorest and its API reference.
+
+use super::{ImageTransfer, RedfishResources, VendorProfile};
+use crate::check_result::sanitized_string;
+use crate::device_selector::json_array_strings;
+use crate::firmware::bmc_inventory::FirmwareItem;
+use crate::firmware::bmc_task::{BmcTask, TaskPhase};
+use serde_json::{Value, json};
+
+struct Ilo;
+
+/// Recognises iLO by its OEM extension. HPE Cray EX controllers have the same manufacturer but lack
+/// the extension.
+pub fn detect_ilo_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
+    resources.has_oem_extension("Hpe").then_some(&Ilo)
+}
+
+impl VendorProfile for Ilo {
+    fn name(&self) -> &'static str {
+        "HPE iLO"
+    }
+
+    /// A machine without HPE's agent stays at `InPostDiscoveryComplete` while its system runs.
+    fn current_post_step(&self, system: &Value) -> Option<String> {
+        sanitized_string(&system["Oem"]["Hpe"]["PostState"])
+            .filter(|state| ["Reset", "InPost"].contains(&&**state))
+    }
+
+    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareItem) {
+        let own = &resource["Oem"]["Hpe"];
+        item.other_ids = json_array_strings(&own["Targets"])
+            .take(16)
+            .map(crate::check_result::sanitize_line)
+            .collect();
+        item.class = sanitized_string(&own["DeviceClass"]);
+    }
+
+    /// No target is sent, because an HPE package specifies its own targets.
+    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+        Ok(if transfer.is_upload { json!({"Targets": []}) } else { json!({}) })
+    }
+
+    fn update_service_status(&self, service: &Value) -> Option<BmcTask> {
+        let own = &service["Oem"]["Hpe"];
+        let state = sanitized_string(&own["State"])?;
+        let word = state.to_lowercase();
+        let phase = match word.as_str() {
+            "idle" => return None,
+            "complete" | "completed" => TaskPhase::Done,
+            // Uploading, Verifying, Writing, Updating, Progressing, BackingUp.
+            word if word.contains("ing") => TaskPhase::Running,
+            _ => TaskPhase::Failed,
+        };
+        let is_unclear =
+            phase == TaskPhase::Failed && !["error", "rejected"].contains(&word.as_str());
+        let message = match sanitized_string(&own["Result"]["MessageId"])
+            .filter(|_| phase == TaskPhase::Failed)
+        {
+            Some(result) => format!("{state}: {result}"),
+            None => state,
+        };
+        Some(BmcTask { is_unclear, ..BmcTask::from_update_service(service, phase, message) })
+    }
+}

@@ -1,0 +1,28 @@
+//! The profile for Lenovo's XClarity Controller, based on its REST API guide and
+//! python-redfish-lenovo.
+
+use super::{ImageTransfer, RedfishResources, VendorProfile};
+use serde_json::{Value, json};
+
+struct Xcc;
+
+pub fn detect_xcc_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
+    resources.is_made_by("Lenovo").then_some(&Xcc)
+}
+
+impl VendorProfile for Xcc {
+    fn name(&self) -> &'static str {
+        "Lenovo XCC"
+    }
+
+    /// The controller finds the target in the file, and writes its primary bank by default.
+    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+        Ok(if transfer.item_path.trim_end_matches('/').ends_with("/BMC-Backup") {
+            json!({"Targets": [transfer.item_path]})
+        } else if transfer.is_upload {
+            json!({"Targets": []})
+        } else {
+            json!({})
+        })
+    }
+}

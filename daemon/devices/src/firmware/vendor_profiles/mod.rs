@@ -1,0 +1,196 @@
+//! Vendor profiles, which describe where a vendor's BMC deviates from standard Redfish.
+//!
+//! The probe and the jobs contain no vendor-specific code, and call a [`VendorProfile`] instead. A
+//! profile only reads resources that the probe has fetched. Each file lists the sources that it is
+//! based on.
+
+mod ami;
+mod cray;
+mod dell;
+mod hpe;
+mod lenovo;
+mod openbmc;
+mod supermicro;
+#[cfg(test)]
+mod tests;
+
+use super::bmc_inventory::FirmwareItem;
+use super::bmc_task::BmcTask;
+use super::image::Component;
+use crate::check_result::sanitized_string;
+use crate::probe_protocol::BmcSystem;
+use serde_json::{Value, json};
+
+/// The Redfish resources from which a BMC's vendor is detected. A resource that was not read is
+/// null.
+#[derive(Clone, Copy)]
+pub struct RedfishResources<'a> {
+    /// The service root.
+    pub root: &'a Value,
+    /// The device's own system.
+    pub system: &'a Value,
+    /// The update service.
+    pub service: &'a Value,
+    /// The BMC's own resource.
+    pub manager: &'a Value,
+    /// The chassis with the id `Enclosure`.
+    pub enclosure: &'a Value,
+}
+
+impl RedfishResources<'_> {
+    /// Whether the service root names this vendor, or a resource has the vendor's OEM extension.
+    fn is_made_by(&self, maker: &str) -> bool {
+        let is_vendor = self.root["Vendor"].as_str().is_some_and(|v| v.eq_ignore_ascii_case(maker));
+        is_vendor || self.has_oem_extension(maker)
+    }
+
+    fn has_oem_extension(&self, maker: &str) -> bool {
+        [self.root, self.service, self.system].iter().any(|one| one["Oem"].get(maker).is_some())
+    }
+
+    fn has_manufacturer_prefix(&self, maker: &str) -> bool {
+        self.system["Manufacturer"].as_str().is_some_and(|own| own.starts_with(maker))
+    }
+
+    /// The path of the BMC's own resource.
+    fn manager_path(&self) -> Option<String> {
+        sanitized_string(&self.system["Links"]["ManagedBy"][0]["@odata.id"])
+            .or(sanitized_string(&self.manager["@odata.id"]))
+    }
+}
+
+/// The inputs for building the request that transfers an image to a BMC.
+#[derive(Clone, Copy)]
+pub struct ImageTransfer<'a> {
+    /// The BMC's resources.
+    pub resources: RedfishResources<'a>,
+    /// The path of the item that the image is for.
+    pub item_path: &'a str,
+    /// That item's Redfish resource.
+    pub item: &'a Value,
+    /// The values that `SimpleUpdate` lists for `Targets`.
+    pub allowed_targets: &'a [String],
+    /// Whether the file is uploaded in the request, rather than fetched by the BMC.
+    pub is_upload: bool,
+}
+
+impl ImageTransfer<'_> {
+    fn related_item_path(&self) -> Option<String> {
+        sanitized_string(&self.item["RelatedItem"][0]["@odata.id"])
+    }
+}
+
+/// The vendor-specific behavior of a BMC. The default methods implement standard Redfish.
+pub trait VendorProfile: Sync {
+    /// The name that the manual uses.
+    fn name(&self) -> &'static str;
+
+    /// Adds the details from the vendor's OEM extensions to `system`.
+    fn add_oem_system_details(&self, _resources: RedfishResources<'_>, _system: &mut BmcSystem) {}
+
+    /// The machine's current POST step, if the vendor reports it in an OEM field.
+    fn current_post_step(&self, _system: &Value) -> Option<String> {
+        None
+    }
+
+    /// Whether the inventory item `id` should be fetched, given the ids of all items.
+    fn should_read_item(&self, _id: &str, _all: &[&str]) -> bool {
+        true
+    }
+
+    /// Adds the details from the vendor's OEM extensions to `item`.
+    fn add_oem_item_details(&self, _resource: &Value, _item: &mut FirmwareItem) {}
+
+    /// The paths of inventory items that are listed but not running.
+    fn inactive_item_paths(&self, _manager: &Value, _items: &[(String, Value)]) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The reason why the BMC cannot accept an image, if the standard fields do not show it.
+    fn update_obstacle(&self, _protocols: &[String]) -> Option<&'static str> {
+        None
+    }
+
+    /// The parameters of the update request that select its target.
+    ///
+    /// # Errors
+    /// The item cannot be specified as a target on this BMC.
+    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+        let is_known = |path: &String| path.contains("/Managers/") || path.ends_with("/Bios");
+        let related =
+            transfer.related_item_path().filter(|path| transfer.is_upload && is_known(path));
+        Ok(json!({"Targets": [related.as_deref().unwrap_or(transfer.item_path)]}))
+    }
+
+    /// Whether the apply time `Immediate` makes the BMC restart the machine.
+    fn restarts_host_itself(&self) -> bool {
+        false
+    }
+
+    /// Components that this BMC flashes only during a host restart, although they need no restart
+    /// by default.
+    fn staged_components(&self) -> &'static [Component] {
+        &[]
+    }
+
+    /// Parses a Redfish task or job.
+    fn parse_task(&self, path: &str, resource: &Value) -> Option<BmcTask> {
+        BmcTask::from_resource(path, resource)
+    }
+
+    /// The update status that the update service itself reports, as a task.
+    fn update_service_status(&self, _service: &Value) -> Option<BmcTask> {
+        None
+    }
+
+    /// The collections in which a job outlives its task, under the same id.
+    fn job_collection_paths(&self, _resources: RedfishResources<'_>) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The path and the body of the action that deletes all jobs.
+    fn clear_queue_request(
+        &self,
+        _resources: RedfishResources<'_>,
+        _force: bool,
+    ) -> Option<(String, Value)> {
+        None
+    }
+}
+
+/// The fallback profile. It also handles iDRAC and OpenBMC inventory items, because rebranded BMCs
+/// of these kinds are not recognised.
+struct PlainRedfish;
+
+impl VendorProfile for PlainRedfish {
+    fn name(&self) -> &'static str {
+        "Redfish"
+    }
+
+    fn should_read_item(&self, id: &str, all: &[&str]) -> bool {
+        dell::IDRAC_9.should_read_item(id, all)
+    }
+
+    fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareItem) {
+        dell::IDRAC_9.add_oem_item_details(resource, item);
+    }
+
+    fn inactive_item_paths(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
+        openbmc::PROFILE.inactive_item_paths(manager, items)
+    }
+}
+
+/// Detects a BMC's vendor and returns its profile.
+pub fn detect_profile(resources: RedfishResources<'_>) -> &'static dyn VendorProfile {
+    // Other vendors also ship AMI's firmware, so AMI is tested before them.
+    let tests = [
+        dell::detect_idrac_profile,
+        hpe::detect_ilo_profile,
+        ami::detect_ami_profile,
+        lenovo::detect_xcc_profile,
+        supermicro::detect_supermicro_profile,
+        cray::detect_cray_profile,
+        openbmc::detect_openbmc_profile,
+    ];
+    tests.iter().find_map(|test| test(resources)).unwrap_or(&PlainRedfish)
+}

@@ -1,0 +1,58 @@
+//! The profile for OpenBMC, based on bmcweb's `update_service.hpp`.
+
+use super::{ImageTransfer, RedfishResources, VendorProfile};
+use crate::firmware::bmc_inventory::resource_id;
+use crate::firmware::bmc_task::{BmcTask, TaskPhase};
+use serde_json::{Value, json};
+
+struct OpenBmc;
+
+pub const PROFILE: &dyn VendorProfile = &OpenBmc;
+
+pub fn detect_openbmc_profile(
+    resources: RedfishResources<'_>,
+) -> Option<&'static dyn VendorProfile> {
+    let is_bmcweb = resources.manager["Model"] == "OpenBmc"
+        || resources.manager_path().is_some_and(|path| resource_id(&path) == "bmc");
+    is_bmcweb.then_some(&OpenBmc)
+}
+
+fn is_bmc_image(item: &Value) -> bool {
+    item["Description"] == "BMC image"
+}
+
+impl VendorProfile for OpenBmc {
+    fn name(&self) -> &'static str {
+        "OpenBMC"
+    }
+
+    /// Uploaded and previous images are listed with the same description as the running one.
+    fn inactive_item_paths(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
+        let Some(active) = manager["Links"]["ActiveSoftwareImage"]["@odata.id"].as_str() else {
+            return Vec::new();
+        };
+        let images = Vec::from_iter(items.iter().filter(|(_, item)| is_bmc_image(item)));
+        let spare = images
+            .iter()
+            .filter(|(path, _)| images.len() > 1 && resource_id(path) != resource_id(active));
+        spare.map(|(path, _)| path.clone()).collect()
+    }
+
+    /// All builds accept the manager as the target for a BMC image. Any other target must be an
+    /// inventory item.
+    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+        let manager = transfer.related_item_path().filter(|path| path.contains("/Managers/"));
+        let manager = manager.filter(|_| transfer.is_upload);
+        Ok(json!({"Targets": [manager.as_deref().unwrap_or(transfer.item_path)]}))
+    }
+
+    fn parse_task(&self, path: &str, resource: &Value) -> Option<BmcTask> {
+        let mut task = BmcTask::from_resource(path, resource)?;
+        if resource["TaskState"] == "Stopping"
+            && BmcTask::last_message_id(resource).ends_with("TaskPaused")
+        {
+            task.set_phase(TaskPhase::Staged);
+        }
+        Some(task)
+    }
+}

@@ -1,0 +1,49 @@
+//! The profile for Supermicro's X12 and later, based on its Redfish guide, bmclib and NVIDIA's
+//! libredfish.
+
+use super::{ImageTransfer, RedfishResources, VendorProfile};
+use crate::check_result::sanitized_string;
+use crate::firmware::bmc_inventory::{FirmwareItem, resource_id};
+use serde_json::{Value, json};
+
+/// The id prefixes of firmware copies that the BMC lists but maintains by itself.
+const COPY_PREFIXES: [&str; 3] = ["Backup_", "Golden_", "Staging_"];
+
+struct Supermicro;
+
+pub fn detect_supermicro_profile(
+    resources: RedfishResources<'_>,
+) -> Option<&'static dyn VendorProfile> {
+    let is_own =
+        resources.is_made_by("Supermicro") || resources.has_manufacturer_prefix("Supermicro");
+    is_own.then_some(&Supermicro)
+}
+
+impl VendorProfile for Supermicro {
+    fn name(&self) -> &'static str {
+        "Supermicro"
+    }
+
+    fn add_oem_item_details(&self, _resource: &Value, item: &mut FirmwareItem) {
+        item.is_fixed |= COPY_PREFIXES.iter().any(|copy| item.id.starts_with(copy));
+    }
+
+    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+        let ImageTransfer { resources, item_path, allowed_targets, is_upload, .. } = transfer;
+        let system = sanitized_string(&resources.system["@odata.id"]);
+        let is_listed = !is_upload && allowed_targets.iter().any(|path| path == item_path);
+        let target = match resource_id(item_path) {
+            "BMC" if !is_listed => resources.manager_path(),
+            "BIOS" if is_upload => system.map(|system| format!("{system}/Bios")),
+            "BIOS" if !is_listed => system,
+            _ => Some(item_path.to_owned()),
+        };
+        let mut parameters = json!({"Targets": [target.ok_or("the BMC names no such target")?]});
+        if is_upload && resource_id(item_path) == "BMC" {
+            // Without its settings and its key the BMC could not be reached again.
+            let preserve = json!({"PreserveCfg": true, "PreserveSdr": true, "PreserveSsl": true});
+            parameters["Oem"] = json!({"Supermicro": {"BMC": preserve}});
+        }
+        Ok(parameters)
+    }
+}

@@ -1,0 +1,197 @@
+//! Site-defined programs that run as checks or actions, and the parsing of their output.
+
+use crate::check_result::{self, Cell, CheckFailureKind};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Number, Value};
+use tiebeam_proto::RpcError;
+
+/// Keys that one program may add to a row.
+const DETAILS_MAX: usize = 32;
+
+/// An entry of the section `programs`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SiteProgram {
+    /// The program and its arguments, with placeholders.
+    pub argv: Vec<String>,
+    pub on: ProgramLocation,
+    /// The form of its output.
+    pub reads: OutputFormat,
+    /// The timeout in seconds.
+    pub timeout_s: Option<u32>,
+    /// The name of the credential that the program reads from standard input.
+    pub credential: Option<String>,
+    /// Whether the program changes something, which makes it an action rather than a check.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub acts: bool,
+    /// Whether the machine has a new ssh host key afterwards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rekeys: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProgramLocation {
+    /// On the node that polls the device.
+    #[default]
+    Member,
+    /// On the device, over ssh.
+    Device,
+}
+
+/// The form of a program's output.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OutputFormat {
+    /// Exit status 0 to 3, one line, and performance data after a `|`.
+    #[default]
+    Nagios,
+    /// A JSON value; an object's members are details.
+    Json,
+    /// One number.
+    Number,
+    /// One line.
+    Text,
+}
+
+/// A program's result, and additional values by name.
+pub type ProgramResult = (Cell, Map<String, Value>);
+
+impl SiteProgram {
+    /// The timeout in seconds. Checks default to 10, which Nagios plug-ins expect.
+    pub fn effective_timeout_s(&self) -> u64 {
+        self.timeout_s.unwrap_or(if self.acts { 600 } else { 10 }).into()
+    }
+
+    /// Validates the constraints that the field types do not express.
+    ///
+    /// # Errors
+    /// Returns an error that names the invalid field.
+    pub fn validate(&self) -> Result<(), RpcError> {
+        let first = self.argv.first().map_or("", String::as_str);
+        let (field, why) = if first.is_empty() || first.contains('{') {
+            ("argv", "begin with the program, without a placeholder")
+        } else if self.on == ProgramLocation::Member && !first.starts_with('/') {
+            ("argv", "give the program's absolute path, as exec.allow has it")
+        } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.effective_timeout_s()) {
+            ("timeout_s", "give 1 to 50 seconds; with `acts: true` up to 86400")
+        } else if self.rekeys && !self.acts {
+            ("rekeys", "only a program with `acts: true` changes keys")
+        } else if self.on == ProgramLocation::Device && self.credential.is_some() {
+            ("credential", "only a program with `on: member` gets a credential")
+        } else {
+            return Ok(());
+        };
+        Err(RpcError::invalid(field, why))
+    }
+}
+
+impl OutputFormat {
+    /// Parses a program's exit status and output. `status` is `None` if a signal killed the
+    /// program.
+    pub fn parse_output(self, status: Option<i32>, output: &str, errors: &str) -> ProgramResult {
+        let first = output.lines().next().unwrap_or_default();
+        let message = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
+        let unreadable =
+            |form: &str| CheckFailureKind::Failed.into_failure(format!("no {form}: {first}"));
+        let cell = match (self, status) {
+            (OutputFormat::Nagios, Some(0)) => check_result::ok_cell(),
+            (OutputFormat::Nagios, Some(1)) => {
+                Err(CheckFailureKind::Bad.into_failure(format!("warning: {message}")))
+            }
+            (OutputFormat::Nagios, Some(2)) => {
+                Err(CheckFailureKind::Bad.into_failure(format!("critical: {message}")))
+            }
+            (OutputFormat::Text, Some(0)) => Ok(check_result::sanitize_line(first).into()),
+            (OutputFormat::Number, Some(0)) => {
+                parse_number(first).ok_or_else(|| unreadable("number"))
+            }
+            (OutputFormat::Json, Some(0)) => match serde_json::from_str(output) {
+                Ok(Value::Object(members)) => {
+                    let flat = members.iter().map(|(key, value)| {
+                        (check_result::sanitize_line(key), to_sanitized_scalar(value))
+                    });
+                    return (check_result::ok_cell(), flat.take(DETAILS_MAX).collect());
+                }
+                Ok(value) => Ok(to_sanitized_scalar(&value)),
+                Err(_) => Err(unreadable("JSON")),
+            },
+            (_, Some(status)) => {
+                Err(CheckFailureKind::Failed
+                    .into_failure(format!("exit status {status}: {message}")))
+            }
+            (_, None) => Err(CheckFailureKind::Failed.into_failure("a signal ended the program")),
+        };
+        (
+            cell,
+            if self == OutputFormat::Nagios { parse_nagios_perfdata(output) } else { Map::new() },
+        )
+    }
+}
+
+/// Parses a number as an `i64`, or else as a float. XML-RPC cannot represent larger integers.
+pub fn parse_number(text: &str) -> Option<Value> {
+    let integer = text.trim().parse::<i64>().ok().map(Number::from);
+    integer.or_else(|| Number::from_f64(text.trim().parse().ok()?)).map(Value::Number)
+}
+
+fn to_sanitized_scalar(value: &Value) -> Value {
+    match value {
+        Value::Null | Value::Bool(_) => value.clone(),
+        Value::Number(given) => parse_number(&given.to_string()).into(),
+        Value::String(text) => check_result::sanitize_line(text).into(),
+        nested => check_result::sanitize_line(&nested.to_string()).into(),
+    }
+}
+
+/// Parses Nagios performance data, `'label'=value[unit];warn;crit;min;max`. It follows the `|` in
+/// the first line and the first `|` in the remaining lines.
+fn parse_nagios_perfdata(output: &str) -> Map<String, Value> {
+    let (first, more) = output.split_once('\n').unwrap_or((output, ""));
+    let items = [first, more].into_iter().filter_map(|text| text.split_once('|'));
+    let items = items.flat_map(|(_, data)| {
+        let mut quoted = false;
+        data.split(move |c: char| {
+            quoted ^= c == '\'';
+            c.is_whitespace() && !quoted
+        })
+    });
+    let read = |item: &str| {
+        let (label, value) = item.rsplit_once('=')?;
+        let value = value.split(';').next()?.trim_end_matches(|c: char| !c.is_ascii_digit());
+        Some((check_result::sanitize_line(label.trim_matches('\'')), parse_number(value)?))
+    };
+    items.filter_map(read).take(DETAILS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_plug_in_is_read_by_status_line_and_performance_data() {
+        let output = "DISK low | '/my disk'=2643MB;5;6 x=U\nmore text\n| time=0.25s\nn=-3%";
+        let (cell, details) = OutputFormat::Nagios.parse_output(Some(1), output, "");
+        assert_eq!(cell, Err(CheckFailureKind::Bad.into_failure("warning: DISK low")));
+        assert_eq!(json!(details), json!({"/my disk": 2643, "time": 0.25, "n": -3}));
+    }
+
+    #[test]
+    fn unexpected_output_is_never_ok() {
+        for (form, status, output) in [
+            (OutputFormat::Nagios, Some(3), "UNKNOWN"),
+            (OutputFormat::Nagios, None, "OK"),
+            (OutputFormat::Number, Some(0), "NaN"),
+            (OutputFormat::Number, Some(1), "4"),
+            (OutputFormat::Json, Some(0), "{"),
+        ] {
+            assert_eq!(
+                form.parse_output(status, output, "").0.unwrap_err().fault,
+                CheckFailureKind::Failed
+            );
+        }
+        assert_eq!(OutputFormat::Number.parse_output(Some(0), " 4\n", "").0, Ok(json!(4)));
+        assert_eq!(OutputFormat::Json.parse_output(Some(0), r#"{"a": [1]}"#, "").1["a"], "[1]");
+    }
+}

@@ -1,0 +1,109 @@
+//! Interprets Slurm's node states and reasons, as `sinfo -o %T` prints them.
+
+use crate::action_request::{DRAIN_REASON_PREFIX, NOT_RESPONDING};
+
+/// The flags that may follow a state, such as `*` for a node that does not respond.
+const STATE_FLAGS: [char; 9] = ['*', '~', '#', '!', '%', '$', '@', '^', '-'];
+/// The reasons that Slurm sets by itself when a machine restarts.
+const RESTART_REASONS: [&str; 2] = [NOT_RESPONDING, "Node unexpectedly rebooted"];
+/// The suffixes that Slurm appends to a reason during a restart, each after ` : `.
+const RESTART_ADDITIONS: [&str; 3] = ["Reboot ASAP", "reboot issued", "reboot timed out"];
+const FORMER_REASON_PREFIX: &str = " (was: ";
+
+fn strip_state_flags(state: &str) -> &str {
+    state.trim_end_matches(STATE_FLAGS).trim_end_matches('+')
+}
+
+/// Whether the state indicates running jobs. Other states may hide jobs, such as `idle` with a
+/// suspended one.
+pub fn has_visible_jobs(state: &str) -> bool {
+    ["alloc", "mix", "completing", "draining", "failing"].iter().any(|word| state.contains(word))
+}
+
+/// Whether the controller has lost contact with the node.
+pub fn is_not_responding(state: &str) -> bool {
+    state.contains('*')
+}
+
+/// Whether the node is definitely not drained. It may still have a reason set.
+pub fn is_in_service(state: &str) -> bool {
+    ["allocated", "completing", "idle", "mixed", "planned", "reserved"]
+        .contains(&strip_state_flags(state))
+}
+
+/// Whether the node definitely gets no new job. States such as `reboot` and `maint` do not show
+/// whether it is drained.
+pub fn is_out_of_service(state: &str) -> bool {
+    ["down", "drained", "draining", "fail", "failing", "inval"].contains(&strip_state_flags(state))
+}
+
+/// Builds Tiebeam's drain reason for a node that already had one, which is preserved in the string.
+pub fn append_former_reason(ours: &str, former: &str) -> String {
+    format!("{ours}{FORMER_REASON_PREFIX}{former})")
+}
+
+/// The job id in a reason that Tiebeam gave, unless a person has edited that reason since.
+pub fn parse_drain_job_id(reason: &str) -> Option<&str> {
+    // Some of Slurm's programs end a reason with its author and time: ` [root@2026-12-26T01:00]`.
+    let stamp = reason
+        .rsplit_once(" [")
+        .filter(|(_, stamp)| stamp.ends_with(']') && stamp.contains('@') && !stamp.contains(' '));
+    let marked = stamp.map_or(reason, |(text, _)| text).strip_prefix(DRAIN_REASON_PREFIX)?;
+    let (job, mut rest) = marked.split_at(marked.find(' ').unwrap_or(marked.len()));
+    tiebeam_core::live_job::parse_job_id(job)?;
+    if let Some(former) = rest.strip_prefix(FORMER_REASON_PREFIX) {
+        rest = former.rsplit_once(')')?.1;
+    }
+    let mut parts = rest.split(" : ");
+    parts.next().filter(|before| before.is_empty())?;
+    let is_slurms =
+        |part: &str| RESTART_REASONS.contains(&part) || RESTART_ADDITIONS.contains(&part);
+    parts.all(is_slurms).then_some(job)
+}
+
+/// Whether the reason stems from a restart, so that `resume` may clear it.
+pub fn is_restart_reason(reason: &str) -> bool {
+    parse_drain_job_id(reason).is_some() || RESTART_REASONS.contains(&reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unedited_reason_is_cleared() {
+        for (reason, is_lifted) in [
+            ("tiebeam job 1.5", true),
+            ("tiebeam job 1.5 : Not responding", true),
+            ("tiebeam job 1.5 : reboot issued [root@2026-12-26T01:00:00]", true),
+            ("tiebeam job 1.5 (was: new kernel) : reboot issued", true),
+            ("tiebeam job 1.5 (was: new kernel), bad DIMM", false),
+            ("Not responding", true),
+            ("tiebeam job 1.5 failed twice, bad DIMM", false),
+            ("tiebeam job 1.5 [bad DIMM]", false),
+            ("tiebeam job 1.5 : Low RealMemory", false),
+            ("tiebeam job failed", false),
+        ] {
+            assert_eq!(is_restart_reason(reason), is_lifted, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_state_says_that_a_node_is_drained_that_it_is_not_or_neither() {
+        for (state, takes, is_out) in [
+            ("allocated@", true, false),
+            ("allocated+", true, false),
+            ("idle*", true, false),
+            ("draining@", false, true),
+            ("down*", false, true),
+            ("reboot^", false, false),
+            ("maint", false, false),
+        ] {
+            assert_eq!(
+                (is_in_service(state), is_out_of_service(state)),
+                (takes, is_out),
+                "{state}"
+            );
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Builds the status table of devices: its columns, and flat rows with the worst first.
+
+use crate::check_condition::Condition;
+use crate::check_kind::Check;
+use crate::check_result::CheckFailureKind;
+use crate::device_config::Device;
+use crate::device_state::DeviceState;
+use crate::probe_protocol::DeviceReport;
+use crate::registry::DeviceRegistry;
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_proto::{RpcError, natural, rows};
+
+/// The maximum number of checks per call. It is limited because each check runs on every device.
+const CHECKS_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default)]
+pub struct StatusQuery {
+    selectors: Vec<CheckSelector>,
+    filter: RowFilter,
+    /// Checks that are run for the rows but not shown as columns.
+    pub hidden_checks: Vec<Check>,
+}
+
+/// Conditions on a row, all of which must hold.
+#[derive(Clone, Debug, Default)]
+pub struct RowFilter {
+    /// The conditions, each with the row key that it tests.
+    conditions: Vec<(String, Condition)>,
+    /// The checks that produce these keys.
+    pub checks: Vec<Check>,
+}
+
+impl RowFilter {
+    /// Reads a map of conditions.
+    ///
+    /// # Errors
+    /// Returns an error for `field` if a check is unknown or a condition is malformed.
+    pub fn parse(
+        registry: &DeviceRegistry,
+        field: &str,
+        map: &Value,
+    ) -> Result<RowFilter, RpcError> {
+        let mut filter = RowFilter::default();
+        for (key, condition) in map.as_object().into_iter().flatten() {
+            let condition = Condition::try_from(condition.clone());
+            let condition = condition.map_err(|why| RpcError::invalid(field, why))?;
+            let mut key = key.clone();
+            if let Some((program, _)) = key.split_once('.').filter(|_| !key.contains(':')) {
+                filter.checks.push(registry.resolve_check(field, program)?);
+            } else if !["bad", "device", "why"].contains(&key.as_str()) {
+                let check = registry.resolve_check(field, &key)?;
+                key = check.to_string();
+                filter.checks.push(check);
+            }
+            filter.conditions.push((key, condition));
+        }
+        Ok(filter)
+    }
+
+    fn conditions_with_values(
+        &self,
+        row: &Value,
+    ) -> impl Iterator<Item = (&String, &Condition, Value)> {
+        self.conditions.iter().map(|(key, condition)| match &row[key] {
+            Value::Null if key == "bad" => (key, condition, json!(0)),
+            value => (key, condition, value.clone()),
+        })
+    }
+
+    /// Whether a row meets the conditions.
+    pub fn matches(&self, row: &Value) -> bool {
+        self.conditions_with_values(row).all(|(_, condition, cell)| condition.matches(&cell))
+    }
+
+    /// Describes the row's values that the conditions test.
+    pub fn describe_tested_values(&self, row: &Value) -> String {
+        let parts = self
+            .conditions_with_values(row)
+            .map(|(key, _, cell)| format!("{key} is {}", rows::cell(&cell)));
+        Vec::from_iter(parts).join(", ")
+    }
+}
+
+#[derive(Clone, Debug)]
+enum CheckSelector {
+    /// The default checks and the device's own.
+    All,
+    /// The `df:PATH` among the device's own checks.
+    Disks,
+    One(Check),
+}
+
+/// The default checks that apply to a device, and those that its entry configures.
+fn applicable_checks(Device { entry, target }: &Device) -> impl Iterator<Item = Check> {
+    let usual = [
+        (Check::State, true),
+        (Check::Echo, target.ssh.is_none()),
+        (Check::Power, target.bmc.is_some()),
+        (Check::Ssh, target.ssh.is_some()),
+        (Check::Slurm, entry.scheduler.is_some()),
+        (Check::Reason, entry.scheduler.is_some()),
+    ];
+    let own = entry.checks.iter().chain(entry.want.keys()).map(|name| Check::from_name(name));
+    usual.into_iter().filter_map(|(check, applies)| applies.then_some(check)).chain(own)
+}
+
+impl StatusQuery {
+    /// Reads the parameters `checks` and `where`.
+    ///
+    /// # Errors
+    /// A check is unknown, or a condition is malformed.
+    pub fn parse(
+        registry: &DeviceRegistry,
+        checks: &[String],
+        filter: &Value,
+    ) -> Result<StatusQuery, RpcError> {
+        let mut query = StatusQuery::default();
+        for name in crate::device_selector::split_selectors(checks) {
+            query.selectors.push(match name {
+                "all" => CheckSelector::All,
+                "df" => CheckSelector::Disks,
+                name => CheckSelector::One(registry.resolve_check("checks", name)?),
+            });
+        }
+        if query.selectors.is_empty() {
+            query.selectors.push(CheckSelector::All);
+        }
+        query.filter = RowFilter::parse(registry, "where", filter)?;
+        query.selectors.extend(query.filter.checks.iter().cloned().map(CheckSelector::One));
+        if query.selectors.len() > CHECKS_MAX {
+            return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
+        }
+        Ok(query)
+    }
+
+    /// Whether the call asks for the default columns.
+    pub fn is_overview(&self) -> bool {
+        self.selectors.iter().any(|word| matches!(word, CheckSelector::All))
+    }
+
+    /// All checks of these devices.
+    pub fn checks_to_run(&self, devices: &[Device]) -> Vec<Check> {
+        let mut checks = self.displayed_checks(devices);
+        let more = self.hidden_checks.iter().filter(|check| !checks.contains(check));
+        checks.extend(more.cloned().collect::<BTreeSet<Check>>());
+        checks
+    }
+
+    fn displayed_checks(&self, devices: &[Device]) -> Vec<Check> {
+        let own: BTreeSet<Check> = devices.iter().flat_map(applicable_checks).collect();
+        let mut checks = Vec::new();
+        for word in &self.selectors {
+            match word {
+                CheckSelector::All => checks.extend(&own),
+                CheckSelector::Disks => {
+                    checks.extend(own.iter().filter(|c| matches!(c, Check::Df(_))))
+                }
+                CheckSelector::One(check) => checks.push(check),
+            }
+        }
+        if checks.iter().any(|check| check.uses_ssh()) {
+            checks.insert(0, &Check::State);
+        }
+        let mut seen = BTreeSet::new();
+        checks.into_iter().filter(|check| seen.insert(*check)).cloned().collect()
+    }
+
+    /// The output of `device_status`. `annotate` adds the last act and the advice to a row.
+    pub fn build_table(
+        &self,
+        devices: &[Device],
+        mut findings: BTreeMap<String, DeviceReport>,
+        annotate: impl Fn(&Device, &mut Value),
+    ) -> Value {
+        let checks = self.checks_to_run(devices);
+        let mut rows = Vec::new();
+        for device in devices {
+            let finding = findings.remove(&device.target.name).unwrap_or_default();
+            let state = finding.state.unwrap_or(DeviceState::Up);
+            let mut row = build_row(device, &checks, finding);
+            annotate(device, &mut row);
+            let is_fine = state == DeviceState::Up && !has_problem(&row);
+            if self.filter.matches(&row) {
+                rows.push(((state, is_fine, natural::key(&device.target.name)), row));
+            }
+        }
+        rows.sort_by(|a, b| a.0.cmp(&b.0));
+        let fine = rows.iter().filter(|((_, is_fine, _), _)| *is_fine).count();
+        let rows: Vec<Value> = rows.into_iter().map(|(_, row)| row).collect();
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for state in rows.iter().filter_map(|row| row["state"].as_str()) {
+            *counts.entry(state).or_default() += 1;
+        }
+        let mut columns = vec!["device".to_owned()];
+        columns.extend(self.displayed_checks(devices).iter().map(Check::to_string));
+        let is_used = |key: &String| rows.iter().any(|row| !row[key].is_null());
+        columns.extend(["last_act", "advice"].map(String::from).into_iter().filter(is_used));
+        json!({"columns": columns, "rows": rows, "counts": counts, "fine": fine})
+    }
+}
+
+/// Whether a row shows a problem, regardless of its state. Slurm marks unresponsive nodes with `*`.
+fn has_problem(row: &Value) -> bool {
+    let marks = ["*", "down", "drain", "fail", "inval", "unknown"];
+    let slurm = row["slurm"].as_str().unwrap_or_default();
+    ["why", "reason", "advice.rule"].iter().any(|key| !row[key].is_null())
+        || marks.iter().any(|m| slurm.contains(m))
+}
+
+fn build_row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Value {
+    let mut row: Map<String, Value> = finding.details;
+    let (mut why, mut bad) = (Vec::new(), 0);
+    for check in checks {
+        let mut value = match finding.cells.remove(check).unwrap_or(Ok(Value::Null)) {
+            Ok(value) => {
+                let want =
+                    device.entry.want.iter().find(|(name, _)| Check::from_name(name) == *check);
+                if let Some((_, want)) =
+                    want.filter(|(_, w)| !value.is_null() && !w.matches(&value))
+                {
+                    why.push(format!("{check}: should be {want}"));
+                    bad += 1;
+                }
+                value
+            }
+            Err(failure) => {
+                // Checks that share an SSH login or an `sinfo` call fail with the same reason,
+                // which is listed once.
+                if !why.iter().any(|line: &String| line.ends_with(&failure.why)) {
+                    why.push(format!("{check}: {}", failure.why));
+                }
+                bad += usize::from(failure.fault == CheckFailureKind::Bad);
+                failure.fault.as_str().into()
+            }
+        };
+        if *check == Check::State {
+            value = json!(finding.state);
+        }
+        row.insert(check.to_string(), value);
+    }
+    if checks.contains(&Check::State) && finding.state == Some(DeviceState::Partly) {
+        let can_be_up =
+            applicable_checks(device).any(|check| matches!(check, Check::Ssh | Check::Port(_)));
+        if !can_be_up {
+            why.push("state: no ssh and no port check is configured".to_owned());
+        }
+    }
+    row.insert("device".to_owned(), json!(device.target.name));
+    row.extend((!why.is_empty()).then(|| ("why".to_owned(), json!(why.join("; ")))));
+    row.extend((bad > 0).then(|| ("bad".to_owned(), json!(bad))));
+    Value::Object(row)
+}

@@ -1,0 +1,486 @@
+//! The state machine by which a node runs its commands, from reading the journal to a result in the
+//! log. It does no I/O, so the simulation runs it too.
+//!
+//! The agent acts on its node's applied State, regardless of which master wrote an intent. It waits
+//! until the node has applied everything that was committed at startup, because an older State may
+//! show commands as open that were abandoned while the node was down.
+
+use crate::command_result::{CommandEnd, CommandResult, CommandState};
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use crate::job_function_driver;
+use std::collections::BTreeSet;
+use tiebeam_core::State;
+use tiebeam_core::live_job::Command;
+use tiebeam_core::raft_proposal::CommandEnded;
+
+/// Delay before a report is repeated while there is no master, in microseconds.
+pub const REPORT_RETRY_US: u64 = 500_000;
+/// Delay before a command in doubt is checked again, in microseconds.
+const DOUBT_RETRY_US: u64 = 5_000_000;
+/// The reason that is recorded for a fenced command.
+const STOPPED: &str = "the job was stopped";
+
+/// A command, by job and key.
+pub type CommandId = (u64, String);
+
+/// The commands that this node tracks.
+#[derive(Clone, Debug, Default)]
+pub struct CommandAgent<F = NoFaults> {
+    faults: F,
+    own: u32,
+    tracked: BTreeSet<CommandId>,
+}
+
+impl<F: FaultInjector> CommandAgent<F> {
+    /// An agent for the node `own`, without commands.
+    pub fn new(own: u32, faults: F) -> CommandAgent<F> {
+        CommandAgent { faults, own, tracked: BTreeSet::new() }
+    }
+
+    /// Returns trackers for this node's open and in-doubt commands that are not tracked yet.
+    /// `caught_up` is whether the node has applied everything that was committed at startup. `term`
+    /// is the newest term that the node knows.
+    pub fn track_new_commands(
+        &mut self,
+        state: &State,
+        caught_up: bool,
+        term: u64,
+    ) -> Vec<CommandTracker<F>> {
+        let mut found = Vec::new();
+        if !caught_up {
+            return found;
+        }
+        for job in state.running.iter().filter_map(|sequence| state.jobs.get(sequence)) {
+            for command in job.open_commands().filter(|command| command.node == self.own) {
+                let name = (job.sequence, command.key.clone());
+                if self.tracked.insert(name.clone()) {
+                    found.push(CommandTracker {
+                        faults: self.faults,
+                        command_id: name,
+                        job_id: job.record.job.to_string(),
+                        node: self.own,
+                        epoch: command.epoch,
+                        command: Some(command.clone()),
+                        stage: TrackerStage::Query,
+                    });
+                }
+            }
+        }
+        for (job, doubt) in state.doubts.iter().filter(|(_, one)| !one.gone.contains(&self.own)) {
+            for (key, _) in doubt.commands.iter().filter(|(_, node)| *node == self.own) {
+                let name = (*job, key.clone());
+                if self.tracked.insert(name.clone()) {
+                    found.push(CommandTracker {
+                        faults: self.faults,
+                        command_id: name,
+                        job_id: doubt.job.clone(),
+                        node: self.own,
+                        epoch: term,
+                        command: None,
+                        stage: TrackerStage::Fence,
+                    });
+                }
+            }
+        }
+        found
+    }
+
+    /// Stops tracking a command. An in-doubt command stays tracked, because reading its journal
+    /// again would give the same result.
+    pub fn untrack(&mut self, tracker: &CommandTracker<F>) {
+        if tracker.command.is_some() {
+            self.tracked.remove(&tracker.command_id);
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum TrackerStage {
+    Query,
+    Start,
+    Wait,
+    Fence,
+    Stop,
+    WaitForEnd,
+    /// The start failed. The command must be fenced before that is reported.
+    FenceUnstarted(Box<CommandEnd>),
+    Report(Box<CommandEnd>),
+    ReportBackoff(Box<CommandEnd>),
+    /// The journal of a command in doubt could not be read or written, so it is tried again later.
+    RetryLater,
+    Done,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum AgentAction {
+    /// Query the command's state. The result is [`ActionResult::State`] or
+    /// [`ActionResult::Failed`].
+    Query,
+    /// Write the journal, then start the command. The result is [`ActionResult::Started`],
+    /// [`ActionResult::StartFailed`] or [`ActionResult::Sealed`].
+    Start,
+    /// Wait for the command to end. The result is [`ActionResult::Ended`] or
+    /// [`ActionResult::Failed`].
+    Wait,
+    /// Prevent the command from ever starting, and record this reason. The result is
+    /// [`ActionResult::Fenced`] or [`ActionResult::Failed`].
+    Fence(String),
+    /// Ask the command to terminate. The result is [`ActionResult::Done`].
+    Stop,
+    /// Report the command's result to the cluster. The result is [`ActionResult::Reported`].
+    Report(Box<CommandEnded>),
+    /// Sleep for this many microseconds. The result is [`ActionResult::Done`].
+    Sleep(u64),
+    /// Stop tracking the command.
+    Leave,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum ActionResult {
+    /// The command's current state.
+    State(CommandState),
+    /// The command was started, was already running, or its start is unknown.
+    Started,
+    /// The command could not be started and did not run.
+    StartFailed(String),
+    /// The command's arguments cannot be decrypted with this node's keys.
+    Sealed,
+    /// The command ended with this result.
+    Ended(Box<CommandEnd>),
+    /// Whether the fence succeeded, so that the command has not run and never will.
+    Fenced(bool),
+    /// The journal or the process could not be inspected.
+    Failed(String),
+    /// The action finished and has no result.
+    Done,
+    /// Whether the report is in the log.
+    Reported(bool),
+}
+
+/// The state machine of one command on its node.
+#[derive(Clone, Debug)]
+pub struct CommandTracker<F = NoFaults> {
+    faults: F,
+    command_id: CommandId,
+    job_id: String,
+    node: u32,
+    epoch: u64,
+    /// `None` if the command's job has ended without learning the command's result.
+    command: Option<Command>,
+    stage: TrackerStage,
+}
+
+impl<F: FaultInjector> CommandTracker<F> {
+    /// The job's sequence number and the command's key.
+    pub fn command_id(&self) -> &CommandId {
+        &self.command_id
+    }
+
+    pub fn job_id(&self) -> &str {
+        &self.job_id
+    }
+
+    /// The epoch of the intent, or of the master that abandoned the command.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The command as State has it; `None` if its job has ended.
+    pub fn command(&self) -> Option<&Command> {
+        self.command.as_ref()
+    }
+
+    /// The next action for the command.
+    pub fn next_action(&self, state: &State) -> AgentAction {
+        match &self.stage {
+            TrackerStage::Query => AgentAction::Query,
+            TrackerStage::Start => AgentAction::Start,
+            TrackerStage::Wait | TrackerStage::WaitForEnd => AgentAction::Wait,
+            TrackerStage::Fence => AgentAction::Fence(STOPPED.to_owned()),
+            TrackerStage::FenceUnstarted(end) => {
+                AgentAction::Fence(end.evidence.clone().unwrap_or_default())
+            }
+            TrackerStage::Stop => AgentAction::Stop,
+            TrackerStage::Report(end) => {
+                let in_doubt = state.doubts.contains_key(&self.command_id.0);
+                if in_doubt && end.result == CommandResult::Indeterminate {
+                    // Only a definite result resolves an in-doubt command.
+                    return AgentAction::Leave;
+                }
+                let (job, key) = self.command_id.clone();
+                let record = end.to_record(&key, self.node);
+                AgentAction::Report(Box::new(CommandEnded { job, key, record }))
+            }
+            TrackerStage::ReportBackoff(_) => AgentAction::Sleep(REPORT_RETRY_US),
+            TrackerStage::RetryLater if self.is_in_doubt(state) => {
+                AgentAction::Sleep(DOUBT_RETRY_US)
+            }
+            TrackerStage::RetryLater => AgentAction::Leave,
+            TrackerStage::Done => AgentAction::Leave,
+        }
+    }
+
+    /// Processes the result of the last [`CommandTracker::next_action`].
+    pub fn on_result(&mut self, saw: ActionResult) {
+        let none = |result, evidence| Box::new(CommandEnd::without_run_details(result, evidence));
+        let stage = std::mem::replace(&mut self.stage, TrackerStage::Done);
+        self.stage = match (stage, saw) {
+            (TrackerStage::Query, ActionResult::State(CommandState::NotStarted)) => {
+                TrackerStage::Start
+            }
+            (
+                TrackerStage::Query,
+                ActionResult::State(CommandState::Unknown { .. } | CommandState::Starting),
+            ) if self.faults.should_skip_step(SkippableStep::ReadJournal) => TrackerStage::Start,
+            (TrackerStage::Query, ActionResult::State(_)) => TrackerStage::Wait,
+            (TrackerStage::Start, ActionResult::Started) => TrackerStage::Wait,
+            (TrackerStage::Start, ActionResult::StartFailed(why))
+                if self.faults.should_skip_step(SkippableStep::FenceFirst) =>
+            {
+                TrackerStage::Report(none(CommandResult::Failed, why))
+            }
+            // Fence before reporting. If the daemon exits before the report is in the log, it finds
+            // the command open after a restart, and must not start a command that it reported as
+            // not run.
+            (TrackerStage::Start, ActionResult::StartFailed(why)) => {
+                TrackerStage::FenceUnstarted(none(CommandResult::Failed, why))
+            }
+            (TrackerStage::Start, ActionResult::Sealed) => {
+                let why = "the command cannot be opened with this node's keys".to_owned();
+                TrackerStage::FenceUnstarted(none(CommandResult::Refused, why))
+            }
+            (TrackerStage::FenceUnstarted(end), ActionResult::Fenced(true)) => {
+                TrackerStage::Report(end)
+            }
+            (TrackerStage::FenceUnstarted(_), ActionResult::Fenced(false)) => TrackerStage::Wait,
+            // Without a fence the command might still run, so it cannot be reported as not run.
+            (TrackerStage::FenceUnstarted(end), ActionResult::Failed(error)) => {
+                let why = end.evidence.unwrap_or_default();
+                let why = format!("{why}; and it could not be fenced: {error}");
+                TrackerStage::Report(none(CommandResult::Indeterminate, why))
+            }
+            (TrackerStage::Wait | TrackerStage::WaitForEnd, ActionResult::Ended(mut end)) => {
+                let doubt = end.result == CommandResult::Indeterminate;
+                if doubt && self.faults.should_skip_step(SkippableStep::AdmitDoubt) {
+                    end.result = CommandResult::Failed;
+                }
+                TrackerStage::Report(end)
+            }
+            // A failed fence or stop is already logged, and the journal still decides the result.
+            (TrackerStage::Fence, _) => TrackerStage::Stop,
+            (TrackerStage::Stop, _) => TrackerStage::WaitForEnd,
+            (TrackerStage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => {
+                TrackerStage::RetryLater
+            }
+            (TrackerStage::RetryLater, _) => TrackerStage::Fence,
+            (TrackerStage::Report(end), ActionResult::Reported(false)) => {
+                TrackerStage::ReportBackoff(end)
+            }
+            (TrackerStage::Report(_), _) => TrackerStage::Done,
+            (TrackerStage::ReportBackoff(end), _) => TrackerStage::Report(end),
+            (_, ActionResult::Failed(why)) => {
+                TrackerStage::Report(none(CommandResult::Indeterminate, why))
+            }
+            (stage, _) => stage,
+        };
+    }
+
+    /// Whether the command must be stopped, because it is still in progress and its job is gone,
+    /// cancelled or past its deadline.
+    pub fn should_stop(&self, state: &State, clock_us: u64) -> bool {
+        self.can_be_stopped()
+            && job_function_driver::should_stop_commands(state, self.command_id.0, clock_us)
+    }
+
+    /// Whether a cancel or the deadline may stop the command. Device requests are exempt, because
+    /// an interrupted power cycle would leave the machine off.
+    pub fn can_be_stopped(&self) -> bool {
+        self.is_in_progress() && !self.command.as_ref().is_some_and(|command| command.terms.expires)
+    }
+
+    /// Whether the command has no result yet and is not being stopped.
+    pub fn is_in_progress(&self) -> bool {
+        matches!(self.stage, TrackerStage::Query | TrackerStage::Start | TrackerStage::Wait)
+    }
+
+    /// Whether State still awaits the command's result from this node.
+    fn is_in_doubt(&self, state: &State) -> bool {
+        let (job, key) = &self.command_id;
+        state.doubts.get(job).is_some_and(|doubt| {
+            let asked = doubt.commands.iter().any(|(of, node)| of == key && *node == self.node);
+            asked && !doubt.gone.contains(&self.node)
+        })
+    }
+
+    /// Whether only a report or a retry remains. A node that shuts down need not wait for these,
+    /// because it resumes them after its next start.
+    pub fn can_resume_later(&self) -> bool {
+        matches!(
+            self.stage,
+            TrackerStage::Report(_) | TrackerStage::ReportBackoff(_) | TrackerStage::RetryLater
+        )
+    }
+
+    /// Starts stopping the command, from any stage.
+    pub fn begin_stopping(&mut self) {
+        self.stage = TrackerStage::Fence;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tracker() -> CommandTracker {
+        CommandTracker {
+            faults: NoFaults,
+            command_id: (7, "run-n11".to_owned()),
+            job_id: "11.7".to_owned(),
+            node: 11,
+            epoch: 3,
+            command: None,
+            stage: TrackerStage::Query,
+        }
+    }
+
+    fn end(result: CommandResult) -> Box<CommandEnd> {
+        Box::new(CommandEnd::without_run_details(result, "why".to_owned()))
+    }
+
+    fn tracker_after(results: &[ActionResult]) -> CommandTracker {
+        let mut tracker = tracker();
+        results.iter().for_each(|saw| tracker.on_result(saw.clone()));
+        tracker
+    }
+
+    fn reported(tracker: &CommandTracker) -> String {
+        match tracker.next_action(&State::default()) {
+            AgentAction::Report(ended) => ended.record.result,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn only_an_unstarted_command_is_started() {
+        let next = |at| tracker_after(&[ActionResult::State(at)]).next_action(&State::default());
+        assert_eq!(next(CommandState::NotStarted), AgentAction::Start);
+        assert_eq!(next(CommandState::Starting), AgentAction::Wait);
+        assert_eq!(next(CommandState::Running), AgentAction::Wait);
+        assert_eq!(next(CommandState::Unknown { evidence: String::new() }), AgentAction::Wait);
+        assert_eq!(next(CommandState::Refused { why: String::new() }), AgentAction::Wait);
+    }
+
+    #[test]
+    fn unreadable_command_state_is_indeterminate() {
+        let failed = || ActionResult::Failed("the disk is gone".to_owned());
+        let not_started = || ActionResult::State(CommandState::NotStarted);
+        assert_eq!(reported(&tracker_after(&[failed()])), "indeterminate");
+        let waits = [not_started(), ActionResult::Started, failed()];
+        assert_eq!(reported(&tracker_after(&waits)), "indeterminate");
+    }
+
+    #[test]
+    fn failed_start_is_fenced_before_it_is_reported() {
+        let unrun = || {
+            tracker_after(&[
+                ActionResult::State(CommandState::NotStarted),
+                ActionResult::StartFailed("no room".to_owned()),
+            ])
+        };
+        assert_eq!(
+            unrun().next_action(&State::default()),
+            AgentAction::Fence("no room".to_owned())
+        );
+        let then = |saw| {
+            let mut tracker = unrun();
+            tracker.on_result(saw);
+            tracker
+        };
+        assert_eq!(reported(&then(ActionResult::Fenced(true))), "failed");
+        assert_eq!(reported(&then(ActionResult::Failed("no room".to_owned()))), "indeterminate");
+        assert_eq!(
+            then(ActionResult::Fenced(false)).next_action(&State::default()),
+            AgentAction::Wait,
+            "it runs"
+        );
+        let sealed =
+            tracker_after(&[ActionResult::State(CommandState::NotStarted), ActionResult::Sealed]);
+        assert!(matches!(sealed.next_action(&State::default()), AgentAction::Fence(_)));
+    }
+
+    #[test]
+    fn a_report_is_made_until_the_log_has_it() {
+        let state = State::default();
+        let mut tracker = tracker_after(&[ActionResult::State(CommandState::Running)]);
+        tracker.on_result(ActionResult::Ended(end(CommandResult::Ok)));
+        for _ in 0..3 {
+            assert_eq!(reported(&tracker), "ok");
+            tracker.on_result(ActionResult::Reported(false));
+            assert_eq!(tracker.next_action(&state), AgentAction::Sleep(REPORT_RETRY_US));
+            tracker.on_result(ActionResult::Done);
+        }
+        tracker.on_result(ActionResult::Reported(true));
+        assert_eq!(tracker.next_action(&state), AgentAction::Leave);
+    }
+
+    #[test]
+    fn failed_fence_of_in_doubt_command_is_retried() {
+        let mut state = State::default();
+        let doubt = tiebeam_core::replicated_state::InDoubtLocks {
+            job: "11.7".to_owned(),
+            locks: Vec::new(),
+            commands: vec![("run-n11".to_owned(), 11)],
+            since: tiebeam_proto::time::Time(0),
+            gone: Vec::new(),
+            record_from: 1,
+        };
+        state.doubts.insert(7, doubt);
+        let mut agent = CommandAgent::new(11, NoFaults);
+        let mut found = agent.track_new_commands(&state, true, 3);
+        let mut tracker = found.pop().expect("it is in doubt");
+        let no_room = || ActionResult::Failed("no room for the line".to_owned());
+        for _ in 0..3 {
+            assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
+            tracker.on_result(no_room());
+            assert_eq!(tracker.next_action(&state), AgentAction::Stop);
+            tracker.on_result(ActionResult::Done);
+            assert_eq!(tracker.next_action(&state), AgentAction::Wait);
+            tracker.on_result(ActionResult::Failed("it was not started on this node".to_owned()));
+            assert_eq!(tracker.next_action(&state), AgentAction::Sleep(DOUBT_RETRY_US));
+            assert!(tracker.can_resume_later(), "a node that stops does not wait for it");
+            assert_eq!(
+                tracker.next_action(&State::default()),
+                AgentAction::Leave,
+                "nobody asks any more"
+            );
+            tracker.on_result(ActionResult::Done);
+        }
+        tracker.on_result(ActionResult::Fenced(true));
+        tracker.on_result(ActionResult::Done);
+        tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
+        assert_eq!(reported(&tracker), "refused");
+        let mut lost = tracker.clone();
+        lost.stage = TrackerStage::Report(end(CommandResult::Indeterminate));
+        assert_eq!(
+            lost.next_action(&state),
+            AgentAction::Leave,
+            "what the journal does not know stays so"
+        );
+    }
+
+    #[test]
+    fn stop_fences_first_and_then_awaits_the_result() {
+        let state = State::default();
+        let mut tracker = tracker_after(&[ActionResult::State(CommandState::NotStarted)]);
+        assert!(tracker.should_stop(&state, 0), "its job is gone");
+        tracker.begin_stopping();
+        assert!(!tracker.should_stop(&state, 0), "it is being stopped");
+        assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
+        tracker.on_result(ActionResult::Failed("no room for the line".to_owned()));
+        assert_eq!(tracker.next_action(&state), AgentAction::Stop);
+        tracker.on_result(ActionResult::Done);
+        assert_eq!(tracker.next_action(&state), AgentAction::Wait);
+        tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
+        assert_eq!(reported(&tracker), "refused");
+    }
+}

@@ -1,0 +1,351 @@
+//! The lines of a command's journal, their summary, and the decisions that follow from it.
+//!
+//! The daemon and the shim are the only writers, and each decision locks, reads and then appends.
+//! So if a starting shim races with a fencing daemon, the second one sees the line of the first.
+//! `P` is the driver's type for identifying a process.
+//!
+//! The usual order of lines is `intent` (daemon, before the spawn) → `running` (shim, before it
+//! starts the program) → `spawned` → `ended` (shim). An `intent` without `running` means that the
+//! program did not run. `void` withdraws that intent, and `refused` forbids all later ones. The
+//! daemon writes `lost` if a shim exited without writing `ended`.
+
+use crate::command_result::JournalEndLine;
+use crate::fault_injection::{FaultInjector, SkippableStep};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// One line of a command's journal.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "line", rename_all = "lowercase")]
+pub enum JournalLine<P> {
+    /// The daemon is about to start a shim.
+    Intent {
+        /// Identifies this attempt. Only the shim that received this nonce may start the program.
+        nonce: String,
+        /// The epoch of the master that requested the command.
+        epoch: u64,
+        /// The digest of the arguments, as in the intent entry of the log.
+        digest: String,
+        /// Wall clock, microseconds.
+        at_us: i64,
+    },
+    /// The shim is running and is about to start the program.
+    Running {
+        /// The nonce of the attempt.
+        nonce: String,
+        /// The shim's process.
+        shim: P,
+        /// The cgroup of the program's tree, if one could be made.
+        cgroup: Option<PathBuf>,
+        /// Wall clock, microseconds.
+        at_us: i64,
+    },
+    /// The program's process exists.
+    Spawned {
+        /// Its process id.
+        pid: i32,
+    },
+    /// The program and its process tree have ended.
+    Ended(Box<JournalEndLine>),
+    /// The attempt was withdrawn before the program ran.
+    Void {
+        /// The nonce of the attempt.
+        nonce: String,
+        why: String,
+    },
+    /// The command was fenced before it ran, and never will run.
+    Refused {
+        /// The epoch of the master that requested the fence.
+        epoch: u64,
+        why: String,
+        /// Wall clock, microseconds.
+        at_us: i64,
+    },
+    /// The shim exited without writing `ended`.
+    Lost {
+        evidence: String,
+        /// Wall clock, microseconds.
+        at_us: i64,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub struct JournalSummary<P> {
+    /// The nonce, epoch and digest of the current attempt.
+    pub intent: Option<(String, u64, String)>,
+    /// The shim, its cgroup and its start time.
+    pub running: Option<(P, Option<PathBuf>, i64)>,
+    /// The program's process.
+    pub program: Option<i32>,
+    pub ended: Option<Box<JournalEndLine>>,
+    pub refused: Option<String>,
+    /// The evidence about a shim that vanished.
+    pub lost: Option<String>,
+    /// The number of complete lines that fail their checksum, because of an external edit or disk
+    /// corruption.
+    pub damaged: usize,
+}
+
+impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
+    /// Parses a journal, and returns its summary and the length of its complete lines. A last line
+    /// without a line feed was torn by a crash and is ignored.
+    pub fn parse(bytes: &[u8]) -> (JournalSummary<P>, u64) {
+        let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let mut summary = JournalSummary::default();
+        for line in bytes.get(..complete).unwrap_or_default().split(|byte| *byte == b'\n') {
+            match decode_journal_line(line) {
+                _ if line.is_empty() => {}
+                Some(line) => summary.add_line(line),
+                None => summary.damaged += 1,
+            }
+        }
+        (summary, complete as u64)
+    }
+
+    /// Adds a line.
+    pub fn add_line(&mut self, line: JournalLine<P>) {
+        match line {
+            JournalLine::Intent { nonce, epoch, digest, .. } => {
+                self.intent = Some((nonce, epoch, digest));
+            }
+            JournalLine::Running { shim, cgroup, at_us, .. } => {
+                self.running = Some((shim, cgroup, at_us));
+            }
+            JournalLine::Spawned { pid } => self.program = Some(pid),
+            JournalLine::Ended(end) => self.ended = Some(end),
+            JournalLine::Void { nonce, .. } => {
+                if self.running.is_none() && self.intent.as_ref().is_some_and(|i| i.0 == nonce) {
+                    self.intent = None;
+                }
+            }
+            JournalLine::Refused { why, .. } => self.refused = Some(why),
+            JournalLine::Lost { evidence, .. } => self.lost = Some(evidence),
+        }
+    }
+
+    /// Whether the shim of the attempt `nonce` may start the program.
+    pub fn can_start_program(&self, nonce: &str, faults: &impl FaultInjector) -> bool {
+        self.is_attempt_pending(nonce) || faults.should_skip_step(SkippableStep::ReadJournal)
+    }
+
+    /// Whether `nonce` is the current attempt and has not started. Only such an attempt may be
+    /// withdrawn.
+    pub fn is_attempt_pending(&self, nonce: &str) -> bool {
+        self.intent.as_ref().is_some_and(|intent| intent.0 == nonce)
+            && self.running.is_none()
+            && self.refused.is_none()
+            && self.damaged == 0
+    }
+
+    /// Decides whether the command with this digest may start.
+    pub fn decide_start(&self, digest: &str, faults: &impl FaultInjector) -> StartDecision {
+        if faults.should_skip_step(SkippableStep::ReadJournal) {
+            return StartDecision::Begin;
+        }
+        if self.intent.as_ref().is_some_and(|(_, _, known)| known != digest) {
+            return StartDecision::OtherArguments;
+        }
+        match self.intent.is_none() && self.refused.is_none() && self.damaged == 0 {
+            true => StartDecision::Begin,
+            false => StartDecision::Known,
+        }
+    }
+
+    /// Whether an abandoned command can be fenced with a `refused` line. It cannot if it may have
+    /// run or is already fenced.
+    pub fn can_fence_command(&self) -> bool {
+        let may_have_run = self.running.is_some() || self.ended.is_some() || self.damaged > 0;
+        !may_have_run && self.refused.is_none()
+    }
+
+    /// Whether the command has an attempt that has neither ended nor been fenced.
+    pub fn has_active_attempt(&self) -> bool {
+        self.intent.is_some() && self.ended.is_none() && self.refused.is_none()
+    }
+
+    /// The nonce of an attempt that no shim has picked up. A restarted daemon voids it, because its
+    /// shim belonged to the previous daemon. If that shim still starts, it finds the `void` line.
+    pub fn orphaned_attempt_nonce(&self) -> Option<&str> {
+        let nonce = self.intent.as_ref().map(|intent| intent.0.as_str());
+        nonce.filter(|nonce| self.is_attempt_pending(nonce))
+    }
+
+    /// The command's status. `is_alive` checks whether a shim is still running.
+    pub fn status(&self, is_alive: impl FnOnce(&P) -> bool) -> JournalStatus<'_> {
+        if let Some(end) = &self.ended {
+            return JournalStatus::Ended(end);
+        }
+        if let Some(evidence) = &self.lost {
+            return JournalStatus::Unknown(evidence.clone());
+        }
+        if self.damaged > 0 {
+            let evidence = format!("{} lines of its journal are damaged", self.damaged);
+            return JournalStatus::Unknown(evidence);
+        }
+        if let Some(why) = &self.refused {
+            return JournalStatus::Refused(why);
+        }
+        match (&self.running, &self.intent) {
+            (Some((shim, ..)), _) if is_alive(shim) => JournalStatus::Running,
+            (Some(_), _) => JournalStatus::Vanished,
+            (None, Some(_)) => JournalStatus::Starting,
+            (None, None) => JournalStatus::NotStarted,
+        }
+    }
+
+    /// Decides how to handle the failed start attempt `nonce`.
+    pub fn classify_failed_start(&self, nonce: &str) -> FailedStart<'_> {
+        match (&self.running, &self.refused) {
+            _ if self.is_attempt_pending(nonce) => FailedStart::Void,
+            (Some(_), _) => FailedStart::Begun,
+            (None, Some(why)) => FailedStart::Refused(why),
+            (None, None) => FailedStart::AlreadyVoid,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartDecision {
+    /// `intent` is written, then a shim is started.
+    Begin,
+    /// The key was used for a command with other arguments.
+    OtherArguments,
+    /// The journal knows the command already. [`JournalSummary::status`] has its state.
+    Known,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum JournalStatus<'a> {
+    /// The command has not run and may be started.
+    NotStarted,
+    /// The intent is in the journal, but the shim has not started the program yet.
+    Starting,
+    /// The command's shim is running.
+    Running,
+    /// The shim exited without writing `ended`. The caller checks again under the lock, and then
+    /// writes `lost`.
+    Vanished,
+    Ended(&'a JournalEndLine),
+    /// The command may have run. Only inspecting its effects can tell.
+    Unknown(String),
+    /// The command did not run and never will.
+    Refused(&'a str),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailedStart<'a> {
+    /// The start failed, and the caller writes `void`.
+    Void,
+    /// The shim did start the program.
+    Begun,
+    /// The command was refused meanwhile.
+    Refused(&'a str),
+    /// The start failed, and the shim has already voided the attempt.
+    AlreadyVoid,
+}
+
+/// A line as bytes: CRC-32C in hex, a space, JSON, a line feed.
+///
+/// # Errors
+/// The line cannot be written as JSON.
+pub fn encode_journal_line<P: Serialize>(
+    line: &JournalLine<P>,
+) -> Result<Vec<u8>, serde_json::Error> {
+    let json = serde_json::to_string(line)?;
+    Ok(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())).into_bytes())
+}
+
+fn decode_journal_line<P: DeserializeOwned>(line: &[u8]) -> Option<JournalLine<P>> {
+    let (sum, json) = std::str::from_utf8(line).ok()?.split_once(' ')?;
+    let sum = u32::from_str_radix(sum, 16).ok()?;
+    (sum == crc32c::crc32c(json.as_bytes())).then(|| serde_json::from_str(json).ok())?
+}
+
+impl<P> Default for JournalSummary<P> {
+    fn default() -> JournalSummary<P> {
+        let (intent, running, program, ended) = (None, None, None, None);
+        JournalSummary { intent, running, program, ended, refused: None, lost: None, damaged: 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault_injection::NoFaults;
+
+    fn intent(nonce: &str) -> JournalLine<u8> {
+        JournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: "d".into(), at_us: 1 }
+    }
+
+    fn summary(lines: impl IntoIterator<Item = JournalLine<u8>>) -> JournalSummary<u8> {
+        let mut summary = JournalSummary::default();
+        lines.into_iter().for_each(|line| summary.add_line(line));
+        summary
+    }
+
+    fn running(nonce: &str) -> JournalLine<u8> {
+        JournalLine::Running { nonce: nonce.into(), shim: 7, cgroup: None, at_us: 2 }
+    }
+
+    #[test]
+    fn torn_line_is_ignored_and_changed_line_is_damage() {
+        let mut bytes = encode_journal_line(&intent("a")).unwrap();
+        let complete = bytes.len();
+        for cut in 0..complete {
+            let (summary, length) = JournalSummary::<u8>::parse(&bytes[..cut]);
+            assert_eq!((summary.intent, summary.damaged, length), (None, 0, 0), "{cut}");
+        }
+        assert!(JournalSummary::<u8>::parse(&bytes).0.is_attempt_pending("a"));
+        bytes[complete - 4] ^= 1;
+        let (summary, _) = JournalSummary::<u8>::parse(&bytes);
+        assert_eq!(summary.damaged, 1);
+        assert!(!summary.is_attempt_pending("a"));
+        // The damaged line's content is unknown, so the command is neither started nor fenced.
+        assert_eq!(summary.decide_start("d", &NoFaults), StartDecision::Known);
+        assert!(!summary.can_fence_command());
+    }
+
+    #[test]
+    fn only_the_current_attempt_may_begin() {
+        let mut summary = summary([intent("a")]);
+        summary.add_line(JournalLine::Void { nonce: "other".into(), why: String::new() });
+        assert!(summary.is_attempt_pending("a"));
+        summary.add_line(JournalLine::Void { nonce: "a".into(), why: String::new() });
+        assert!(!summary.is_attempt_pending("a"));
+        summary.add_line(intent("b"));
+        assert!(summary.is_attempt_pending("b") && !summary.is_attempt_pending("a"));
+        summary.add_line(JournalLine::Refused { epoch: 4, why: "cancelled".into(), at_us: 2 });
+        assert!(!summary.is_attempt_pending("b"));
+    }
+
+    #[test]
+    fn started_command_is_not_started_again() {
+        let begin =
+            |lines: &[JournalLine<u8>]| summary(lines.to_vec()).decide_start("d", &NoFaults);
+        let void = JournalLine::Void { nonce: "a".into(), why: String::new() };
+        let refused = JournalLine::Refused { epoch: 4, why: String::new(), at_us: 2 };
+        assert_eq!(begin(&[]), StartDecision::Begin);
+        assert_eq!(begin(&[intent("a")]), StartDecision::Known);
+        assert_eq!(begin(&[intent("a"), void.clone()]), StartDecision::Begin);
+        assert_eq!(begin(&[intent("a"), running("a"), void]), StartDecision::Known);
+        assert_eq!(begin(&[refused]), StartDecision::Known);
+        let other = summary([intent("a")]).decide_start("another", &NoFaults);
+        assert_eq!(other, StartDecision::OtherArguments);
+    }
+
+    #[test]
+    fn status_follows_from_journal_and_shim() {
+        let asked = summary([intent("a")]);
+        assert_eq!(asked.status(|_| panic!("there is no shim")), JournalStatus::Starting);
+        assert_eq!(asked.orphaned_attempt_nonce(), Some("a"));
+        assert!(asked.can_fence_command());
+        let begun = summary([intent("a"), running("a")]);
+        assert_eq!(begun.status(|shim| *shim == 7), JournalStatus::Running);
+        assert_eq!(begun.status(|_| false), JournalStatus::Vanished);
+        assert_eq!(begun.orphaned_attempt_nonce(), None);
+        assert!(!begun.can_fence_command() && begun.has_active_attempt());
+        assert_eq!(begun.classify_failed_start("a"), FailedStart::Begun);
+        assert_eq!(asked.classify_failed_start("a"), FailedStart::Void);
+    }
+}

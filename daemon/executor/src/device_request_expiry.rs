@@ -1,0 +1,41 @@
+//! Deadlines of requests to devices. An expired request sends nothing, so a lost result becomes
+//! definite and no lock stays in doubt.
+
+use crate::job_function_driver::should_stop_commands;
+use tiebeam_core::State;
+
+/// The maximum number of concurrent device requests per node, which is half of its limit on
+/// commands.
+const REQUESTS_MAX: usize = 128;
+
+/// The microseconds left in which a node may send a request. This uses the master's State and
+/// clock, because a node that was partitioned applies an old intent as if it were new.
+pub fn remaining_send_time_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
+    let open = state.jobs.get(&job).and_then(|job| job.open_commands().find(|one| one.key == key));
+    let wanted =
+        open.filter(|one| one.terms.restores || !should_stop_commands(state, job, clock_us));
+    wanted.map_or(0, |command| command.deadline_us.saturating_sub(clock_us))
+}
+
+/// The cluster time at which a request expires; `None` if its result is known or it does not exist.
+pub fn request_expiry_us(state: &State, (job, key): (u64, &str)) -> Option<u64> {
+    let job = state.jobs.get(&job).filter(|job| !job.has_ended())?;
+    let (_, request) = job.unresolved_device_requests().find(|(_, one)| one.key == key)?;
+    Some(request.expiry_us())
+}
+
+/// Whether a member can take one more request.
+pub fn can_take_device_request(state: &State, node: u32) -> bool {
+    let open = state.running.iter().flat_map(|job| state.jobs[job].open_commands());
+    open.filter(|one| one.node == node && (one.terms.expires || one.terms.counts)).count()
+        < REQUESTS_MAX
+}
+
+/// Whether a job that is being stopped still waits for a device request, or for a child job that
+/// acts on a device.
+pub fn has_pending_device_requests(state: &State, job: u64) -> bool {
+    let Some(job) = state.jobs.get(&job) else { return false };
+    let mut running = state.running.iter().map(|part| &state.jobs[part]);
+    job.unresolved_device_requests().next().is_some()
+        || running.any(|part| part.own_device_action().is_some() && part.child_key(job).is_some())
+}

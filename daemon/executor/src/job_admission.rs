@@ -1,0 +1,381 @@
+//! Admission of a call: validation, idempotency, and the choice between running in one entry and
+//! queueing for locks.
+//!
+//! The checks run in this order: validation of kwargs and parameters, authorization, and
+//! idempotency. The driver supplies everything that is secret or random: the nonce, the commitments
+//! and the sealed parameters.
+
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::deferred_jobs::{self, StartCondition};
+use tiebeam_core::idempotency_keys::RequestIdLookup;
+use tiebeam_core::job_call_validation::{self, Kwargs};
+use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Params, Secrecy};
+use tiebeam_core::path_lock::{Lock, LockSet};
+use tiebeam_core::raft_proposal::{Plan, RequestKey, RequiredRights, RunOnce, Submission};
+use tiebeam_core::{State, general_settings};
+use tiebeam_proto::limits::REPLANS_MAX;
+use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
+use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum AdmissionError {
+    /// The call's kwargs or parameters are invalid.
+    Malformed(RpcError),
+    /// The caller is not authorized, for this reason.
+    Denied(String),
+}
+
+/// A call that passed its checks.
+#[derive(Clone)]
+pub struct AdmittedCall<F = NoFaults> {
+    /// The job's declaration.
+    pub declaration: &'static Declaration,
+    /// The validated parameters.
+    pub params: Params,
+    pub kwargs: Kwargs,
+    pub user: String,
+    pub request: Arc<RequestFacts>,
+    /// The seed of the commitments' salts.
+    pub nonce: String,
+    /// The time of admission.
+    pub submitted: Time,
+    pub needs: Arc<RequiredRights>,
+    pub locks: Arc<[Lock]>,
+    /// The digest of the call, to detect a reused request id.
+    call_digest: String,
+    faults: F,
+}
+
+/// The caller, and the random values that the driver drew for the call.
+#[derive(Clone, Debug)]
+pub struct CallContext {
+    pub user: String,
+    pub request: Arc<RequestFacts>,
+    /// A nonce that no other call has.
+    pub nonce: String,
+    /// The wall clock.
+    pub submitted: Time,
+}
+
+/// A job's parameters as its record shows them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RedactedParams {
+    /// By name.
+    pub parameters: Map<String, Value>,
+    /// Whether any parameter is a commitment, in which case the record must store the nonce.
+    pub has_commitment: bool,
+}
+
+/// Validates and authorizes a call. `needs` returns the rights that the job requires with these
+/// parameters. `digest` hashes the call, and must not reveal any password in it.
+///
+/// # Errors
+/// [`AdmissionError`].
+pub fn admit_job_call<F: FaultInjector>(
+    state: &State,
+    declaration: &'static Declaration,
+    caller: CallContext,
+    kwargs: Kwargs,
+    (needs, digest, faults): (
+        impl FnOnce(&Declaration, &Params) -> RequiredRights,
+        impl FnOnce(&Value) -> String,
+        F,
+    ),
+) -> Result<AdmittedCall<F>, AdmissionError> {
+    job_call_validation::check_kwargs(declaration, &kwargs).map_err(AdmissionError::Malformed)?;
+    if kwargs.not_before.is_some() && state.feature_level < tiebeam_core::feature_level::FIRMWARE {
+        return Err(AdmissionError::Malformed(RpcError::not_in_this_version("not_before")));
+    }
+    let params = job_call_validation::check_params(declaration, &kwargs.params)
+        .map_err(AdmissionError::Malformed)?;
+    let needs = needs(declaration, &params);
+    let CallContext { user, request, nonce, submitted } = caller;
+    state.authorize(&user, &needs).map_err(|denied| AdmissionError::Denied(denied.to_string()))?;
+    let request = match &kwargs.request_id {
+        None => request,
+        id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
+    };
+    let is_read_only = kwargs.dry_run && declaration.supports_dry_run;
+    let locks = if is_read_only { Vec::new() } else { (declaration.locks)(state, &params) };
+    let (needs, locks) = (Arc::new(needs), locks.into());
+    let call_digest = match kwargs.request_id {
+        None => String::new(),
+        Some(_) if faults.should_skip_step(SkippableStep::DigestCall) => String::new(),
+        Some(_) => {
+            let call = [json!(declaration.name), json!(params), json!(kwargs.dry_run)];
+            digest(&call.into_iter().chain(kwargs.not_before.map(|time| json!(time))).collect())
+        }
+    };
+    Ok(AdmittedCall {
+        declaration,
+        params,
+        kwargs,
+        user,
+        request,
+        nonce,
+        submitted,
+        needs,
+        locks,
+        call_digest,
+        faults,
+    })
+}
+
+impl<F: FaultInjector> AdmittedCall<F> {
+    /// The idempotency key, with the digest of the job's name and parameters.
+    pub fn idempotency_key(&self) -> Option<RequestKey> {
+        let key = self.kwargs.request_id.clone()?;
+        if self.faults.should_skip_step(SkippableStep::SendRequestId) {
+            return None;
+        }
+        Some(RequestKey { key, digest: self.call_digest.clone() })
+    }
+
+    /// The id of the job that an earlier identical call started.
+    pub fn existing_job_id(&self, state: &State) -> Option<String> {
+        match state.requests.look_up(&self.user, &self.idempotency_key()?) {
+            RequestIdLookup::Same(id) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// The parameters as the record shows them; `commit` makes the commitment to the value of a
+    /// parameter.
+    ///
+    /// # Errors
+    /// Returns the error of `commit`.
+    pub fn redacted_params<E>(
+        &self,
+        state: &State,
+        commit: impl Fn(&str, &[u8]) -> Result<String, E>,
+    ) -> Result<RedactedParams, E> {
+        let concealed = (self.declaration.extra_secrets)(state, &self.params);
+        let mut redacted = RedactedParams::default();
+        for (name, value) in &self.params {
+            let param = self.declaration.find_param(name);
+            let value = match param.map_or(Secrecy::Open, |param| param.secrecy) {
+                Secrecy::Open if !concealed.contains(&name.as_str()) => value.clone(),
+                Secrecy::Password => json!({"secret": "withheld"}),
+                Secrecy::Open | Secrecy::Secret => {
+                    redacted.has_commitment = true;
+                    json!({"secret": commit(name, &canonical::to_vec(value))?})
+                }
+            };
+            redacted.parameters.insert(name.clone(), value);
+        }
+        Ok(redacted)
+    }
+
+    /// Builds the submission for this master and term. `inputs` are the encrypted parameters of a
+    /// queued job.
+    pub fn build_submission(
+        &self,
+        state: &State,
+        (master, term): (u32, u64),
+        redacted: RedactedParams,
+        inputs: Option<String>,
+    ) -> Submission {
+        let declaration = self.declaration;
+        let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
+        let deadline_s =
+            self.kwargs.deadline_s.or(declaration.deadline_s).unwrap_or_else(default_s);
+        // Without the nonce, a short pruned record could be recovered from its hash by brute force.
+        let stores_nonce =
+            redacted.has_commitment || state.feature_level >= tiebeam_core::feature_level::RECORDED;
+        Submission {
+            name: Arc::from(declaration.name),
+            kind: declaration.kind,
+            user: Arc::from(self.user.as_str()),
+            credential_revision: state.credential_revision(&self.user).unwrap_or(0),
+            reason: self.kwargs.reason.clone(),
+            mode: if self.kwargs.dry_run { Mode::DryRun } else { Mode::Immediate },
+            parameters: Arc::new(redacted.parameters),
+            nonce: stores_nonce.then(|| self.nonce.clone()),
+            inputs,
+            request: self.request.clone(),
+            request_key: self.idempotency_key(),
+            needs: self.needs.clone(),
+            locks: self.locks.clone(),
+            master,
+            term,
+            deadline_us: deadline_s.saturating_mul(1_000_000),
+            submitted: self.submitted,
+            start: self.start_condition(state, deadline_s),
+        }
+    }
+
+    fn start_condition(&self, state: &State, deadline_s: u64) -> Option<StartCondition> {
+        let (not_before, is_patient) = (self.kwargs.not_before, self.declaration.is_patient);
+        let within_s = self.kwargs.start_within_s.unwrap_or(deferred_jobs::START_WINDOW_S);
+        let within_us =
+            not_before.map_or(deferred_jobs::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
+        let lasts_us = deadline_s.saturating_mul(1_000_000);
+        (not_before.is_some() || is_patient).then_some(StartCondition {
+            not_before,
+            within_us,
+            lasts_us,
+            is_patient,
+            credential_revision: not_before.and(state.credential_revision(&self.user)),
+        })
+    }
+
+    /// Builds the single log entry of a job that was planned between these two wall times.
+    pub fn build_single_entry_job(
+        &self,
+        submission: Submission,
+        mut plan: Plan,
+        (scheduled, finished): (Time, Time),
+    ) -> RunOnce {
+        if self.faults.should_skip_step(SkippableStep::SendReads) {
+            plan.reads.clear();
+        }
+        let times = Stages {
+            submitted: Some(self.submitted),
+            scheduled: Some(scheduled),
+            executed: Some(scheduled),
+            finished: Some(finished),
+            committed: None,
+        };
+        RunOnce { submission, plan, times }
+    }
+
+    /// Whether the job can run in a single entry. Its declaration must allow that, and its locks
+    /// must not conflict with held, awaited or in-flight ones. On success, the locks stay reserved
+    /// until they are released.
+    pub fn try_reserve_single_entry(
+        &self,
+        state: &State,
+        inflight_locks: &mut InflightLocks,
+    ) -> bool {
+        self.declaration.execution == ExecutionMode::Once
+            && self.kwargs.not_before.is_none()
+            && inflight_locks.reserve(state, &self.locks)
+    }
+}
+
+/// The locks of plans that are proposed but not yet applied. They complement the locks of running
+/// and waiting jobs in State.
+#[derive(Clone, Debug, Default)]
+pub struct InflightLocks {
+    locks: LockSet,
+}
+
+impl InflightLocks {
+    /// Reserves `locks`, unless they conflict with a held, awaited or in-flight lock.
+    pub fn reserve(&mut self, state: &State, locks: &[Lock]) -> bool {
+        if state.has_lock_conflict(locks) || self.locks.conflicts_with_any(locks) {
+            return false;
+        }
+        self.locks.acquire(locks);
+        true
+    }
+
+    /// Releases reserved locks.
+    pub fn release(&mut self, locks: &[Lock]) {
+        self.locks.release(locks);
+    }
+}
+
+/// A job that was accepted and assigned an id.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StartedJob {
+    pub id: String,
+    /// The job's record, if the job has already ended.
+    pub record: Option<Arc<JobRecord>>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum SubmitOutcome {
+    /// The job was accepted and has an id.
+    Started(StartedJob),
+    /// A path that the plan read has changed since.
+    Stale,
+    /// The call was refused, and no job was created.
+    Refused(RpcError),
+}
+
+/// Translates apply's result for the caller.
+pub fn to_submit_outcome(answer: ApplyResult) -> SubmitOutcome {
+    match answer {
+        ApplyResult::Job { id, record } => SubmitOutcome::Started(StartedJob { id, record }),
+        ApplyResult::Existing { id } => SubmitOutcome::Started(StartedJob { id, record: None }),
+        ApplyResult::Stale => SubmitOutcome::Stale,
+        ApplyResult::Refused(error) => SubmitOutcome::Refused(error),
+        ApplyResult::Done | ApplyResult::Cancel(_) => {
+            let text = "the log gave an answer that does not fit";
+            SubmitOutcome::Refused(RpcError::new(ErrorCode::Internal, text))
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetryDecision {
+    /// Plan again, against the newest State.
+    Replan,
+    /// The call drops its plan and queues for its locks. Either another job took them first, or
+    /// every plan was stale.
+    Queue,
+}
+
+/// Counts how often a job that needs one log entry was planned.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PlanAttempts(u32);
+
+impl PlanAttempts {
+    /// The conflict plan of a job that has used up its replans; `None` if its function may run.
+    pub fn replans_exhausted_result(&self, revision: u64) -> Option<Plan> {
+        (self.0 >= REPLANS_MAX).then(|| {
+            let why =
+                format!("what the job looked at changed {REPLANS_MAX} times while it was planned");
+            Plan::unsuccessful(revision, Outcome::Conflict, why)
+        })
+    }
+
+    /// Decides how to retry after a stale plan. `newest` is the current State.
+    pub fn decide_retry_after_conflict(&mut self, newest: &State, locks: &[Lock]) -> RetryDecision {
+        if self.0 >= REPLANS_MAX || newest.has_lock_conflict(locks) {
+            return RetryDecision::Queue;
+        }
+        self.0 += 1;
+        RetryDecision::Replan
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inflight_locks_conflict_until_released() {
+        let (state, mut inflight_locks) = (State::default(), InflightLocks::default());
+        let (one, other) = ([Lock::write("a")], [Lock::read("a"), Lock::write("b")]);
+        assert!(inflight_locks.reserve(&state, &one));
+        assert!(!inflight_locks.reserve(&state, &other));
+        inflight_locks.release(&one);
+        assert!(inflight_locks.reserve(&state, &other));
+    }
+
+    #[test]
+    fn repeatedly_stale_job_ends_as_a_conflict() {
+        let (state, mut attempts) = (State::default(), PlanAttempts::default());
+        for _ in 0..REPLANS_MAX {
+            assert!(attempts.replans_exhausted_result(1).is_none());
+            assert_eq!(attempts.decide_retry_after_conflict(&state, &[]), RetryDecision::Replan);
+        }
+        let plan = attempts.replans_exhausted_result(1).unwrap();
+        assert_eq!(plan.outcome, Outcome::Conflict);
+        assert_eq!(attempts.decide_retry_after_conflict(&state, &[]), RetryDecision::Queue);
+    }
+
+    #[test]
+    fn unexpected_apply_result_is_an_error() {
+        let existing = ApplyResult::Existing { id: "11.4".to_owned() };
+        let started = StartedJob { id: "11.4".to_owned(), record: None };
+        assert_eq!(to_submit_outcome(existing), SubmitOutcome::Started(started));
+        assert_eq!(to_submit_outcome(ApplyResult::Stale), SubmitOutcome::Stale);
+        assert!(matches!(to_submit_outcome(ApplyResult::Done), SubmitOutcome::Refused(_)));
+    }
+}

@@ -1,0 +1,508 @@
+//! The state machine that drives one job function on the master, from its start through
+//! cancellation to its result in the log.
+//!
+//! The caller runs the job function, and [`JobDriver`] makes all decisions about it. A failure
+//! caused by a failover is not the job's outcome, because the next master runs the function again.
+
+use crate::Leadership;
+use crate::command_agent::REPORT_RETRY_US;
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use std::sync::Arc;
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::raft_proposal::{Finish, Plan};
+use tiebeam_core::{Job, State};
+use tiebeam_proto::limits::REPLANS_MAX;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::{Kind, Outcome, time::Time};
+
+/// The grace period in microseconds for a job's commands to stop. A node kills a command 10 s after
+/// asking it to terminate, and the job must end within another 2 s.
+pub const STOP_GRACE_US: u64 = 11_500_000;
+/// The minimum time in microseconds that a job function gets. A master that takes over after the
+/// grace period still needs time to collect recorded results and repeated reports.
+const RUN_MIN_US: u64 = 2 * REPORT_RETRY_US;
+/// The delay in microseconds before a job's finish is proposed again after a failed proposal.
+const FINISH_RETRY_US: u64 = 50_000;
+/// The maximum number of commands that a job's error message lists. The record has all of them.
+const LISTED_COMMANDS_MAX: usize = 5;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StopReason {
+    /// The job's outcome if it stops.
+    pub outcome: Outcome,
+    /// The error message.
+    pub text: String,
+}
+
+impl StopReason {
+    fn cancelled(by: &str) -> StopReason {
+        StopReason { outcome: Outcome::Cancelled, text: format!("cancelled by {by}") }
+    }
+
+    fn deadline_passed() -> StopReason {
+        StopReason { outcome: Outcome::Timeout, text: "the job's deadline passed".to_owned() }
+    }
+}
+
+/// Whether a job's commands must be stopped, because the job is gone, cancelled or past its
+/// deadline.
+pub fn should_stop_commands(state: &State, job: u64, clock_us: u64) -> bool {
+    let job = state.jobs.get(&job);
+    job.is_none_or(|job| job.cancel.is_some() || clock_us >= job.deadline_us)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum ProposalOutcome<'a> {
+    /// The proposal was applied with this result.
+    Applied(&'a ApplyResult),
+    /// The proposal was rejected because the log is full.
+    TooBusy,
+    /// This node is not the master. The proposal was either rejected or is known to be lost.
+    NotMaster,
+    /// It is unknown whether the proposal takes effect.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunAction {
+    /// Run the job function again, against the newest State.
+    Replan,
+    /// Propose the job's finish again after this many microseconds. The function need not run
+    /// again.
+    ProposeIn(u64),
+    /// Stop, because the job has ended or another master has taken it over.
+    Done,
+}
+
+/// A simultaneous reading of two clocks, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct ClockReading {
+    /// The node's monotonic clock.
+    pub now_us: u64,
+    /// Cluster time.
+    pub clock_us: u64,
+}
+
+/// The state machine that drives one job function on this master.
+#[derive(Clone, Debug)]
+pub struct JobDriver<F = NoFaults> {
+    faults: F,
+    job: Arc<Job>,
+    term: u64,
+    executed: Time,
+    deadline_us: u64,
+    grace_us: u64,
+    /// The time after which the function is abandoned, the same on every master.
+    abandon_at_us: u64,
+    view: Arc<State>,
+    attempts: u32,
+    /// The reason for stopping the job, and its time.
+    stop: Option<(StopReason, u64)>,
+    /// Whether a device request may have used up the previous grace period.
+    had_requests: bool,
+}
+
+impl<F: FaultInjector> JobDriver<F> {
+    /// Begins to run a job's function on this master. `grace_us` is the time that its commands get
+    /// to stop.
+    pub fn begin(
+        state: &Arc<State>,
+        job: &Arc<Job>,
+        (leadership, moment): (Leadership, ClockReading),
+        executed: Time,
+        (grace_us, faults): (u64, F),
+    ) -> JobDriver<F> {
+        // The deadline may have passed before this node became master, or even before the daemon
+        // started.
+        let at = |clock_us| moment.now_us.saturating_add(clock_us).saturating_sub(moment.clock_us);
+        let last_us = at(job.deadline_us.saturating_add(grace_us));
+        JobDriver {
+            faults,
+            job: job.clone(),
+            term: leadership.term,
+            executed,
+            deadline_us: at(job.deadline_us),
+            grace_us,
+            abandon_at_us: last_us.max(moment.now_us.saturating_add(RUN_MIN_US)),
+            view: state_visible_to_job(state, job),
+            attempts: 0,
+            stop: None,
+            had_requests: job.needs.scope.is_some() || job.excludes_queue_from_deadline(),
+        }
+    }
+
+    /// The job as it was when this driver started.
+    pub fn job(&self) -> &Arc<Job> {
+        &self.job
+    }
+
+    /// The State that the function sees.
+    pub fn visible_state(&self) -> &Arc<State> {
+        &self.view
+    }
+
+    /// The conflict plan of a job that has used up its replans; `None` if its function may run.
+    pub fn replans_exhausted_result(&self) -> Option<Plan> {
+        (self.attempts >= REPLANS_MAX).then(|| {
+            let why = format!("what the job looked at changed {REPLANS_MAX} times under it");
+            Plan::unsuccessful(self.view.revision, Outcome::Conflict, why)
+        })
+    }
+
+    /// Returns true once the job was cancelled or its deadline has passed. The nodes' agents then
+    /// stop the commands, and the function returns when those have ended.
+    pub fn check_stop_requested(&mut self, state: &State, now_us: u64) -> bool {
+        if self.stop.is_none() {
+            let by = state.jobs.get(&self.job.sequence).and_then(|job| job.cancel.as_deref());
+            let late = now_us >= self.deadline_us;
+            let why =
+                by.map(StopReason::cancelled).or_else(|| late.then(StopReason::deadline_passed));
+            self.stop = why.map(|why| (why, now_us));
+        }
+        self.stop.is_some()
+    }
+
+    /// The latest time at which to call [`JobDriver::check_stop_requested`] or, once that has returned true,
+    /// to abandon the function. In microseconds on the monotonic clock.
+    pub fn next_deadline_us(&self) -> u64 {
+        match &self.stop {
+            Some((_, since_us)) => since_us.saturating_add(self.grace_us).min(self.abandon_at_us),
+            None => self.deadline_us,
+        }
+    }
+
+    /// Restarts the grace period of a job on devices, until one full period has passed with no
+    /// request in progress. Returns false if the function must be abandoned.
+    pub fn extend_grace_period(&mut self, state: &State, now_us: u64) -> bool {
+        let Some((_, since_us)) = &mut self.stop else { return false };
+        let has_requests =
+            crate::device_request_expiry::has_pending_device_requests(state, self.job.sequence);
+        let extends = std::mem::replace(&mut self.had_requests, has_requests) || has_requests;
+        if extends {
+            (*since_us, self.abandon_at_us) = (now_us, u64::MAX);
+        }
+        extends
+    }
+
+    /// The final plan of a job whose function did not return within the grace period.
+    pub fn abandoned_job_result(&self, state: &State) -> Plan {
+        let why =
+            self.stop.as_ref().map_or_else(StopReason::deadline_passed, |(why, _)| why.clone());
+        let plan = Plan::unsuccessful(self.view.revision, why.outcome, why.text);
+        self.final_job_result(state, self.next_deadline_us(), plan)
+    }
+
+    /// The job's final plan, from its function's result at this monotonic time.
+    pub fn final_job_result(&self, state: &State, now_us: u64, mut plan: Plan) -> Plan {
+        if self.faults.should_skip_step(SkippableStep::SendReads) {
+            plan.reads.clear();
+        }
+        let live = state.jobs.get(&self.job.sequence);
+        if plan.outcome == Outcome::Indeterminate && plan.open.is_empty() {
+            // If all of these results are known by the time of apply, the job's outcome is decided
+            // again.
+            plan.open = unresolved_commands(live).map(|command| command.name.clone()).collect();
+        }
+        if plan.outcome == Outcome::Ok {
+            let changes = !plan.writes.is_empty() || plan.member.is_some();
+            return match &self.stop {
+                // The job is being stopped, so its change must not be applied.
+                Some((why, _)) if changes => stopped_job_result(
+                    live,
+                    Plan::unsuccessful(plan.base_revision, why.outcome, ""),
+                    why.clone(),
+                ),
+                _ => plan,
+            };
+        }
+        // A BMC keeps writing firmware after a cancel, and only the job function knows about that.
+        if plan.outcome == Outcome::Indeterminate && self.job.excludes_queue_from_deadline() {
+            return plan;
+        }
+        let by = live.and_then(|job| job.cancel.as_deref());
+        let why = match (&self.stop, by, plan.outcome) {
+            (Some((why, _)), ..) => why.clone(),
+            // The job failed because it was cancelled.
+            (None, Some(by), Outcome::Failed) => StopReason::cancelled(by),
+            (None, None, Outcome::Failed | Outcome::Cancelled) if now_us >= self.deadline_us => {
+                StopReason::deadline_passed()
+            }
+            // No user cancelled the job. Either a node stopped a command because the deadline had
+            // passed by its clock, or a command or child job was cancelled.
+            (None, None, Outcome::Cancelled)
+                if live.is_some_and(|job| job.has_cancelled_command()) =>
+            {
+                StopReason::deadline_passed()
+            }
+            (None, None, Outcome::Cancelled) => StopReason {
+                outcome: Outcome::Failed,
+                text: format!("a part of it was cancelled: {}", plan.error.unwrap_or_default()),
+            },
+            _ => return plan,
+        };
+        stopped_job_result(live, Plan { error: None, ..plan }, why)
+    }
+
+    /// The proposal that finishes the job. `None` if this node no longer leads in the term in which
+    /// the function began.
+    pub fn build_finish_proposal(
+        &self,
+        leadership: Leadership,
+        plan: Plan,
+        finished: Time,
+    ) -> Option<Finish> {
+        let executed = Some(self.executed);
+        let job = self.job.sequence;
+        leadership.is_leader_in(self.term).then_some(Finish { job, plan, executed, finished })
+    }
+
+    /// Decides the next step after the job's end was proposed. A new plan is made against `newest`.
+    pub fn on_proposal_outcome(
+        &mut self,
+        outcome: ProposalOutcome<'_>,
+        leadership: Leadership,
+        newest: &Arc<State>,
+    ) -> RunAction {
+        match outcome {
+            ProposalOutcome::Applied(ApplyResult::Stale) => {
+                self.attempts += 1;
+                // Apply has updated the job's base revision, so another master would start from the
+                // same view.
+                let live = newest.jobs.get(&self.job.sequence);
+                self.view = state_visible_to_job(newest, live.unwrap_or(&self.job));
+                RunAction::Replan
+            }
+            ProposalOutcome::TooBusy => RunAction::ProposeIn(FINISH_RETRY_US),
+            // A leadership transfer is in progress and may still be aborted.
+            ProposalOutcome::NotMaster if leadership.is_leader_in(self.term) => {
+                RunAction::ProposeIn(FINISH_RETRY_US)
+            }
+            ProposalOutcome::Applied(_) | ProposalOutcome::NotMaster | ProposalOutcome::Unknown => {
+                RunAction::Done
+            }
+        }
+    }
+}
+
+/// The State that the job function sees. A job that may have recorded commands gets the
+/// configuration of its base revision, which is where it was scheduled or last found stale. A job
+/// that only modifies the configuration gets the newest one.
+fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
+    let base = job.record.scheduling.base_revision;
+    match state.bases.get(&base) {
+        Some((_, tree)) if job.record.kind != Kind::Modify => {
+            let mut view = (**state).clone();
+            view.config = tree.clone();
+            view.revision = base;
+            Arc::new(view)
+        }
+        _ => state.clone(),
+    }
+}
+
+/// Replaces a plan that is too large for a log entry. Its writes are dropped, so a success becomes
+/// a failure. Any other outcome only loses its output.
+pub fn replace_oversized_plan(plan: Plan) -> Plan {
+    let outcome = match plan.outcome {
+        Outcome::Ok => Outcome::Failed,
+        other => other,
+    };
+    let why = "what it came to is longer than a record may be";
+    Plan { open: plan.open, ..Plan::unsuccessful(plan.base_revision, outcome, why) }
+}
+
+/// The job's commands whose result is unknown.
+fn unresolved_commands(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<CommandRecord>> {
+    let commands = live.map_or(&[][..], |job| job.record.commands.as_slice());
+    commands.iter().filter(|command| !command.is_definite())
+}
+
+/// The plan of a job that was stopped. It has the requested outcome, unless a command's result is
+/// unknown.
+fn stopped_job_result(live: Option<&Arc<Job>>, plan: Plan, why: StopReason) -> Plan {
+    let unknown: Vec<_> = unresolved_commands(live).collect();
+    if !unknown.is_empty() {
+        let named = unknown.iter().take(LISTED_COMMANDS_MAX);
+        let mut named: Vec<String> =
+            named.map(|command| format!("{} on node {}", command.name, command.node)).collect();
+        if unknown.len() > LISTED_COMMANDS_MAX {
+            named.push(format!("{} more", unknown.len() - LISTED_COMMANDS_MAX));
+        }
+        let error = Some(format!("{}; the end of {} is not known", why.text, named.join(", ")));
+        let open = unknown.iter().map(|command| command.name.clone()).collect();
+        return Plan { outcome: Outcome::Indeterminate, error, open, ..plan };
+    }
+    Plan { outcome: why.outcome, error: Some(why.text), ..plan }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_core::fixture;
+    use tiebeam_core::raft_proposal::{
+        Body, Cancel, PlanRead, RunOnce, Schedule, Submission, Write,
+    };
+
+    const LEADERSHIP: Leadership = Leadership { is_leader: true, term: 1 };
+    const EARLY: ClockReading = ClockReading { now_us: 5, clock_us: 5 };
+
+    /// A job that acts and has begun a command on node 11.
+    fn acting_state() -> State {
+        let mut state = fixture::single_node_state();
+        let call = fixture::config_set_submission(&state);
+        let call = Submission { kind: Kind::Act, inputs: Some("sealed".into()), ..call };
+        fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
+        fixture::apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
+        fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
+        state
+    }
+
+    fn command_ends(state: &mut State, result: &str) {
+        fixture::apply_next_entry(state, fixture::command_ended_entry(result));
+    }
+
+    fn new_driver(state: &State) -> JobDriver {
+        let state = Arc::new(state.clone());
+        JobDriver::begin(
+            &state,
+            &state.jobs[&1],
+            (LEADERSHIP, EARLY),
+            Time(2),
+            (STOP_GRACE_US, NoFaults),
+        )
+    }
+
+    fn end(state: &State, now_us: u64, outcome: Outcome) -> (Outcome, String) {
+        let plan = Plan::unsuccessful(1, outcome, "node 13: not that one");
+        let ended = new_driver(state).final_job_result(state, now_us, plan);
+        (ended.outcome, ended.error.unwrap_or_default())
+    }
+
+    #[test]
+    fn oversized_plan_loses_its_output() {
+        for (outcome, told) in [
+            (Outcome::Ok, Outcome::Failed),
+            (Outcome::Failed, Outcome::Failed),
+            (Outcome::Indeterminate, Outcome::Indeterminate),
+        ] {
+            let output = Some(serde_json::json!("x").into());
+            let open = vec!["run-n11".to_owned()];
+            let plan = Plan { output, open: open.clone(), ..Plan::unsuccessful(7, outcome, "") };
+            let short = replace_oversized_plan(plan);
+            assert_eq!((short.outcome, short.base_revision, short.open), (told, 7, open));
+            assert_eq!((short.output, short.writes.len()), (None, 0));
+        }
+    }
+
+    #[test]
+    fn cancelled_child_is_not_reported_as_timeout() {
+        let mut state = acting_state();
+        command_ends(&mut state, "ok");
+        let (outcome, why) = end(&state, 6, Outcome::Cancelled);
+        assert_eq!(outcome, Outcome::Failed, "{why}");
+        assert!(why.ends_with("node 13: not that one"), "{why}");
+        let late_us = new_driver(&state).next_deadline_us();
+        for outcome in [Outcome::Cancelled, Outcome::Failed] {
+            let (ends, why) = end(&state, late_us, outcome);
+            assert_eq!((ends, why.as_str()), (Outcome::Timeout, "the job's deadline passed"));
+        }
+        let mut stopped = acting_state();
+        command_ends(&mut stopped, "cancelled");
+        assert_eq!(end(&stopped, 6, Outcome::Cancelled).0, Outcome::Timeout, "by its node's clock");
+        let cancel = Cancel { job: 1, user: "admin".into(), time: Time(3), late: false };
+        fixture::apply_next_entry(&mut state, Body::Cancel(cancel.clone()));
+        assert_eq!(end(&state, 6, Outcome::Cancelled).0, Outcome::Cancelled);
+        let mut open = acting_state();
+        fixture::apply_next_entry(&mut open, Body::Cancel(cancel));
+        assert_eq!(end(&open, 6, Outcome::Failed).0, Outcome::Indeterminate, "a command runs");
+    }
+
+    #[test]
+    fn stopping_job_makes_no_change() {
+        let mut state = acting_state();
+        command_ends(&mut state, "ok");
+        let done = Plan { error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
+        let write = Write::Set { path: "app/a".into(), value: 1.into() };
+        let change = Plan { writes: vec![write], ..done.clone() };
+        let mut late = new_driver(&state);
+        assert_eq!(late.final_job_result(&state, 6, change.clone()), change);
+        let late_us = late.next_deadline_us();
+        assert!(late.check_stop_requested(&state, late_us));
+        let ended = late.final_job_result(&state, late_us, change.clone());
+        assert_eq!((ended.outcome, ended.writes.len()), (Outcome::Timeout, 0));
+        assert_eq!(
+            late.final_job_result(&state, late_us, done.clone()),
+            done,
+            "what it did is done"
+        );
+        let cancel = Cancel { job: 1, user: "admin".into(), time: Time(3), late: false };
+        fixture::apply_next_entry(&mut state, Body::Cancel(cancel));
+        let mut cancelled = new_driver(&state);
+        assert!(cancelled.check_stop_requested(&state, 6));
+        let ended = cancelled.final_job_result(&state, 6, change);
+        assert_eq!((ended.outcome, ended.writes.len()), (Outcome::Cancelled, 0));
+    }
+
+    #[test]
+    fn new_master_does_not_restart_the_grace_period() {
+        let state = Arc::new(acting_state());
+        let job = &state.jobs[&1];
+        let last_us = |late_us: u64| {
+            let moment = ClockReading { now_us: 90_000_000, clock_us: job.deadline_us + late_us };
+            let limits = (STOP_GRACE_US, NoFaults);
+            let mut run = JobDriver::begin(&state, job, (LEADERSHIP, moment), Time(2), limits);
+            assert!(run.check_stop_requested(&state, moment.now_us));
+            run.next_deadline_us() - moment.now_us
+        };
+        assert_eq!(last_us(0), STOP_GRACE_US);
+        assert_eq!(last_us(4_000_000), STOP_GRACE_US - 4_000_000);
+        assert_eq!(last_us(60_000_000), RUN_MIN_US, "what is recorded is still taken up");
+    }
+
+    #[test]
+    fn finish_is_retried_during_a_leadership_transfer() {
+        let state = acting_state();
+        let newest = Arc::new(state.clone());
+        let told = |leadership| {
+            new_driver(&state).on_proposal_outcome(ProposalOutcome::NotMaster, leadership, &newest)
+        };
+        assert_eq!(told(LEADERSHIP), RunAction::ProposeIn(FINISH_RETRY_US));
+        assert_eq!(told(Leadership { is_leader: false, ..LEADERSHIP }), RunAction::Done);
+        assert_eq!(
+            told(Leadership { term: 2, ..LEADERSHIP }),
+            RunAction::Done,
+            "it was elected anew"
+        );
+    }
+
+    #[test]
+    fn a_stale_act_gets_the_view_that_every_master_would_give_it() {
+        let mut state = acting_state();
+        command_ends(&mut state, "ok");
+        let change = |state: &mut State, value: u64| {
+            let mut plan = Plan { error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
+            plan.writes = vec![Write::Set { path: "app/a".into(), value: value.into() }];
+            let (submission, times) = (fixture::config_set_submission(state), Default::default());
+            let run = RunOnce { submission, plan, times };
+            fixture::apply_next_entry(state, Body::RunOnce(Box::new(run)));
+        };
+        change(&mut state, 1);
+        let mut run = new_driver(&state);
+        assert_eq!(run.visible_state().revision, 1, "the revision that it was scheduled on");
+        let read = PlanRead { path: "app/a".into(), seen: None };
+        let plan =
+            Plan { reads: vec![read], error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
+        let finish = run.build_finish_proposal(LEADERSHIP, plan, Time(4)).expect("it leads");
+        let answer = fixture::apply_next_entry(&mut state, Body::Finish(Box::new(finish))).0;
+        change(&mut state, 2);
+        let next = run.on_proposal_outcome(
+            ProposalOutcome::Applied(&answer),
+            LEADERSHIP,
+            &Arc::new(state.clone()),
+        );
+        assert_eq!((next, state.revision), (RunAction::Replan, 3));
+        let elsewhere = new_driver(&state);
+        assert_eq!((run.visible_state().revision, elsewhere.visible_state().revision), (2, 2));
+        assert_eq!(run.visible_state().config.hash(), elsewhere.visible_state().config.hash());
+    }
+}

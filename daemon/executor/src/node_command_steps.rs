@@ -1,0 +1,324 @@
+//! Decides the next step for a command that a job requests. A command is identified by its key and
+//! digest, and a recorded result is returned at once.
+
+use crate::Leadership;
+use crate::job_function_driver::ProposalOutcome;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use tiebeam_core::State;
+use tiebeam_core::apply_effects::ApplyResult;
+pub use tiebeam_core::live_job::CommandRefusal;
+use tiebeam_proto::ErrorCode;
+use tiebeam_proto::record::CommandRecord;
+
+/// The delay in microseconds before an intent or a child job's cancel is proposed again after a
+/// failed proposal.
+const PROPOSAL_RETRY_US: u64 = 50_000;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum CommandAction {
+    /// The command has ended with this record.
+    Ended(Box<CommandRecord>),
+    /// The command's intent is in the log, so the caller awaits its result.
+    Await,
+    /// The command has no intent yet. The caller proposes one, and asks again.
+    ProposeIntent,
+    /// The command's node is offline, so the caller waits for it. No intent is proposed, because
+    /// the command could then start there at any later time.
+    AwaitNode,
+    /// The wait for the node timed out. The caller records that under this key, so that later runs
+    /// of the job function see it too, and then asks again.
+    GiveUpNode(String),
+    /// The job function gets this refusal instead of a result.
+    Refused(CommandRefusal),
+}
+
+/// The liveness of a command's node, as the job's master sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodePresence {
+    /// The node responds, or is not awaited. The log then decides whether the command may start.
+    Online,
+    /// The node is offline, and is still awaited.
+    Offline,
+    /// The node is offline, and was awaited for the command's whole timeout.
+    TimedOut,
+}
+
+impl NodePresence {
+    /// The presence of a node that has been awaited for `waited_us`, given a timeout of
+    /// `timeout_us`.
+    pub fn from_wait(online: bool, waited_us: u64, timeout_us: u64) -> NodePresence {
+        match online {
+            true => NodePresence::Online,
+            false if waited_us < timeout_us => NodePresence::Offline,
+            false => NodePresence::TimedOut,
+        }
+    }
+}
+
+/// Decides the next action for a function that requests the command `key` with this digest. With
+/// `given_up`, the job is being stopped and its grace period is over: nothing is started or
+/// awaited, and the function ends with the known results.
+pub fn next_command_action(
+    state: &State,
+    (job, key): (u64, &str),
+    digest: &str,
+    given_up: bool,
+    node: NodePresence,
+) -> CommandAction {
+    let indeterminate =
+        |text: &str| CommandAction::Refused(CommandRefusal::Indeterminate(text.to_owned()));
+    let Some(live) = state.jobs.get(&job).filter(|job| !job.has_ended()) else {
+        return indeterminate("the job ended before its command did");
+    };
+    match live.command_by_key(key) {
+        None if live.recorded.contains_key(&offline_marker_key(key)) => CommandAction::Refused(
+            CommandRefusal::NotRun("was offline, and nothing was begun there".to_owned()),
+        ),
+        None if given_up => {
+            CommandAction::Refused(CommandRefusal::Late("the job is over".to_owned()))
+        }
+        None => match node {
+            NodePresence::Online => CommandAction::ProposeIntent,
+            NodePresence::Offline => CommandAction::AwaitNode,
+            NodePresence::TimedOut => CommandAction::GiveUpNode(offline_marker_key(key)),
+        },
+        Some(known) if known.digest != digest => indeterminate(
+            "the job's code changed: a command has other arguments than were recorded",
+        ),
+        Some(_) => match live.record.commands.iter().find(|record| record.name == key) {
+            Some(record) if record.result != "open" => {
+                CommandAction::Ended(Box::new(CommandRecord::clone(record)))
+            }
+            _ if given_up => indeterminate("its node has not said how it ended"),
+            _ if node == NodePresence::TimedOut => {
+                let text = "went offline, and has not said how the command ended";
+                CommandAction::Refused(CommandRefusal::Silent(text.to_owned()))
+            }
+            _ => CommandAction::Await,
+        },
+    }
+}
+
+/// The key under which a job records that a command's node stayed offline.
+fn offline_marker_key(key: &str) -> String {
+    format!("away/{key}")
+}
+
+/// The value that an earlier run of the job recorded under this key.
+pub fn recorded_value(state: &State, job: u64, key: &str) -> Option<Value> {
+    state.jobs.get(&job)?.recorded.get(key).cloned()
+}
+
+/// The key of a recorded command that the job function did not request in this run. This detects
+/// whether this version can continue a job that another version started. Comparing version numbers
+/// instead would make every long job indeterminate at an upgrade.
+pub fn unrequested_recorded_command(
+    state: &State,
+    job: u64,
+    requested: &BTreeSet<String>,
+) -> Option<String> {
+    let job = state.jobs.get(&job)?;
+    let mut keys = job.commands.iter().map(|command| &command.key);
+    keys.find(|key| !requested.contains(*key)).cloned()
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IntentOutcome {
+    /// Call [`next_command_action`] again after this many microseconds. By then the command has its intent,
+    /// or it is proposed again. Apply treats a duplicate intent as the original.
+    RetryIn(u64),
+    /// The job function gets this refusal instead of a result.
+    Refused(CommandRefusal),
+}
+
+/// Decides the next step after an intent or a recorded value was proposed. An unknown proposal
+/// outcome does not make the job indeterminate, because only commands in State ever run.
+pub fn handle_intent_outcome(
+    state: &State,
+    job: u64,
+    outcome: ProposalOutcome<'_>,
+    leadership: Leadership,
+) -> IntentOutcome {
+    match outcome {
+        ProposalOutcome::Applied(ApplyResult::Refused(error)) => {
+            let live = state.jobs.get(&job);
+            let text = error.message.clone();
+            IntentOutcome::Refused(match live {
+                _ if error.code == ErrorCode::Forbidden => CommandRefusal::Denied(text),
+                Some(job) if job.cancel.is_some() => CommandRefusal::Cancelled(text),
+                Some(job) if state.clock_us >= job.deadline_us => CommandRefusal::Late(text),
+                _ => CommandRefusal::Indeterminate(text),
+            })
+        }
+        ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => IntentOutcome::RetryIn(0),
+        // The log is full, or a leadership transfer is in progress and may still be aborted.
+        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.is_leader => {
+            IntentOutcome::RetryIn(PROPOSAL_RETRY_US)
+        }
+        // This is not the job's outcome, because the next master runs the function again.
+        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => IntentOutcome::Refused(
+            CommandRefusal::Indeterminate("this node is not the master".to_owned()),
+        ),
+    }
+}
+
+/// The delay in microseconds before a child job's cancel is proposed again. `None` if the cancel is
+/// in the log, or another master now runs the job.
+pub fn child_cancel_retry_delay(
+    outcome: ProposalOutcome<'_>,
+    leadership: Leadership,
+) -> Option<u64> {
+    match outcome {
+        ProposalOutcome::Applied(_) => None,
+        _ => leadership.is_leader.then_some(PROPOSAL_RETRY_US),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_core::fixture::{
+        apply_next_entry, command_ended_entry, command_intent_entry, config_set_submission,
+        single_node_state,
+    };
+    use tiebeam_core::raft_proposal::{Body, Intent, RecordedValue, Schedule};
+
+    /// A State in which job 1 runs and has no commands.
+    fn running_state() -> State {
+        let mut state = single_node_state();
+        let call = config_set_submission(&state);
+        apply_next_entry(&mut state, Body::Submit(Box::new(call)));
+        apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Default::default() }));
+        state
+    }
+
+    #[test]
+    fn child_cancel_is_proposed_until_it_is_in_the_log() {
+        let leads = Leadership { is_leader: true, term: 3 };
+        for outcome in
+            [ProposalOutcome::TooBusy, ProposalOutcome::NotMaster, ProposalOutcome::Unknown]
+        {
+            assert_eq!(child_cancel_retry_delay(outcome, leads), Some(PROPOSAL_RETRY_US));
+            assert_eq!(
+                child_cancel_retry_delay(outcome, Leadership::default()),
+                None,
+                "another master's"
+            );
+        }
+        assert_eq!(
+            child_cancel_retry_delay(
+                ProposalOutcome::Applied(&ApplyResult::Cancel("stopping")),
+                leads
+            ),
+            None
+        );
+    }
+
+    #[test]
+    fn intent_with_unknown_outcome_is_retried() {
+        let state = State::default();
+        let leadership = Leadership { is_leader: true, term: 3 };
+        let told = |told| handle_intent_outcome(&state, 7, told, leadership);
+        assert_eq!(told(ProposalOutcome::Unknown), IntentOutcome::RetryIn(0));
+        assert_eq!(told(ProposalOutcome::NotMaster), IntentOutcome::RetryIn(PROPOSAL_RETRY_US));
+        assert_eq!(told(ProposalOutcome::TooBusy), IntentOutcome::RetryIn(PROPOSAL_RETRY_US));
+        let gone =
+            handle_intent_outcome(&state, 7, ProposalOutcome::NotMaster, Leadership::default());
+        assert!(matches!(gone, IntentOutcome::Refused(CommandRefusal::Indeterminate(_))));
+    }
+
+    #[test]
+    fn intent_after_the_deadline_is_late_not_indeterminate() {
+        let mut state = running_state();
+        state.clock_us = state.jobs[&1].deadline_us;
+        let answer = apply_next_entry(&mut state, command_intent_entry(11)).0;
+        let leadership = Leadership { is_leader: true, term: 1 };
+        let next = handle_intent_outcome(&state, 1, ProposalOutcome::Applied(&answer), leadership);
+        assert!(matches!(next, IntentOutcome::Refused(CommandRefusal::Late(_))), "{next:?}");
+    }
+
+    #[test]
+    fn unrequested_command_is_detected() {
+        let mut state = running_state();
+        assert_eq!(unrequested_recorded_command(&state, 1, &BTreeSet::new()), None, "it has none");
+        apply_next_entry(&mut state, command_intent_entry(11));
+        let key = state.jobs[&1].commands[0].key.clone();
+        assert_eq!(unrequested_recorded_command(&state, 1, &BTreeSet::from([key.clone()])), None);
+        assert_eq!(unrequested_recorded_command(&state, 1, &BTreeSet::new()), Some(key));
+    }
+
+    #[test]
+    fn a_job_that_is_gone_has_no_commands() {
+        let asked = next_command_action(
+            &State::default(),
+            (7, "run-n11"),
+            "d",
+            false,
+            NodePresence::Online,
+        );
+        assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Indeterminate(_))));
+    }
+
+    #[test]
+    fn offline_node_gets_no_intent_and_stays_given_up() {
+        let mut state = running_state();
+        let asks =
+            |state: &State, node| next_command_action(state, (1, "run-n11"), "d", false, node);
+        assert_eq!(asks(&state, NodePresence::from_wait(false, 2, 3)), CommandAction::AwaitNode);
+        let CommandAction::GiveUpNode(key) = asks(&state, NodePresence::from_wait(false, 3, 3))
+        else {
+            panic!("it was waited for long enough")
+        };
+        let value = Value::Null;
+        apply_next_entry(&mut state, Body::Recorded(RecordedValue { job: 1, key, value }));
+        for node in [NodePresence::Online, NodePresence::Offline, NodePresence::TimedOut] {
+            let asked = asks(&state, node);
+            assert!(
+                matches!(asked, CommandAction::Refused(CommandRefusal::NotRun(_))),
+                "{node:?}: {asked:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn silent_node_is_awaited_until_the_command_times_out() {
+        let mut state = running_state();
+        let Body::Intent(begun) = command_intent_entry(11) else { panic!("an intent") };
+        let (key, digest) = (begun.key.clone(), begun.digest.clone());
+        apply_next_entry(&mut state, Body::Intent(begun));
+        let asks =
+            |state: &State, node| next_command_action(state, (1, &key), &digest, false, node);
+        assert_eq!(asks(&state, NodePresence::Offline), CommandAction::Await);
+        let asked = asks(&state, NodePresence::TimedOut);
+        assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Silent(_))), "{asked:?}");
+        apply_next_entry(&mut state, command_ended_entry("ok"));
+        assert!(
+            matches!(asks(&state, NodePresence::TimedOut), CommandAction::Ended(_)),
+            "it had said so"
+        );
+    }
+
+    #[test]
+    fn given_up_job_gets_known_results_without_waiting() {
+        let mut state = running_state();
+        let asks = |state: &State, key: &str, given_up| {
+            next_command_action(state, (1, key), "d", given_up, NodePresence::Online)
+        };
+        assert_eq!(asks(&state, "run-n11", false), CommandAction::ProposeIntent);
+        assert!(matches!(
+            asks(&state, "run-n11", true),
+            CommandAction::Refused(CommandRefusal::Late(_))
+        ));
+        let Body::Intent(first) = command_intent_entry(11) else { panic!("an intent") };
+        let key = first.key.clone();
+        apply_next_entry(&mut state, Body::Intent(Intent { digest: "d".to_owned(), ..first }));
+        assert_eq!(asks(&state, &key, false), CommandAction::Await);
+        assert!(matches!(
+            asks(&state, &key, true),
+            CommandAction::Refused(CommandRefusal::Indeterminate(_))
+        ));
+        apply_next_entry(&mut state, command_ended_entry("ok"));
+        assert!(matches!(asks(&state, &key, true), CommandAction::Ended(_)));
+    }
+}

@@ -1,0 +1,123 @@
+//! The POST routes. Each starts one job, and responds with that job's URL.
+
+use super::routes::{ApiQuery, ResponseFormat};
+use super::{ApiRefusal, PREFIX, run_unrecorded_read_job};
+use crate::http_response::{self, HttpResponse};
+use crate::rpc_dispatch::RequestContext;
+use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION, TRANSFER_ENCODING};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
+use tiebeam_proto::{ErrorCode, Params, RpcError};
+
+/// Rejects a POST with a body, because parameters in it, such as `dry_run`, would be silently
+/// ignored.
+pub fn reject_post_body(parts: &Parts) -> Result<(), RpcError> {
+    let has_body = parts.headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0")
+        || parts.headers.contains_key(TRANSFER_ENCODING);
+    match has_body && parts.method == Method::POST {
+        true => Err(RpcError::invalid("body", "give the parameters in the query, and no body")),
+        false => Ok(()),
+    }
+}
+
+/// Starts the job that a validated query specifies.
+pub(super) async fn start_job_from_post(
+    context: &RequestContext,
+    query: &ApiQuery,
+) -> Result<HttpResponse, ApiRefusal> {
+    let device = query.last_value("tc_worker_id").or(query.last_value("h")).unwrap_or_default();
+    let (rule, task) =
+        (query.last_value("rule"), query.last_value("task_name").unwrap_or("reboot"));
+    // Accept only a plain name, so that a script that inserts a worker's name cannot select a
+    // group.
+    let is_name =
+        device != "all" && device.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    if !is_name && query.last_value("tc_worker_id").or(rule).is_some() {
+        let field = rule.map_or("tc_worker_id", |_| "h");
+        return Err(RpcError::invalid(field, "name one device").into());
+    }
+    let call = match rule {
+        Some(rule) => job_call_for_advice(context, device, rule).await?,
+        None => job_call_for_task(device, task),
+    };
+    let reason =
+        query.last_value("reason").map(str::to_owned).or(rule.map(|r| format!("advice {r}")));
+    let request_id = query.last_value("request_id");
+    let start = |call: Value| {
+        let kwargs = json!({"params": call["params"], "reason": reason, "request_id": request_id});
+        context.call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
+    };
+    let id = match (start(call).await, hold_call_for_loan(device, task, reason.as_deref())) {
+        // Fall back to the built-in loan task only if the site has no program of that name.
+        (Err(error), Some(call))
+            if error.is_no_such() && error.field.as_deref() == Some("program") =>
+        {
+            start(call).await?
+        }
+        (started, _) => started?,
+    };
+    let started = json!({"task_name": rule.unwrap_or(task), "tc_worker_id": device, "task_id": id});
+    let status = if query.format == ResponseFormat::Html {
+        StatusCode::SEE_OTHER
+    } else {
+        StatusCode::CREATED
+    };
+    let mut answer = http_response::json(status, &started);
+    let location =
+        HeaderValue::try_from(format!("{PREFIX}/jobs/{}", id.as_str().unwrap_or_default()));
+    answer.headers_mut().extend(location.map(|place| (LOCATION, place)));
+    Ok(answer)
+}
+
+fn job_call_for_task(device: &str, task: &str) -> Value {
+    let (job, mut params) = match (task, task.strip_prefix("ipmi_")) {
+        ("ping", _) => ("device_status", json!({"checks": "echo"})),
+        ("status", _) => ("device_status", json!({})),
+        ("reboot", _) => ("device_reboot", json!({})),
+        (_, Some("list")) => ("device_status", json!({"checks": "bmc,power,health"})),
+        (_, Some(to @ ("on" | "off" | "cycle" | "reset"))) => ("device_power", json!({"to": to})),
+        (program, _) => ("device_run", json!({"program": program})),
+    };
+    params["devices"] = json!(device);
+    json!({"job": job, "params": params})
+}
+
+/// The call for the task `loan` or `return`, which places or releases a hold.
+fn hold_call_for_loan(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
+    match task {
+        "loan" => {
+            // A hold's reason is limited to one short line. The job's record keeps the full reason.
+            let line = reason.and_then(|text| text.trim().lines().next()).unwrap_or("on loan");
+            let why = line[..line.floor_char_boundary(HOLD_WHY_BYTES_MAX)].replace('\t', " ");
+            Some(json!({"job": "device_hold", "params": {"devices": device, "why": why}}))
+        }
+        "return" | "return_loan" => {
+            Some(json!({"job": "device_release", "params": {"devices": device}}))
+        }
+        _ => None,
+    }
+}
+
+/// The call that a rule currently advises. The rule is evaluated again, because the page with the
+/// button may be hours old.
+async fn job_call_for_advice(
+    context: &RequestContext,
+    device: &str,
+    rule: &str,
+) -> Result<Value, ApiRefusal> {
+    let table = run_unrecorded_read_job(
+        context,
+        "device_status",
+        json!({"devices": device, "max_age_s": 0}),
+    )
+    .await?;
+    let row = &table["rows"][0];
+    if row["advice.rule"] == rule && row["advice.call"].is_object() {
+        return Ok(row["advice.call"].clone());
+    }
+    let error =
+        RpcError::new(ErrorCode::Conflict, "the rule offers you no action on this device now");
+    Err(error.field("rule").hint("look at the table again").into())
+}

@@ -1,0 +1,99 @@
+//! Limits the memory held by large open calls, and by their responses until they are sent.
+//!
+//! A call may wait for minutes, a short batch can request a hundred large responses, and a client
+//! need not read them. Calls and responses are therefore counted per user. A user over the limit
+//! can start no further call and gets no further large response to a read. The response to a change
+//! is never dropped.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tiebeam_proto::limits::{OPEN_CALLS_BYTES_MAX, SMALL_CALL_BYTES};
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// The bytes that each user holds.
+#[derive(Debug, Default)]
+pub struct CallMemoryTracker {
+    total: AtomicUsize,
+    by_user: Mutex<HashMap<String, usize>>,
+}
+
+/// A guard that counts bytes against a user's limit until it is dropped.
+#[derive(Debug)]
+pub struct CallMemoryGuard {
+    calls: Arc<CallMemoryTracker>,
+    user: String,
+    bytes: usize,
+}
+
+impl CallMemoryTracker {
+    fn lock_user_bytes(&self) -> MutexGuard<'_, HashMap<String, usize>> {
+        self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks that a user may start another call. A user who holds no bytes always may.
+    ///
+    /// # Errors
+    /// `too_busy`.
+    pub fn check_user_limit(&self, user: &str) -> Result<(), RpcError> {
+        let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
+        let all = self.total.load(Relaxed);
+        if all < user_max {
+            return Ok(());
+        }
+        let (whose, limit) = match self.lock_user_bytes().get(user) {
+            Some(own) if *own >= user_max => ("your", user_max),
+            Some(_) if all >= all_max => ("all", all_max),
+            _ => return Ok(()),
+        };
+        let text = format!("{whose} open calls and their answers have {} MiB", limit >> 20);
+        Err(RpcError::new(ErrorCode::TooBusy, text)
+            .hint("this call changed nothing; ask for fewer large answers at once"))
+    }
+
+    /// Counts the bytes of a call or response against the user. Returns `None` for small ones,
+    /// which are not counted.
+    pub fn track_bytes(self: &Arc<Self>, user: &str, bytes: usize) -> Option<CallMemoryGuard> {
+        if bytes <= SMALL_CALL_BYTES {
+            return None;
+        }
+        *self.lock_user_bytes().entry(user.to_owned()).or_default() += bytes;
+        self.total.fetch_add(bytes, Relaxed);
+        Some(CallMemoryGuard { calls: Arc::clone(self), user: user.to_owned(), bytes })
+    }
+}
+
+impl Drop for CallMemoryGuard {
+    fn drop(&mut self) {
+        self.calls.total.fetch_sub(self.bytes, Relaxed);
+        let mut by_user = self.calls.lock_user_bytes();
+        if let Some(own) = by_user.get_mut(&self.user) {
+            *own -= self.bytes;
+            if *own == 0 {
+                by_user.remove(&self.user);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_users_over_the_limit_are_refused() {
+        let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
+        let calls = Arc::new(CallMemoryTracker::default());
+        let large = calls.track_bytes("eve", user_max);
+        assert!(calls.check_user_limit("eve").is_err());
+        assert!(calls.check_user_limit("bob").is_ok());
+        drop(large);
+        assert!(calls.check_user_limit("eve").is_ok());
+
+        let _held =
+            [calls.track_bytes("eve", all_max), calls.track_bytes("bob", SMALL_CALL_BYTES + 1)];
+        assert!(calls.check_user_limit("bob").is_err());
+        assert!(calls.check_user_limit("carol").is_ok());
+        assert!(calls.track_bytes("carol", SMALL_CALL_BYTES).is_none());
+    }
+}

@@ -1,0 +1,185 @@
+//! Serves one connection: it identifies the peer, and runs hyper with the front's timeouts.
+//! `listen` and `unix` accept connections, and `http` handles their requests.
+
+use super::FrontShared;
+use super::graceful_shutdown::IDLE_WHILE_DRAINING;
+use super::idle_timeout::{ConnectionActivity, TrackedStream};
+use super::request_router;
+use super::service_trait::{ClientCertificate, RequestSource};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_proto::limits::{HEAD_READ, IDLE};
+use tiebeam_proto::record::TlsFacts;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::OwnedSemaphorePermit;
+
+/// The maximum number of concurrent requests on one HTTP/2 connection, which equals the limit of a
+/// JSON-RPC batch.
+const H2_STREAMS_MAX: u32 = 100;
+/// The maximum size of a request's headers. A bearer token has about 300 bytes, and a trace header
+/// 60.
+const HEAD_BYTES_MAX: usize = 32 << 10;
+
+#[derive(Debug)]
+pub enum Peer {
+    /// A TCP client.
+    Tcp {
+        address: SocketAddr,
+        /// The TLS session; absent on the plain loopback listener for metrics.
+        tls: Option<TlsFacts>,
+        /// The client's certificate, if it presented one. Its chain has been verified.
+        certificate: Option<Arc<ClientCertificate>>,
+    },
+    /// A process on this machine.
+    Unix {
+        /// The process's user id, as the kernel reports it.
+        uid: u32,
+        /// The process id; 0 if the kernel did not report one.
+        pid: i32,
+    },
+}
+
+impl Peer {
+    /// The peer as it appears in records: `address:port`, or `unix:<node>:<uid>:<pid>`.
+    pub fn address_for_audit_record(&self, node_id: u32) -> String {
+        match self {
+            Peer::Tcp { address, .. } => address.to_string(),
+            Peer::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
+        }
+    }
+
+    /// The TLS session.
+    pub fn tls(&self) -> Option<&TlsFacts> {
+        match self {
+            Peer::Tcp { tls, .. } => tls.as_ref(),
+            Peer::Unix { .. } => None,
+        }
+    }
+
+    /// The source under which this peer's failed logins are counted.
+    pub fn login_source(&self) -> RequestSource {
+        match self {
+            Peer::Tcp { address, .. } => RequestSource::Address(address.ip().to_canonical()),
+            Peer::Unix { .. } => RequestSource::Unix,
+        }
+    }
+
+    /// Whether this is the unix socket.
+    pub fn is_unix(&self) -> bool {
+        matches!(self, Peer::Unix { .. })
+    }
+}
+
+/// The HTTP version that the handshake negotiated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpVersion {
+    /// HTTP/1.0 and HTTP/1.1.
+    Http1,
+    /// HTTP/2.
+    Http2,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionRole {
+    /// All endpoints.
+    Rpc,
+    /// `GET /metrics` without a login, on loopback (`metrics.listen`).
+    Metrics,
+    /// Only `POST /join`. This role exists because clients must present a certificate, and a
+    /// joining node has none yet.
+    Join,
+}
+
+/// The timeouts for a connection that has no complete request.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionTimeouts {
+    /// The time allowed from the first to the last byte of a request's head.
+    pub head: Duration,
+    /// The time allowed without any request.
+    pub idle: Duration,
+}
+
+impl Default for ConnectionTimeouts {
+    /// The limits that the protocol defines.
+    fn default() -> ConnectionTimeouts {
+        ConnectionTimeouts { head: HEAD_READ, idle: IDLE }
+    }
+}
+
+#[derive(Debug)]
+pub struct Connection {
+    /// The state that all connections share.
+    pub shared: Arc<FrontShared>,
+    /// The other end.
+    pub peer: Peer,
+    pub role: ConnectionRole,
+    /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
+    /// loop has ended.
+    pub permit: OwnedSemaphorePermit,
+}
+
+/// Serves requests until either side closes.
+///
+/// hyper treats the end of the client's stream as a disconnect and drops the request. Otherwise a
+/// client that dies during `job_wait` would count against the limit on waiting calls for minutes.
+pub async fn serve_connection<S>(stream: S, version: HttpVersion, connection: Arc<Connection>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let timers = connection.shared.timers;
+    let head_limit = (version == HttpVersion::Http1).then_some(timers.head);
+    let activity = ConnectionActivity::new(timers.idle, head_limit);
+    let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
+    let stop = connection.shared.drain.stop_token().clone();
+    let requests = Arc::clone(&activity);
+    let service = service_fn(move |request| {
+        let open = requests.begin_request();
+        let connection = Arc::clone(&connection);
+        async move {
+            let answer = request_router::handle_request(&connection, request).await;
+            drop(open);
+            Ok::<_, Infallible>(answer)
+        }
+    });
+    let builder = hyper_server_builder(version);
+    let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(io, service));
+    tokio::select! {
+        biased;
+        ended = serving.as_mut() => return log_connection_end(ended),
+        () = stop.cancelled() => {}
+        () = activity.wait_for_timeout() => {}
+    }
+    // Let open requests finish, however long they take. Close the connection only once it is idle.
+    serving.as_mut().graceful_shutdown();
+    tokio::select! {
+        biased;
+        ended = serving => log_connection_end(ended),
+        () = activity.wait_until_idle_for(IDLE_WHILE_DRAINING) => {}
+    }
+}
+
+fn hyper_server_builder(version: HttpVersion) -> Builder<TokioExecutor> {
+    let mut builder = match version {
+        HttpVersion::Http1 => Builder::new(TokioExecutor::new()).http1_only(),
+        HttpVersion::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
+    };
+    // `ConnectionActivity` enforces the header timeout instead, and pauses it between requests.
+    builder.http1().header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(H2_STREAMS_MAX)
+        .max_header_list_size(HEAD_BYTES_MAX as u32);
+    builder
+}
+
+fn log_connection_end(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
+    if let Err(error) = ended {
+        tracing::debug!(%error, "connection ended");
+    }
+}

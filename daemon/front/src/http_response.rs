@@ -1,0 +1,193 @@
+//! Builds every HTTP response of the front, so that statuses, headers and challenges are uniform.
+
+use super::call_memory_limit::CallMemoryGuard;
+use bytes::Bytes;
+use http::header::{
+    ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION,
+    RETRY_AFTER, WWW_AUTHENTICATE,
+};
+use http::{Response, StatusCode};
+use hyper::body::{Body, Frame, SizeHint};
+use serde_json::Value;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+/// A response body that is fully buffered in memory.
+#[derive(Debug, Default)]
+pub struct ResponseBody(Option<Bytes>);
+
+impl ResponseBody {
+    /// Drops the bytes, for a response to `HEAD`.
+    pub fn clear(&mut self) {
+        self.0 = None;
+    }
+
+    /// The number of bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// Attaches `charge` to the bytes, so that it is released when they are freed.
+    pub(crate) fn attach_memory_guard(&mut self, charge: CallMemoryGuard) {
+        self.0 =
+            self.0.take().map(|bytes| Bytes::from_owner(ChargedBytes { bytes, _charge: charge }));
+    }
+}
+
+struct ChargedBytes {
+    bytes: Bytes,
+    _charge: CallMemoryGuard,
+}
+
+impl AsRef<[u8]> for ChargedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.as_ref().map_or(0, Bytes::len) as u64)
+    }
+}
+
+/// A response of the front.
+pub type HttpResponse = Response<ResponseBody>;
+
+/// The header that carries this node's applied index.
+pub const TIEBEAM_APPLIED: HeaderName = HeaderName::from_static("tiebeam-applied");
+
+/// JSON's content type.
+pub const JSON: &str = "application/json";
+/// XML-RPC's content type.
+pub const XML: &str = "text/xml";
+const TEXT: &str = "text/plain; charset=utf-8";
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// A response with a body.
+pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>) -> HttpResponse {
+    let length = bytes.len();
+    let body = ResponseBody((length > 0).then(|| Bytes::from(bytes)));
+    let mut answer = Response::new(body);
+    *answer.status_mut() = status;
+    let headers = answer.headers_mut();
+    if length > 0 {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    }
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    answer
+}
+
+/// A 204 response, for example to a request that holds only notifications.
+pub fn no_content() -> HttpResponse {
+    let mut answer = with_body(StatusCode::NO_CONTENT, JSON, Vec::new());
+    answer.headers_mut().remove(CONTENT_LENGTH);
+    answer
+}
+
+/// One JSON value.
+pub fn json(status: StatusCode, value: &Value) -> HttpResponse {
+    with_body(status, JSON, value.to_string().into_bytes())
+}
+
+/// A human-readable plain-text response, ending in a newline.
+pub fn text(status: StatusCode, line: impl AsRef<str>) -> HttpResponse {
+    let mut line = line.as_ref().to_owned();
+    line.push('\n');
+    with_body(status, TEXT, line.into_bytes())
+}
+
+/// A plain-text response without a trailing newline, for programs to read.
+pub fn text_without_newline(status: StatusCode, word: &str) -> HttpResponse {
+    with_body(status, TEXT, word.as_bytes().to_vec())
+}
+
+/// Metrics, as OpenMetrics or in Prometheus' older text format.
+pub fn metrics(text: String, open: bool) -> HttpResponse {
+    let content_type = if open { OPEN_METRICS } else { METRICS };
+    with_body(StatusCode::OK, content_type, text.into_bytes())
+}
+
+/// 401 for wrong or missing credentials. A browser's `fetch` gets no `basic` challenge, because the
+/// browser would prompt for a password on behalf of whatever page is open.
+pub fn unauthorized(basic: Option<&'static str>) -> HttpResponse {
+    let mut answer = text(StatusCode::UNAUTHORIZED, "login required");
+    let headers = answer.headers_mut();
+    if let Some(basic) = basic {
+        headers.append(WWW_AUTHENTICATE, HeaderValue::from_static(basic));
+    }
+    headers.append(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    answer
+}
+
+/// 415 for a body that is compressed.
+pub fn unsupported_encoding(encoding: &str) -> HttpResponse {
+    let line = format!("the body is sent as {encoding}: send it without Content-Encoding");
+    text(StatusCode::UNSUPPORTED_MEDIA_TYPE, line)
+}
+
+/// 417 for a client that waits for `100 Continue` over HTTP/2, where this server cannot send it.
+pub fn expectation_failed() -> HttpResponse {
+    let line = "100-continue is not known here over HTTP/2: send the body at once";
+    text(StatusCode::EXPECTATION_FAILED, line)
+}
+
+/// 403 with the reason.
+pub fn forbidden(line: &str) -> HttpResponse {
+    text(StatusCode::FORBIDDEN, line)
+}
+
+/// 302 with an empty body. A location that is not a valid header value is a configuration error,
+/// and gets the "no master" response.
+pub fn redirect(location: &str) -> HttpResponse {
+    let Ok(location) = HeaderValue::try_from(location) else {
+        return no_master();
+    };
+    let mut answer = with_body(StatusCode::FOUND, TEXT, Vec::new());
+    answer.headers_mut().insert(LOCATION, location);
+    answer
+}
+
+/// 503 while there is no master.
+pub fn no_master() -> HttpResponse {
+    unavailable("there is no master now")
+}
+
+/// 503 with the reason, to be tried again in a second.
+pub fn unavailable(line: &str) -> HttpResponse {
+    let mut answer = text(StatusCode::SERVICE_UNAVAILABLE, line);
+    answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    answer
+}
+
+/// 405 with the allowed methods. A call that arrives as GET was usually a POST that the client
+/// converted when following a redirect.
+pub fn method_not_allowed(allowed: &'static str) -> HttpResponse {
+    let line = match allowed {
+        "POST" => {
+            "use POST here. If this call was redirected, its client made a GET of it: send it to \
+             the master (GET /master names it), or set rpc.on_follower: forward"
+        }
+        _ => &format!("use {allowed} here"),
+    };
+    let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, line);
+    answer.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    answer
+}

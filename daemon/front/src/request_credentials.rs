@@ -1,0 +1,140 @@
+//! Extracts a request's credentials: `Authorization`, else the client certificate, else the
+//! socket's peer.
+//!
+//! Nothing is verified here; [`super::service::Service::login`] does that. A header that cannot be
+//! parsed counts as wrong credentials rather than missing ones. [`challenge`] tells a refused
+//! client how to log in.
+
+use super::http_connection::Peer;
+use super::http_response::{self, HttpResponse};
+use super::origin_check;
+use super::service_trait::Credentials;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, USER_AGENT};
+use http::request::Parts;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+pub enum LoginClaim {
+    /// The request has no credentials.
+    None,
+    /// The credentials cannot be parsed. The response is the same as for a wrong password.
+    Malformed,
+    /// A login that is to be verified.
+    Login(Credentials),
+}
+
+/// Extracts the unverified credentials of a request.
+pub fn extract_credentials(headers: &HeaderMap, peer: &Peer) -> LoginClaim {
+    if let Peer::Unix { uid, pid } = peer {
+        // The kernel identifies a unix peer. Ignore the header, which could only impersonate
+        // another user.
+        return LoginClaim::Login(Credentials::Unix { uid: *uid, pid: *pid });
+    }
+    if let Some(header) = headers.get(AUTHORIZATION) {
+        return parse_authorization(header.as_bytes())
+            .map_or(LoginClaim::Malformed, LoginClaim::Login);
+    }
+    match peer {
+        Peer::Tcp { certificate: Some(certificate), .. } => {
+            LoginClaim::Login(Credentials::Certificate(Arc::clone(certificate)))
+        }
+        _ => LoginClaim::None,
+    }
+}
+
+fn parse_authorization(header: &[u8]) -> Option<Credentials> {
+    let header = std::str::from_utf8(header).ok()?.trim();
+    let (scheme, rest) = header.split_once(' ')?;
+    let rest = rest.trim();
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(Credentials::Bearer(Zeroizing::new(rest.to_owned())));
+    }
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let decoded = decode_utf8_or_latin1(&Zeroizing::new(STANDARD.decode(rest).ok()?));
+    // The first colon ends the name; the password may have more (RFC 7617).
+    let (user, password) = decoded.split_once(':')?;
+    Some(Credentials::Basic {
+        user: user.to_owned(),
+        password: Zeroizing::new(password.to_owned()),
+    })
+}
+
+/// Decodes credentials as UTF-8, falling back to ISO-8859-1. Older clients such as Python's
+/// `requests` and Java send the latter.
+fn decode_utf8_or_latin1(bytes: &[u8]) -> Zeroizing<String> {
+    Zeroizing::new(match std::str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        Err(_) => bytes.iter().copied().map(char::from).collect(),
+    })
+}
+
+/// Builds the 401 response for wrong or missing credentials. The challenge names the charset (RFC
+/// 7617), except to Perl's LWP, which would then encode the password's bytes a second time.
+pub fn challenge(parts: &Parts) -> HttpResponse {
+    let agent = parts.headers.get(USER_AGENT).map_or(&b""[..], |agent| agent.as_bytes());
+    let is_perl = agent.starts_with(b"libwww-perl") || agent.starts_with(b"RPC::XML");
+    http_response::unauthorized(match origin_check::is_browser_fetch(parts) {
+        true => None,
+        false if is_perl => Some("Basic realm=\"tiebeam\""),
+        false => Some("Basic realm=\"tiebeam\", charset=\"UTF-8\""),
+    })
+}
+
+/// The scheme of a verified claim, for the record: `Basic` or `Bearer`.
+pub fn auth_scheme(headers: &HeaderMap) -> Option<&'static str> {
+    let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    match header.split_once(' ')?.0 {
+        scheme if scheme.eq_ignore_ascii_case("basic") => Some("Basic"),
+        scheme if scheme.eq_ignore_ascii_case("bearer") => Some("Bearer"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn basic(text: &str) -> Option<(String, String)> {
+        match parse_authorization(format!("Basic {}", STANDARD.encode(text)).as_bytes())? {
+            Credentials::Basic { user, password } => Some((user, password.as_str().to_owned())),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn a_password_may_hold_colons_and_any_utf_8() {
+        let pair = |user: &str, password: &str| Some((user.to_owned(), password.to_owned()));
+        assert_eq!(basic("admin:a:b:c"), pair("admin", "a:b:c"));
+        assert_eq!(basic("jörg:pässword€"), pair("jörg", "pässword€"));
+        assert_eq!(basic("admin:"), pair("admin", ""));
+        assert_eq!(basic("admin"), None);
+        assert!(
+            parse_authorization(b"basic  YWxpY2U6 ").is_some(),
+            "the scheme in any case, with blanks"
+        );
+    }
+
+    #[test]
+    fn accepts_iso_8859_1_credentials() {
+        let header = format!("Basic {}", STANDARD.encode(b"j\xf6rg:K\xe4se \xa7:1"));
+        let Some(Credentials::Basic { user, password }) = parse_authorization(header.as_bytes())
+        else {
+            panic!("no login")
+        };
+        assert_eq!((user.as_str(), password.as_str()), ("jörg", "Käse §:1"));
+    }
+
+    #[test]
+    fn rejects_malformed_authorization_headers() {
+        for header in ["", "Basic", "Basic !!!", "Digest abc", "Bearer"] {
+            assert!(parse_authorization(header.as_bytes()).is_none(), "{header}");
+        }
+        assert!(parse_authorization(b"bEaReR tb1.x").is_some());
+        assert!(parse_authorization(b"Basic \xff\xfe").is_none());
+    }
+}

@@ -1,0 +1,388 @@
+//! Routes an HTTP request to its endpoint, and runs the checks on it in order.
+//!
+//! `Origin` and `Host` are checked first. An RPC call then goes through these steps. The body is
+//! read and parsed within its limits. Missing credentials get 401. A call for the master on another
+//! node gets 302 or 503, without verifying the credentials. The login is verified, and the call
+//! runs.
+//!
+//! A response that is sent before the body was read drains the body first. `connection` calls
+//! [`handle_request`] once per request.
+
+use super::api_v1;
+use super::http_connection::{Connection, ConnectionRole};
+use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
+use super::join_endpoint;
+use super::origin_check;
+use super::request_body::{self, BodyError, BufferedBody};
+use super::request_credentials::{LoginClaim, challenge, extract_credentials};
+use super::request_metadata::request_facts;
+use super::rpc_body::RpcMessage;
+use super::rpc_dispatch::RequestContext;
+use super::service_trait::{
+    Caller, ClientCertificate, Credentials, LoginError, MethodClass, Routing,
+};
+use super::status_endpoints;
+use super::web_console;
+use super::websocket;
+use http::header::{HeaderValue, ORIGIN};
+use http::request::Parts;
+use http::{Method, Request, StatusCode};
+use hyper::body::Incoming;
+use std::sync::Arc;
+use tiebeam_proto::ErrorCode;
+use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Endpoint {
+    Rpc,
+    Rest,
+    /// A route of `/api/v1`, with its allowed HTTP methods.
+    Facade(&'static str),
+    /// A page, file or session endpoint of the console, with its allowed HTTP methods.
+    Console(&'static str),
+    /// A call of the console.
+    ConsoleRpc,
+    Join,
+    WebSocket,
+    Master,
+    IsMaster,
+    Live,
+    Ready,
+    Metrics,
+}
+
+impl Endpoint {
+    fn from_path(path: &str) -> Option<Endpoint> {
+        Some(match path {
+            "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => Endpoint::Rpc,
+            "/rest" => Endpoint::Rest,
+            "/join" => Endpoint::Join,
+            "/ws" => Endpoint::WebSocket,
+            "/master" => Endpoint::Master,
+            "/is_master" => Endpoint::IsMaster,
+            "/health/live" => Endpoint::Live,
+            "/health/ready" => Endpoint::Ready,
+            "/metrics" => Endpoint::Metrics,
+            _ if api_v1::is_api_path(path) => Endpoint::Facade(api_v1::allowed_methods(path)),
+            web_console::RPC => Endpoint::ConsoleRpc,
+            _ => Endpoint::Console(web_console::allowed_methods(path)?),
+        })
+    }
+
+    /// The allowed HTTP methods, formatted for the `Allow` header.
+    const fn allowed_methods(self) -> &'static str {
+        match self {
+            Endpoint::Rpc | Endpoint::Rest | Endpoint::Join | Endpoint::ConsoleRpc => "POST",
+            Endpoint::WebSocket => "GET",
+            Endpoint::Facade(methods) | Endpoint::Console(methods) => methods,
+            _ => "GET, HEAD",
+        }
+    }
+
+    fn allows_method(self, method: &Method) -> bool {
+        self.allowed_methods().split(", ").any(|allowed| allowed == method.as_str())
+    }
+}
+
+/// Answers one request.
+pub async fn handle_request(
+    connection: &Arc<Connection>,
+    request: Request<Incoming>,
+) -> HttpResponse {
+    let origin = request.headers().get(ORIGIN).cloned();
+    let is_head = request.method() == Method::HEAD;
+    let (parts, body) = request.into_parts();
+    let service = connection.shared.service.as_ref();
+    let mut answer = match origin_check::check_origin(&parts, service, !connection.peer.is_unix()) {
+        Err(refusal) => {
+            drain_and_respond(&parts, body, http_response::forbidden(refusal.message())).await
+        }
+        Ok(()) => {
+            let mut answer = route_request(connection, parts, body).await;
+            if let Some(origin) = origin {
+                origin_check::add_cors_headers(&mut answer, origin);
+            }
+            answer
+        }
+    };
+    if is_head {
+        answer.body_mut().clear();
+    }
+    answer
+}
+
+/// Drains the unread request body, then returns `answer`.
+pub(super) async fn drain_and_respond(
+    parts: &Parts,
+    mut body: Incoming,
+    answer: HttpResponse,
+) -> HttpResponse {
+    request_body::discard_remaining_body(&mut body, &parts.headers).await;
+    answer
+}
+
+async fn route_request(connection: &Arc<Connection>, parts: Parts, body: Incoming) -> HttpResponse {
+    let has_console = || connection.shared.service.console_cookie_name().is_some();
+    let found = Endpoint::from_path(parts.uri.path())
+        .filter(|found| {
+            !matches!(found, Endpoint::Console(_) | Endpoint::ConsoleRpc) || has_console()
+        })
+        .filter(|found| connection.role != ConnectionRole::Metrics || *found == Endpoint::Metrics);
+    let Some(found) = found else {
+        let line = "not found; calls are POSTed to /rpc2 or /rest";
+        return drain_and_respond(&parts, body, http_response::text(StatusCode::NOT_FOUND, line))
+            .await;
+    };
+    if connection.role == ConnectionRole::Join && found != Endpoint::Join {
+        let line = "a client certificate is required here (ssl.cert_verify)";
+        return drain_and_respond(&parts, body, http_response::forbidden(line)).await;
+    }
+    if parts.method == Method::OPTIONS
+        && parts.headers.contains_key(ORIGIN)
+        && !matches!(found, Endpoint::Facade(_))
+    {
+        return origin_check::cors_preflight_response(found.allowed_methods());
+    }
+    if web_console::is_browser_at_root(&parts) && has_console() {
+        return http_response::redirect(web_console::ROOT);
+    }
+    if !found.allows_method(&parts.method) {
+        return drain_and_respond(
+            &parts,
+            body,
+            http_response::method_not_allowed(found.allowed_methods()),
+        )
+        .await;
+    }
+    let service = connection.shared.service.as_ref();
+    match found {
+        Endpoint::Rpc | Endpoint::Rest | Endpoint::ConsoleRpc => {
+            handle_rpc(connection, parts, body, found).await
+        }
+        // Box the larger futures. This function's future is moved several times per call, so it
+        // should stay small.
+        Endpoint::Console(_) => {
+            Box::pin(web_console::handle_request(connection, parts, body)).await
+        }
+        // No route reads a body.
+        Endpoint::Facade(_) => {
+            drain_and_respond(
+                &parts,
+                body,
+                Box::pin(api_v1::handle_request(connection, &parts)).await,
+            )
+            .await
+        }
+        Endpoint::Join => Box::pin(join_endpoint::handle_join(connection, parts, body)).await,
+        Endpoint::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
+        Endpoint::Master => status_endpoints::master_address_response(service, parts.uri.query()),
+        Endpoint::IsMaster => status_endpoints::is_master_response(service).await,
+        Endpoint::Live => status_endpoints::health_response(service.liveness()),
+        Endpoint::Ready => status_endpoints::health_response(service.readiness()),
+        Endpoint::Metrics => handle_metrics(connection, &parts).await,
+    }
+}
+
+async fn handle_metrics(connection: &Connection, parts: &Parts) -> HttpResponse {
+    let service = connection.shared.service.as_ref();
+    if connection.role == ConnectionRole::Metrics {
+        return status_endpoints::metrics_response(service, None, &parts.headers);
+    }
+    let LoginClaim::Login(credentials) = extract_credentials(&parts.headers, &connection.peer)
+    else {
+        return challenge(parts);
+    };
+    match authenticate(connection, parts, credentials).await {
+        Ok(caller) => status_endpoints::metrics_response(service, Some(&caller), &parts.headers),
+        Err(answer) => answer,
+    }
+}
+
+/// Verifies the credentials on this node.
+///
+/// # Errors
+///
+/// The HTTP response for the failed login.
+pub(super) async fn authenticate(
+    connection: &Connection,
+    parts: &Parts,
+    credentials: Credentials,
+) -> Result<Arc<Caller>, HttpResponse> {
+    let verified =
+        connection.shared.service.login(credentials, connection.peer.login_source()).await;
+    verified.map_err(|error| match error {
+        LoginError::Wrong if connection.peer.is_unix() => {
+            http_response::forbidden("this operating system user is no user of the cluster")
+        }
+        LoginError::Wrong => challenge(parts),
+        LoginError::NoMaster => http_response::unavailable(&error.to_string()),
+    })
+}
+
+/// Returns a redirect or 503 if this node neither runs nor forwards a call of `class`. Nothing of
+/// the call has been proposed at that point. Calls on the unix socket are never redirected.
+pub(super) fn redirect_to_master(
+    connection: &Connection,
+    parts: &Parts,
+    class: MethodClass,
+    scheme: &str,
+) -> Option<HttpResponse> {
+    if class != MethodClass::Master {
+        return None;
+    }
+    let service = &connection.shared.service;
+    match service.routing() {
+        Routing::Here => None,
+        Routing::NoMaster if !service.waits_for_master() => Some(http_response::no_master()),
+        _ if connection.peer.is_unix()
+            || service.forwards_to_master()
+            || parts.uri.path() == web_console::RPC =>
+        {
+            None
+        }
+        Routing::NoMaster => Some(http_response::no_master()),
+        Routing::Master { address } => {
+            let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+            Some(http_response::redirect(&format!("{scheme}://{address}{path}")))
+        }
+    }
+}
+
+async fn handle_rpc(
+    connection: &Arc<Connection>,
+    mut parts: Parts,
+    mut body: Incoming,
+    endpoint: Endpoint,
+) -> HttpResponse {
+    if let Some(encoding) = request_body::content_encoding(&parts.headers) {
+        return drain_and_respond(&parts, body, http_response::unsupported_encoding(encoding))
+            .await;
+    }
+    let claim = match endpoint {
+        Endpoint::ConsoleRpc => web_console::extract_session_credentials(
+            &parts.headers,
+            connection.shared.service.as_ref(),
+        ),
+        _ => extract_credentials(&parts.headers, &connection.peer),
+    };
+    let max = match claim {
+        LoginClaim::Malformed => {
+            return drain_and_respond(&parts, body, challenge(&parts)).await;
+        }
+        LoginClaim::None => BODY_BYTES_BEFORE_LOGIN,
+        LoginClaim::Login(_) => BODY_BYTES_MAX,
+    };
+    let shared = &connection.shared;
+    let read = request_body::read_body(&mut body, &mut parts, max, &shared.admission).await;
+    let (message, bytes) = match (read, &claim) {
+        (Ok(charged), _) => (parse_rpc_body(&charged, endpoint, connection), charged.bytes.len()),
+        // The unread body may have been a login call, so 401 could be the wrong response.
+        (Err(BodyError::AwaitsContinue), _) => return http_response::expectation_failed(),
+        (
+            Err(BodyError::TooLarge | BodyError::TimedOut | BodyError::Broken(_)),
+            LoginClaim::None,
+        ) => {
+            return drain_and_respond(&parts, body, challenge(&parts)).await;
+        }
+        (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
+    };
+    let credentials = match claim {
+        // If TLS requires certificates, every request has one, so the call's own credentials are
+        // the login.
+        LoginClaim::Login(Credentials::Certificate(own))
+            if message.is_login_call() && is_foreign_cert(&own) =>
+        {
+            None
+        }
+        LoginClaim::Login(credentials) => Some(credentials),
+        _ if message.is_login_call() => None,
+        _ => return challenge(&parts),
+    };
+    let class = message.strictest_method_class(shared);
+    let runs_locally =
+        |(method, params): &(String, _)| shared.service.can_answer_locally(method, params);
+    if let Some(answer) = redirect_to_master(connection, &parts, class, "https")
+        && !message.single_call().is_some_and(runs_locally)
+    {
+        return answer;
+    }
+    let caller = match credentials {
+        None => None,
+        Some(credentials) => match authenticate(connection, &parts, credentials).await {
+            Ok(caller) => Some(caller),
+            Err(answer) => return answer,
+        },
+    };
+    run_rpc_message(connection, &parts, message, class, caller, bytes).await
+}
+
+/// Whether the certificate has no `tiebeam://` URI. The cluster's own certificates name their user
+/// or node in such a URI.
+fn is_foreign_cert(certificate: &ClientCertificate) -> bool {
+    !certificate.uris.iter().any(|uri| uri.starts_with("tiebeam://"))
+}
+
+fn parse_rpc_body(body: &BufferedBody, endpoint: Endpoint, connection: &Connection) -> RpcMessage {
+    match endpoint {
+        Endpoint::Rest => RpcMessage::parse_rest(&body.bytes, &connection.shared),
+        _ => RpcMessage::parse(&body.bytes),
+    }
+}
+
+/// The error response for a body that could not be read. `max` is the size limit that applied.
+pub(super) async fn body_error_response(
+    parts: &Parts,
+    body: Incoming,
+    error: &BodyError,
+    max: usize,
+) -> HttpResponse {
+    match error {
+        BodyError::TooLarge => {
+            let line = format!("a body has at most {max} bytes");
+            drain_and_respond(parts, body, http_response::text(StatusCode::PAYLOAD_TOO_LARGE, line))
+                .await
+        }
+        BodyError::OverBudget => {
+            drain_and_respond(parts, body, http_response::unavailable("too busy")).await
+        }
+        BodyError::AwaitsContinue => http_response::expectation_failed(),
+        BodyError::TimedOut | BodyError::Broken(_) => {
+            http_response::text(StatusCode::BAD_REQUEST, error.to_string())
+        }
+    }
+}
+
+async fn run_rpc_message(
+    connection: &Arc<Connection>,
+    parts: &Parts,
+    message: RpcMessage,
+    class: MethodClass,
+    caller: Option<Arc<Caller>>,
+    bytes: usize,
+) -> HttpResponse {
+    let shared = &connection.shared;
+    let service = &shared.service;
+    let (peer, node_id) = (&connection.peer, service.node_id());
+    let facts =
+        request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
+    let context = Arc::new(RequestContext::new(connection, caller, Arc::new(facts)));
+    let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
+    context.charge_response_memory(answer.body_mut());
+    match common_error {
+        // Nothing was proposed, so a redirect is safe. The master may have changed while the call
+        // was being checked.
+        Some(ErrorCode::NoMaster) => {
+            redirect_to_master(connection, parts, MethodClass::Master, "https")
+                .unwrap_or_else(http_response::no_master)
+        }
+        Some(ErrorCode::LoginRequired) => challenge(parts),
+        _ => {
+            if class != MethodClass::Master {
+                answer
+                    .headers_mut()
+                    .insert(TIEBEAM_APPLIED, HeaderValue::from(service.applied_index()));
+            }
+            answer
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! Dispatches one call of any protocol to a built-in method or to the service.
+//!
+//! [`RequestContext`] holds the state that the calls of one request share. The built-in methods are
+//! XML-RPC's introspection, `system.multicall` and `rpc.discover`. They need no cluster state, so
+//! every node handles them. A panic in a call fails only that call.
+
+use super::FrontShared;
+use super::call_memory_limit::CallMemoryGuard;
+use super::http_connection::Connection;
+use super::http_response::ResponseBody;
+use super::service_trait::{Caller, MethodClass, RequestSource, RpcCallContext};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use serde_json::{Map, Value, json};
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, PoisonError};
+use tiebeam_proto::json::{weight, weight_of_members};
+use tiebeam_proto::limits::BATCH_MAX;
+use tiebeam_proto::record::RequestFacts;
+use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
+use tokio_util::sync::CancellationToken;
+
+/// The method that carries other calls.
+pub const MULTICALL: &str = "system.multicall";
+/// The methods that the front answers itself.
+pub const BUILTIN_METHODS: [&str; 6] = [
+    "rpc.discover",
+    "system.getCapabilities",
+    "system.listMethods",
+    "system.methodHelp",
+    "system.methodSignature",
+    MULTICALL,
+];
+
+#[derive(Clone)]
+pub struct RequestContext {
+    /// The state that all connections share.
+    pub shared: Arc<FrontShared>,
+    /// The caller; `None` only before a login.
+    pub caller: Option<Arc<Caller>>,
+    pub facts: Arc<RequestFacts>,
+    pub source: RequestSource,
+    /// Cancelled when waiting calls must return. See [`Call::stop`].
+    pub stop: CancellationToken,
+    /// The memory charges for the request's large responses so far.
+    pub response_charges: Arc<Mutex<Vec<CallMemoryGuard>>>,
+}
+
+/// Whether a method may be called without a login, if it is the only call in its request.
+pub fn is_login_method(method: &str) -> bool {
+    matches!(method, "user_login" | "user_init")
+}
+
+/// The method class of a call. A multicall has the strictest class among its calls.
+pub fn call_class(shared: &FrontShared, method: &str, params: &Params) -> MethodClass {
+    if method != MULTICALL {
+        return method_class(shared, method);
+    }
+    let strictest = extract_multicall_calls(params).ok().and_then(|calls| {
+        calls.iter().map(|call| method_class(shared, call["methodName"].as_str()?).into()).max()?
+    });
+    strictest.unwrap_or(MethodClass::Here)
+}
+
+fn method_class(shared: &FrontShared, method: &str) -> MethodClass {
+    if BUILTIN_METHODS.contains(&method) {
+        MethodClass::Here
+    } else {
+        shared.service.method_class(method)
+    }
+}
+
+/// The error for a method that does not exist.
+pub fn unknown_method_error(method: &str) -> RpcError {
+    let shown: String = method.chars().filter(|c| !c.is_control()).take(64).collect();
+    let error = RpcError::new(ErrorCode::UnknownMethod, format!("there is no method {shown:?}"));
+    match method {
+        "subscribe" | "unsubscribe" => error.hint("subscriptions are on the WebSocket /ws"),
+        _ => error.hint("system.listMethods lists the methods"),
+    }
+}
+
+/// The calls inside a multicall, not yet validated.
+fn extract_multicall_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
+    let calls = match params {
+        Params::Positional(list) => list.first(),
+        Params::Named(map) => map.get("calls"),
+    };
+    let calls = calls.and_then(Value::as_array).ok_or_else(|| {
+        RpcError::new(ErrorCode::InvalidArguments, "system.multicall takes a list of calls")
+            .field("calls")
+    })?;
+    if calls.len() > BATCH_MAX {
+        let message = format!("system.multicall takes at most {BATCH_MAX} calls");
+        return Err(RpcError::new(ErrorCode::TooLarge, message).field("calls"));
+    }
+    Ok(calls)
+}
+
+impl RequestContext {
+    /// The context of one HTTP request.
+    pub fn new(
+        connection: &Connection,
+        caller: Option<Arc<Caller>>,
+        facts: Arc<RequestFacts>,
+    ) -> RequestContext {
+        let shared = Arc::clone(&connection.shared);
+        let (source, stop) = (connection.peer.login_source(), shared.drain.stop_token().clone());
+        RequestContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
+    }
+
+    /// Calls a method of the front or of the service.
+    ///
+    /// # Errors
+    ///
+    /// The error for the client.
+    pub async fn call(&self, method: &str, params: Params) -> Result<Value, RpcError> {
+        if method == MULTICALL {
+            self.multicall(&params).await
+        } else {
+            self.call_single(method, params).await
+        }
+    }
+
+    async fn call_single(&self, method: &str, params: Params) -> Result<Value, RpcError> {
+        if let Some(answer) = self.call_builtin(method, &params) {
+            return answer;
+        }
+        if self.shared.service.method_class(method) == MethodClass::Unknown {
+            return Err(unknown_method_error(method));
+        }
+        let call = RpcCallContext {
+            caller: self.caller.clone(),
+            facts: Arc::clone(&self.facts),
+            source: self.source,
+            stop: self.stop.clone(),
+        };
+        let open_calls = &self.shared.admission.open_calls;
+        open_calls.check_user_limit(self.user_name())?;
+        let bytes = match &params {
+            Params::Positional(list) => list.iter().map(weight).sum(),
+            Params::Named(members) => weight_of_members(members),
+        };
+        let parameters = open_calls.track_bytes(self.user_name(), bytes);
+        let is_read_only = self.shared.service.is_read_only(method, &params);
+        let calling = self.shared.service.call(call, method.to_owned(), params);
+        let answer = catch_panic(method, calling).await?;
+        drop(parameters);
+        let bytes = weight(&answer);
+        // Check the limit again, because all calls of a batch are admitted before the first
+        // response is counted.
+        if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
+            open_calls.check_user_limit(self.user_name())?;
+        }
+        if let Some(charge) = open_calls.track_bytes(self.user_name(), bytes) {
+            self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).push(charge);
+        }
+        Ok(answer)
+    }
+
+    fn user_name(&self) -> &str {
+        self.caller.as_ref().map_or("", |caller| &caller.user)
+    }
+
+    /// Counts the response body against the user's memory limit until the client has read it.
+    pub fn charge_response_memory(&self, body: &mut ResponseBody) {
+        self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        if let Some(charge) =
+            self.shared.admission.open_calls.track_bytes(self.user_name(), body.len())
+        {
+            body.attach_memory_guard(charge);
+        }
+    }
+
+    /// Runs the calls in order and independently. A failed call yields a fault at its position.
+    async fn multicall(&self, params: &Params) -> Result<Value, RpcError> {
+        let (mut results, mut done) = (Vec::new(), false);
+        let mut no_master = None;
+        for call in extract_multicall_calls(params)? {
+            let outcome = self.run_multicall_item(call).await;
+            done |= !matches!(&outcome, Err(error) if error.code == ErrorCode::NoMaster);
+            results.push(match outcome {
+                Ok(value) => json!([value]),
+                Err(error) => {
+                    let fault = xml::fault_value(&error);
+                    no_master = no_master.or(Some(error).filter(|_first| !done));
+                    fault
+                }
+            });
+        }
+        // If every call failed with `NoMaster`, none has run, so the entire multicall can still go
+        // to the master.
+        no_master.filter(|_error| !done).map_or(Ok(Value::Array(results)), Err)
+    }
+
+    async fn run_multicall_item(&self, call: &Value) -> Result<Value, RpcError> {
+        let wrong = |message: &str| Err(RpcError::new(ErrorCode::InvalidRequest, message));
+        let Some(method) = call["methodName"].as_str() else {
+            return wrong("a call in system.multicall has a methodName");
+        };
+        if method == MULTICALL {
+            return wrong("system.multicall cannot contain itself");
+        }
+        let params = match &call["params"] {
+            Value::Null => Params::none(),
+            Value::Array(list) => Params::Positional(list.clone()),
+            _ => return wrong("the params of a call in system.multicall are a list"),
+        };
+        self.call_single(method, params).await
+    }
+
+    /// Handles the built-in methods other than multicall. Returns `None` for any other method.
+    fn call_builtin(&self, method: &str, params: &Params) -> Option<Result<Value, RpcError>> {
+        let service = &self.shared.service;
+        let about = |answer: &dyn Fn(&str) -> Option<Value>| {
+            let name = method_name_argument(params)?;
+            answer(name).ok_or_else(|| {
+                let mut error = unknown_method_error(name).field("name");
+                error.code = ErrorCode::InvalidArguments;
+                error
+            })
+        };
+        Some(match method {
+            "rpc.discover" => Ok(service.openrpc_document()),
+            "system.getCapabilities" => Ok(xmlrpc_capabilities()),
+            "system.listMethods" => {
+                let mut names = service.method_names();
+                names.extend(BUILTIN_METHODS);
+                names.sort_unstable();
+                Ok(json!(names))
+            }
+            "system.methodHelp" => about(&|name| {
+                builtin_help(name)
+                    .map(Value::from)
+                    .or_else(|| Some(service.method_help(name)?.into()))
+            }),
+            "system.methodSignature" => about(&|name| {
+                builtin_signature(name)
+                    .map(|one| json!([one]))
+                    .or_else(|| Some(json!(service.method_signatures(name)?)))
+            }),
+            _ => return None,
+        })
+    }
+}
+
+fn method_name_argument(params: &Params) -> Result<&str, RpcError> {
+    let name = match params {
+        Params::Positional(list) => list.first(),
+        Params::Named(map) => map.get("name"),
+    };
+    name.and_then(Value::as_str).ok_or_else(|| {
+        RpcError::new(ErrorCode::InvalidArguments, "the name of a method is missing").field("name")
+    })
+}
+
+/// The specifications that the XML side follows, in the form of `system.getCapabilities`.
+fn xmlrpc_capabilities() -> Value {
+    let entry = |url: &str, version: i32| json!({"specUrl": url, "specVersion": version});
+    let mut all = Map::new();
+    all.insert("xmlrpc".to_owned(), entry("http://xmlrpc.com/spec.md", 1));
+    let introspection = "http://xmlrpc-c.sourceforge.net/introspection.html";
+    all.insert("introspection".to_owned(), entry(introspection, 1));
+    let multicall = "http://mirrors.talideon.com/articles/multicall.html";
+    all.insert("system.multicall".to_owned(), entry(multicall, 1));
+    let faults = "http://xmlrpc-epi.sourceforge.net/specs/rfc.fault_codes.php";
+    all.insert("faults_interop".to_owned(), entry(faults, 20_010_516));
+    Value::Object(all)
+}
+
+fn builtin_help(method: &str) -> Option<&'static str> {
+    Some(match method {
+        "rpc.discover" => "rpc.discover(): the OpenRPC document of this service.",
+        "system.getCapabilities" => "system.getCapabilities(): the specifications followed.",
+        "system.listMethods" => "system.listMethods(): the names of all methods, sorted.",
+        "system.methodHelp" => "system.methodHelp(name): a string that describes a method.",
+        "system.methodSignature" => {
+            "system.methodSignature(name): a list of signatures, each a list of type names with \
+             the result's first."
+        }
+        MULTICALL => {
+            "system.multicall([{methodName, params}, …]): the calls in order; for each a list \
+             with its result, or its fault. At most 100."
+        }
+        _ => return None,
+    })
+}
+
+fn builtin_signature(method: &str) -> Option<&'static [&'static str]> {
+    Some(match method {
+        "rpc.discover" | "system.getCapabilities" => &["struct"],
+        "system.listMethods" => &["array"],
+        "system.methodHelp" => &["string", "string"],
+        "system.methodSignature" => &["array", "string"],
+        MULTICALL => &["array", "array"],
+        _ => return None,
+    })
+}
+
+/// Awaits a service call, and converts a panic into an internal error that reveals no details.
+async fn catch_panic(
+    method: &str,
+    calling: BoxFuture<'static, Result<Value, RpcError>>,
+) -> Result<Value, RpcError> {
+    AssertUnwindSafe(calling).catch_unwind().await.unwrap_or_else(|_panic| {
+        tracing::error!(method, "a call panicked");
+        Err(RpcError::new(ErrorCode::Internal, "the daemon failed in this call"))
+    })
+}

@@ -1,0 +1,345 @@
+//! The trait through which the front calls the rest of the daemon. It keeps State out of the front.
+//!
+//! The front handles connections, requests and protocols. It knows nothing of State, jobs or
+//! passwords, and reaches them only through [`Service`]. The daemon implements the trait once, and
+//! tests use a small double. This module holds only declarations.
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use http::StatusCode;
+use serde_json::Value;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tiebeam_proto::record::RequestFacts;
+use tiebeam_proto::{Params, RpcError};
+use tokio_util::sync::CancellationToken;
+use zeroize::Zeroizing;
+
+/// The protocol name of calls from `/api/v1`. The service forwards those to the master, because
+/// clients drop their credentials on a redirect.
+pub const API_V1_PROTOCOL: &str = "api";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AuthMethod {
+    /// User name and password with every request.
+    Basic,
+    /// A token of `user_login`.
+    Bearer {
+        /// The token's id, by which `user_logout` revokes it.
+        token_id: String,
+    },
+    /// A verified client certificate.
+    Certificate {
+        /// Its subject, as [`ClientCertificate::subject`].
+        subject: String,
+    },
+    /// The unix socket.
+    Unix {
+        /// The peer's user id.
+        uid: u32,
+        /// The peer's process id, or 0 if the kernel did not report it.
+        pid: i32,
+    },
+}
+
+impl AuthMethod {
+    /// The method's name in `user_state` and in the audit trail.
+    pub const fn name(&self) -> &'static str {
+        match self {
+            AuthMethod::Basic => "basic",
+            AuthMethod::Bearer { .. } => "bearer",
+            AuthMethod::Certificate { .. } => "certificate",
+            AuthMethod::Unix { .. } => "unix",
+        }
+    }
+}
+
+/// A user who is logged in, for the length of one request or one `/ws` connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// The user's name in the cluster.
+    pub user: String,
+    /// The method of authentication.
+    pub via: AuthMethod,
+    /// The token's expiry, if a token was used, in microseconds of cluster time. That clock is the
+    /// same on every node and never jumps.
+    pub expires_us: Option<u64>,
+    /// The user's credential revision in State at the time of verification.
+    pub credential_revision: u64,
+}
+
+/// The contents of a client certificate whose chain is verified. [`Service::login`] maps it to a
+/// user, and a node's certificate maps to none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientCertificate {
+    /// The subject, as in `CN=alice, O=example`.
+    pub subject: String,
+    /// The subject's first common name.
+    pub common_name: Option<String>,
+    /// Subject alternative names of type URI.
+    pub uris: Vec<String>,
+    /// Subject alternative names of type DNS.
+    pub dns_names: Vec<String>,
+    /// Subject alternative names of type e-mail.
+    pub emails: Vec<String>,
+}
+
+/// The unverified credentials of a request. The type has no `Debug`, because it holds secrets.
+pub enum Credentials {
+    /// `Authorization: Basic`.
+    Basic {
+        /// The user name, as sent.
+        user: String,
+        /// The password, as sent; it may contain `:` and any UTF-8.
+        password: Zeroizing<String>,
+    },
+    /// `Authorization: Bearer`.
+    Bearer(Zeroizing<String>),
+    /// A session of the console.
+    Session {
+        /// From the cookie.
+        token: Zeroizing<String>,
+        /// The page's key.
+        key: Zeroizing<String>,
+    },
+    /// A client certificate whose chain was verified, on a request without `Authorization`.
+    Certificate(Arc<ClientCertificate>),
+    /// The process at the other end of the unix socket.
+    Unix {
+        /// Its user id.
+        uid: u32,
+        /// The process id, or 0 if the kernel did not report it.
+        pid: i32,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RequestSource {
+    /// A TCP peer; failures are counted per address.
+    Address(IpAddr),
+    /// The unix socket of this node.
+    Unix,
+}
+
+/// The reason for a failed login. Clients see all but [`LoginError::NoMaster`] alike: as 401, or
+/// 403 on the unix socket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LoginError {
+    /// The user, the password, the token or the certificate is wrong, disabled or expired.
+    #[error("the login is not valid")]
+    Wrong,
+    /// The login cannot be checked now: there is no master, or this node cannot serve. 503.
+    #[error("the login cannot be verified now")]
+    NoMaster,
+}
+
+/// The node that answers calls on replicated state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Routing {
+    /// This node.
+    Here,
+    /// Another node.
+    Master {
+        /// The master's address as `host:port`, with IPv6 in brackets. It is copied verbatim into
+        /// `Location`.
+        address: String,
+    },
+    /// This node knows no master.
+    NoMaster,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MethodClass {
+    /// There is no such method.
+    Unknown,
+    /// The method runs on any node.
+    Here,
+    /// The method runs only on the master.
+    Master,
+}
+
+/// Whether the login that opened a `/ws` session is still valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoginStatus {
+    /// The login is still valid.
+    Valid,
+    /// The token has expired. Calls fail with -32008 until the client reconnects.
+    Expired,
+    /// The user's rights, password or `login_enabled` changed, or the token was revoked. The
+    /// session is closed.
+    Revoked,
+}
+
+/// Everything about a call but its method and arguments.
+#[derive(Clone)]
+pub struct RpcCallContext {
+    /// The caller; `None` only for `user_login` and `user_init` without credentials.
+    pub caller: Option<Arc<Caller>>,
+    /// The request's details for the record. The callee adds `request_id`.
+    pub facts: Arc<RequestFacts>,
+    pub source: RequestSource,
+    /// Cancelled when this node drains, or on `/ws` when the session's login is revoked. A waiting
+    /// call then returns immediately.
+    pub stop: CancellationToken,
+}
+
+/// A node's request to join (`/join`). The type has no `Debug`, because it holds a token.
+pub struct JoinCall {
+    /// The raw request body.
+    pub body: Zeroizing<Vec<u8>>,
+    pub facts: RequestFacts,
+    pub source: RequestSource,
+    /// Fires when this node drains.
+    pub stop: CancellationToken,
+}
+
+/// The master, as `/master` names it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MasterInfo {
+    /// Its host, without port.
+    pub host: String,
+    /// Its node name.
+    pub name: String,
+}
+
+/// A subscriber's events, pulled one by one.
+///
+/// The front pulls the next event only after handing the previous one to the connection, so a slow
+/// subscriber costs no memory here. A stream that has fallen behind the retained window yields
+/// `{"gap": {"from", "to"}}` and continues. It ends when the subscriber has no right to any further
+/// event.
+pub type Events = BoxStream<'static, Value>;
+
+/// The daemon's interface to the front.
+///
+/// Futures may be dropped at any await point when the client disconnects. The implementation must
+/// therefore propose or spawn any work that must not be lost. A panic in [`Service::call`] is
+/// logged and answered with -32603, and the connection stays open.
+pub trait Service: Send + Sync + 'static {
+    /// This node's id, for the record's `unix:<node>:<uid>:<pid>`.
+    fn node_id(&self) -> u32;
+    /// The node that answers calls on replicated state. Called once per request; must not block.
+    fn routing(&self) -> Routing;
+    /// Whether [`Service::call`] forwards calls of class [`MethodClass::Master`] to the master
+    /// (`rpc.on_follower: forward`). Calls on the unix socket are passed to it regardless.
+    fn forwards_to_master(&self) -> bool {
+        false
+    }
+    /// Whether the service accepts calls for forwarding while there is no master, and briefly waits
+    /// for one.
+    fn waits_for_master(&self) -> bool {
+        false
+    }
+    /// Whether this node handles the call locally because there is currently no master.
+    fn can_answer_locally(&self, _method: &str, _params: &Params) -> bool {
+        false
+    }
+    /// Whether the call changes nothing, so that its answer may be dropped and asked for again.
+    fn is_read_only(&self, _method: &str, _params: &Params) -> bool {
+        false
+    }
+    /// All RPC methods except `system.*`, `rpc.discover` and the `subscribe` of `/ws`. Called once.
+    fn method_names(&self) -> Vec<&'static str>;
+    /// The class of a method, which decides where it runs.
+    fn method_class(&self, method: &str) -> MethodClass;
+    /// The text of `system.methodHelp`; `None` if there is no such method.
+    fn method_help(&self, method: &str) -> Option<String>;
+    /// The signatures of `system.methodSignature`, each result type first, in XML-RPC's names.
+    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>>;
+    /// The OpenRPC document of `rpc.discover`.
+    fn openrpc_document(&self) -> Value;
+    /// Whether there is a job of this name, for `/rest` form 2.
+    fn is_job(&self, name: &str) -> bool;
+
+    /// Verifies credentials. The implementation throttles failures and caches successes.
+    fn login(
+        &self,
+        credentials: Credentials,
+        source: RequestSource,
+    ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>>;
+    /// Whether a login is still valid. Checked for each call on `/ws`.
+    fn login_status(&self, caller: &Caller) -> LoginStatus;
+    /// Resolves when the login is revoked, and otherwise stays pending. Used for `/ws` sessions.
+    /// Calls that wait over HTTP check for revocation themselves.
+    fn wait_until_revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()>;
+
+    /// Runs a method.
+    ///
+    /// # Errors
+    ///
+    /// The error for the client. `NoMaster` promises that nothing of the call was proposed: a call
+    /// over HTTP is then answered with 302 or 503. `LoginRequired` of `user_login` is answered with
+    /// 401.
+    fn call(
+        &self,
+        call: RpcCallContext,
+        method: String,
+        params: Params,
+    ) -> BoxFuture<'static, Result<Value, RpcError>>;
+    /// Starts a subscription on `/ws`; `filter` is the argument of `subscribe`, an object.
+    ///
+    /// # Errors
+    ///
+    /// If the filter is invalid or asks for too much.
+    fn subscribe(
+        &self,
+        caller: Arc<Caller>,
+        filter: Value,
+    ) -> BoxFuture<'static, Result<Events, RpcError>>;
+
+    /// Handles a node's join request, and returns the HTTP status and JSON body. Called on the
+    /// master only.
+    fn handle_join_request(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
+        drop(call);
+        Box::pin(async { (StatusCode::NOT_FOUND, Value::Null) })
+    }
+
+    /// The master of the newest term this node knows.
+    fn master(&self) -> Option<MasterInfo>;
+    /// Whether this node is the master and a quorum confirmed that within one election timeout.
+    fn confirm_master(&self) -> BoxFuture<'static, bool>;
+    /// `/health/live`: whether the node is alive, and a JSON object with details.
+    fn liveness(&self) -> (bool, Value);
+    /// `/health/ready`: whether the node is ready to serve, and a JSON object with details.
+    fn readiness(&self) -> (bool, Value);
+    /// The applied index, for the header `Tiebeam-Applied` of calls that any node answers.
+    fn applied_index(&self) -> u64;
+    /// Whether a caller may read `/metrics`.
+    fn may_read_metrics(&self, caller: &Caller) -> bool;
+    /// The Prometheus text.
+    fn metrics_text(&self) -> String;
+
+    /// Whether a browser's `Origin` is in `rpc.origins`.
+    fn origin_allowed(&self, origin: &str) -> bool;
+    /// Whether a request may name this host, lower-case and without port.
+    fn host_allowed(&self, host: &str) -> bool;
+
+    /// The name of the console's cookie; `None` if this node has no console.
+    fn console_cookie_name(&self) -> Option<String> {
+        None
+    }
+    /// Opens a console session. Returns a token that is valid only together with the page's key,
+    /// and the session details for the page.
+    fn open_console_session(
+        &self,
+        _: SessionCredential,
+        _key: Zeroizing<String>,
+        _: RequestSource,
+    ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
+        Box::pin(async { Err(LoginError::Wrong) })
+    }
+    /// Returns the command output that a code from `console_code` refers to.
+    fn download_command_output(
+        &self,
+        _code: String,
+    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(async { Err("this node has no console".to_owned()) })
+    }
+}
+
+pub enum SessionCredential {
+    /// A password, or the session that is to be renewed.
+    Login(Credentials),
+    /// A code of `console_code`.
+    Code(String),
+}

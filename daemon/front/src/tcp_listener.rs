@@ -1,0 +1,154 @@
+//! Accept loops for the TLS port and for the plain loopback metrics port.
+//!
+//! A loop accepts a stream, gets a permit from `connection_limits`, and spawns a task for it. The
+//! loop never waits for a client. It exits and drops its listener when its close token is
+//! cancelled.
+
+use super::FrontShared;
+use super::http_connection::{Connection, ConnectionRole, HttpVersion, Peer, serve_connection};
+use super::tls_config::TlsState;
+use super::tls_handshake::{
+    HandshakeError, HandshakeOutcome, TlsConnection, accept_tls_connection,
+};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
+
+/// Delay after a failed accept. When file descriptors run out, an immediate retry would fail again.
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug)]
+pub(super) enum ListenerKind {
+    /// The full API over TLS.
+    Tls(Arc<TlsState>),
+    /// Metrics in plain HTTP.
+    Metrics,
+}
+
+/// Accepts until `close`.
+pub(super) async fn accept_loop(
+    listener: TcpListener,
+    kind: ListenerKind,
+    shared: Arc<FrontShared>,
+    close: CancellationToken,
+) {
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = close.cancelled() => return,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, address)) => admit_tcp_connection(stream, address, &kind, &shared),
+            Err(error) if is_aborted_by_client(&error) => {}
+            Err(error) => {
+                tracing::warn!(%error, "accepting connections fails");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Whether an accept failed because of the client alone.
+fn is_aborted_by_client(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
+}
+
+/// The permit under which an accepted stream was admitted.
+enum ConnectionPermit {
+    Client(OwnedSemaphorePermit),
+    /// All client permits are taken, so the connection is accepted only if it comes from a peer.
+    PeerOnly {
+        _held: OwnedSemaphorePermit,
+    },
+}
+
+fn try_acquire_connection_permit(
+    kind: &ListenerKind,
+    shared: &FrontShared,
+) -> Option<ConnectionPermit> {
+    if let Some(permit) = shared.admission.try_acquire_connection() {
+        return Some(ConnectionPermit::Client(permit));
+    }
+    let takes_peers = matches!(kind, ListenerKind::Tls(_)) && shared.peers.get().is_some();
+    let peer_only = takes_peers.then(|| shared.admission.try_acquire_peer_reserve()).flatten();
+    peer_only.map(|held| ConnectionPermit::PeerOnly { _held: held })
+}
+
+fn admit_tcp_connection(
+    stream: TcpStream,
+    address: SocketAddr,
+    kind: &ListenerKind,
+    shared: &Arc<FrontShared>,
+) {
+    let Some(slot) = try_acquire_connection_permit(kind, shared) else {
+        tracing::warn!(%address, "too many connections: closed");
+        return;
+    };
+    set_socket_options(&stream);
+    let (kind, shared) = (kind.clone(), Arc::clone(shared));
+    let drain = shared.drain.clone();
+    drain.spawn_connection(async move {
+        match (kind, slot) {
+            (ListenerKind::Tls(tls), slot) => serve_tls(stream, address, &tls, shared, slot).await,
+            (ListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
+                let peer = Peer::Tcp { address, tls: None, certificate: None };
+                let connection = Connection { shared, peer, role: ConnectionRole::Metrics, permit };
+                serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
+            }
+            (ListenerKind::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
+        }
+    });
+}
+
+/// Sets `TCP_NODELAY`, because responses are small and latency matters. Also enables keepalive to
+/// detect vanished clients, because no timer in this crate may close a connection with an open
+/// request.
+fn set_socket_options(stream: &TcpStream) {
+    let set = stream
+        .set_nodelay(true)
+        .and_then(|()| Ok(rustix::net::sockopt::set_socket_keepalive(stream, true)?))
+        .and_then(|()| {
+            let idle = Duration::from_secs(60);
+            Ok(rustix::net::sockopt::set_tcp_keepidle(stream, idle)?)
+        });
+    if let Err(error) = set {
+        tracing::debug!(%error, "socket options cannot be set");
+    }
+}
+
+async fn serve_tls(
+    stream: TcpStream,
+    address: SocketAddr,
+    tls: &TlsState,
+    shared: Arc<FrontShared>,
+    slot: ConnectionPermit,
+) {
+    let has_permit = matches!(slot, ConnectionPermit::Client(_));
+    let outcome = tokio::select! {
+        () = shared.drain.stop_token().cancelled() => return,
+        arrival = accept_tls_connection(stream, address, tls, &shared, has_permit) => arrival,
+    };
+    match (outcome, slot) {
+        (Ok(HandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {
+            let TlsConnection { stream, version, role, peer } = *secured;
+            let connection = Connection { shared, peer, role, permit };
+            serve_connection(stream, version, Arc::new(connection)).await;
+        }
+        (Ok(_) | Err(HandshakeError::Disconnected | HandshakeError::Plain), _) => {}
+        (Err(HandshakeError::Full), _) => {
+            tracing::warn!(%address, "too many connections: closed");
+        }
+        (Err(error), _) => {
+            let source = std::error::Error::source(&error).map(ToString::to_string);
+            match error.is_refused_certificate() {
+                true => tracing::info!(%address, source, "a client's certificate is refused"),
+                false => tracing::debug!(%address, %error, source, "no connection"),
+            }
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! The front's TLS: certificate, client certificates, ALPN, and their change while running.
+//!
+//! [`TlsState`] holds one complete rustls configuration behind an atomic pointer. Each handshake
+//! uses the current one. A replacement therefore never affects open connections, and it invalidates
+//! the session tickets of the old configuration. This module reads neither files nor State. The
+//! daemon passes in certificates, keys and the mode.
+
+use super::service_trait::ClientCertificate;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::{RootCertStore, ServerConfig};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+
+/// ALPN of node-to-node traffic.
+pub const ALPN_PEER: &[u8] = b"tiebeam-peer/1";
+/// ALPN of HTTP/2.
+pub const ALPN_H2: &[u8] = b"h2";
+/// ALPN of a joining node. It selects HTTP/1.1 with the node's own certificate, regardless of the
+/// one served to clients, so that the joiner can check the CA fingerprint in its token.
+pub const ALPN_JOIN: &[u8] = b"tiebeam-join/1";
+/// ALPN of HTTP/1.1.
+pub const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// The client certificate requirement, from `ssl.cert_verify`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClientCertMode {
+    /// No certificate is asked for.
+    #[default]
+    None,
+    /// A certificate is optional, and is verified if presented.
+    Optional,
+    /// A certificate is required.
+    Required,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A client CA certificate is not usable as a trust anchor.
+    #[error("a CA certificate for clients cannot be used")]
+    Authority(#[source] rustls::Error),
+    /// The client certificate verifier cannot be built, for example because there is no CA
+    /// certificate.
+    #[error("client certificates cannot be verified")]
+    Verifier(#[source] VerifierBuilderError),
+    /// The certificate chain and the key do not go together, or one of them is unusable.
+    #[error("the certificate chain and its key cannot be used")]
+    Certificate(#[source] rustls::Error),
+    /// The crypto provider lacks a protocol version.
+    #[error("the TLS versions cannot be set")]
+    Versions(#[source] rustls::Error),
+}
+
+/// The current TLS configuration of client connections.
+#[derive(Debug)]
+pub struct TlsState {
+    config: ArcSwap<ServerConfig>,
+    joining: ArcSwapOption<ServerConfig>,
+    /// Whether `config` asks every client for a certificate.
+    required: AtomicBool,
+}
+
+impl TlsState {
+    /// Creates a state that serves `chain` (leaf first). Client certificates are requested
+    /// according to `mode` and verified against `client_ca`.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError`] if the arguments do not form a valid configuration.
+    pub fn new(
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+        client_ca: &[CertificateDer<'static>],
+        mode: ClientCertMode,
+    ) -> Result<TlsState, TlsError> {
+        let config = build_server_config(chain, key, client_ca, mode)?;
+        Ok(TlsState {
+            config: ArcSwap::from_pointee(config),
+            joining: ArcSwapOption::empty(),
+            required: AtomicBool::new(mode == ClientCertMode::Required),
+        })
+    }
+
+    /// Replaces the client configuration for future handshakes. Open connections are unaffected.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError`]; the former configuration then stays.
+    pub fn replace_config(
+        &self,
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+        client_ca: &[CertificateDer<'static>],
+        mode: ClientCertMode,
+    ) -> Result<(), TlsError> {
+        let config = build_server_config(chain, key, client_ca, mode)?;
+        self.required.store(mode == ClientCertMode::Required, Ordering::Relaxed);
+        self.config.store(Arc::new(config));
+        Ok(())
+    }
+
+    /// Sets the chain that is served to joining nodes. It ends in the cluster's CA certificate.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError`]. The previous chain then stays in use.
+    pub fn set_join_chain(
+        &self,
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<(), TlsError> {
+        let mut config = build_server_config(chain, key, &[], ClientCertMode::None)?;
+        config.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+        self.joining.store(Some(Arc::new(config)));
+        Ok(())
+    }
+
+    /// Whether every client must present a certificate.
+    pub fn requires_client_certificate(&self) -> bool {
+        self.required.load(Ordering::Relaxed)
+    }
+
+    /// The configuration for the next handshake, of a node that joins or of a client.
+    pub fn current_config(&self, joins: bool) -> Arc<ServerConfig> {
+        let joining = joins.then(|| self.joining.load_full()).flatten();
+        joining.unwrap_or_else(|| self.config.load_full())
+    }
+}
+
+fn build_server_config(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    client_ca: &[CertificateDer<'static>],
+    mode: ClientCertMode,
+) -> Result<ServerConfig, TlsError> {
+    // Select the provider explicitly. Auto-detection panics if the process contains two providers.
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let versions = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
+        .map_err(TlsError::Versions)?;
+    let verified = if mode == ClientCertMode::None {
+        versions.with_no_client_auth()
+    } else {
+        let mut roots = RootCertStore::empty();
+        for authority in client_ca {
+            roots.add(authority.clone()).map_err(TlsError::Authority)?;
+        }
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+        let verifier = match mode {
+            ClientCertMode::Optional => verifier.allow_unauthenticated(),
+            ClientCertMode::None | ClientCertMode::Required => verifier,
+        };
+        versions.with_client_cert_verifier(verifier.build().map_err(TlsError::Verifier)?)
+    };
+    let mut config = verified.with_single_cert(chain, key).map_err(TlsError::Certificate)?;
+    config.alpn_protocols = vec![ALPN_H2.to_vec(), ALPN_HTTP1.to_vec()];
+    Ok(config)
+}
+
+/// Extracts the subject and alternative names from a verified leaf certificate. Returns `None` if
+/// it does not parse as X.509.
+pub fn parse_client_certificate(leaf: &CertificateDer<'_>) -> Option<ClientCertificate> {
+    let (_rest, certificate) = X509Certificate::from_der(leaf.as_ref()).ok()?;
+    let subject = certificate.subject();
+    let mut read = ClientCertificate {
+        subject: subject.to_string(),
+        common_name: subject
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok())
+            .map(str::to_owned),
+        ..ClientCertificate::default()
+    };
+    let names = certificate.subject_alternative_name().ok().flatten();
+    for name in names.iter().flat_map(|extension| &extension.value.general_names) {
+        match name {
+            GeneralName::URI(uri) => read.uris.push((*uri).to_owned()),
+            GeneralName::DNSName(dns) => read.dns_names.push((*dns).to_owned()),
+            GeneralName::RFC822Name(mail) => read.emails.push((*mail).to_owned()),
+            _ => {}
+        }
+    }
+    Some(read)
+}

@@ -1,0 +1,229 @@
+//! Turns an accepted TCP stream into a TLS connection, for a client or for a peer.
+//!
+//! The handshake runs in the connection's task, within the [`HANDSHAKE`] timeout, and needs a
+//! handshake permit. A plain-HTTP client gets a one-line error. A peer connection is handed to the
+//! peer acceptor before it takes a permit and before any cryptography. Called by `listen`.
+
+use super::FrontShared;
+use super::http_connection::{ConnectionRole, HttpVersion, Peer};
+use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, TlsState};
+use rustls::ProtocolVersion;
+use rustls::server::Acceptor;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_proto::limits::HANDSHAKE;
+use tiebeam_proto::record::TlsFacts;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
+
+/// A TLS record of type "handshake": the first byte of every TLS connection.
+const HANDSHAKE_RECORD: u8 = 0x16;
+/// A plain-HTTP client may keep sending for this long after it was told to use TLS.
+const PLAIN_LINGER: Duration = Duration::from_secs(1);
+/// Timeout for a connection above the connection limit to send a peer's ClientHello.
+const PEER_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
+    Content-Type: text/plain; charset=utf-8\r\nContent-Length: 48\r\nConnection: close\r\n\r\n\
+    This port speaks TLS only: use https:// instead\n";
+
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    /// The handshake timed out, waiting either for the client or for a handshake permit.
+    #[error("the handshake took too long")]
+    TimedOut,
+    /// The client went away before its first byte.
+    #[error("the client left before the handshake")]
+    Disconnected,
+    /// The client spoke plain HTTP and was sent a 400 response.
+    #[error("the client did not speak TLS")]
+    Plain,
+    /// The stream broke.
+    #[error("the stream broke in the handshake")]
+    Stream(#[source] std::io::Error),
+    /// The limit of client connections is reached.
+    #[error("there are too many connections")]
+    Full,
+    /// TLS failed, for example because of a bad client certificate or no common protocol.
+    #[error("the TLS handshake failed")]
+    Tls(#[source] std::io::Error),
+}
+
+impl HandshakeError {
+    /// Whether the client's certificate was refused. That is logged, because TLS gives the client
+    /// no reason.
+    pub fn is_refused_certificate(&self) -> bool {
+        let HandshakeError::Tls(error) = self else { return false };
+        let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
+    }
+}
+
+/// An established TLS stream and the details of its remote end.
+#[derive(Debug)]
+pub struct TlsConnection {
+    /// The stream.
+    pub stream: TlsStream<TcpStream>,
+    /// The version of HTTP to speak.
+    pub version: HttpVersion,
+    pub role: ConnectionRole,
+    /// The other end.
+    pub peer: Peer,
+}
+
+#[derive(Debug)]
+pub enum HandshakeOutcome {
+    /// A client.
+    Client(Box<TlsConnection>),
+    /// A peer, which the peer acceptor has taken.
+    Peer,
+}
+
+/// Accepts connections from other nodes (ALPN [`ALPN_PEER`]). The daemon's peer channel implements
+/// it.
+pub trait PeerAcceptor: Send + Sync + 'static {
+    /// Takes ownership of the connection and returns immediately. The acceptor is then responsible
+    /// for verifying certificates, enforcing limits and closing the connection.
+    fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);
+}
+
+/// Performs the handshake under a timeout. `has_permit` is true if the connection holds a client
+/// permit. Without one the timeout is shorter and only peers are accepted, which have their own
+/// limit.
+///
+/// # Errors
+///
+/// [`HandshakeError`]; the stream is closed then.
+pub async fn accept_tls_connection(
+    stream: TcpStream,
+    address: SocketAddr,
+    tls: &TlsState,
+    shared: &Arc<FrontShared>,
+    has_permit: bool,
+) -> Result<HandshakeOutcome, HandshakeError> {
+    let negotiation = async {
+        // Wait for the first byte without a handshake permit, so that silent connections do not
+        // block active ones.
+        let mut first = [0];
+        match stream.peek(&mut first).await.map_err(HandshakeError::Stream)? {
+            0 => return Err(HandshakeError::Disconnected),
+            _ if !has_permit && first != [HANDSHAKE_RECORD] => return Err(HandshakeError::Full),
+            _ if first != [HANDSHAKE_RECORD] => return reject_plain_http(stream).await,
+            _ => {}
+        }
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
+        let hello = hello.await.map_err(HandshakeError::Tls)?;
+        // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
+        // The resulting `no_application_protocol` alert tells the peer that this port accepts no
+        // peers.
+        match shared.peers.get() {
+            Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
+                acceptor.accept(hello, address);
+                return Ok(HandshakeOutcome::Peer);
+            }
+            _ if !has_permit => return Err(HandshakeError::Full),
+            _ => {}
+        }
+        let _permit = shared.admission.acquire_handshake(address.ip()).await;
+        complete_handshake(hello, address, tls)
+            .await
+            .map(|secured| HandshakeOutcome::Client(Box::new(secured)))
+    };
+    let limit = if has_permit { HANDSHAKE } else { PEER_HELLO_TIMEOUT };
+    tokio::time::timeout(limit, negotiation).await.map_err(|_late| HandshakeError::TimedOut)?
+}
+
+fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
+    hello.client_hello().alpn().is_some_and(|mut offered| offered.any(|one| one == protocol))
+}
+
+async fn complete_handshake(
+    hello: StartHandshake<TcpStream>,
+    address: SocketAddr,
+    tls: &TlsState,
+) -> Result<TlsConnection, HandshakeError> {
+    let joins = offers_alpn(&hello, ALPN_JOIN);
+    let stream = hello.into_stream(tls.current_config(joins)).await.map_err(HandshakeError::Tls)?;
+    let (_tcp, session) = stream.get_ref();
+    let version = match session.alpn_protocol() {
+        Some(protocol) if protocol == ALPN_H2 => HttpVersion::Http2,
+        _ => HttpVersion::Http1,
+    };
+    // A joining node is asked for no certificate, so its connection must not serve client calls.
+    let role = match session.alpn_protocol() {
+        Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
+            ConnectionRole::Join
+        }
+        _ => ConnectionRole::Rpc,
+    };
+    let certificate = session
+        .peer_certificates()
+        .and_then(|chain| chain.first())
+        .and_then(tls_config::parse_client_certificate)
+        .map(Arc::new);
+    let facts = TlsFacts {
+        version: tls_version_name(session.protocol_version()),
+        cipher: session
+            .negotiated_cipher_suite()
+            .map(|suite| iana_suite_name(&format!("{:?}", suite.suite())))
+            .unwrap_or_default(),
+        client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
+    };
+    let peer = Peer::Tcp { address, tls: Some(facts), certificate };
+    Ok(TlsConnection { stream, version, role, peer })
+}
+
+fn tls_version_name(version: Option<ProtocolVersion>) -> String {
+    match version {
+        Some(ProtocolVersion::TLSv1_3) => "TLSv1.3".to_owned(),
+        Some(ProtocolVersion::TLSv1_2) => "TLSv1.2".to_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+/// rustls writes `TLS13_AES_256_GCM_SHA384` for the suite that IANA calls `TLS_AES_…`.
+fn iana_suite_name(suite: &str) -> String {
+    suite.strip_prefix("TLS13_").map_or_else(|| suite.to_owned(), |rest| format!("TLS_{rest}"))
+}
+
+/// Sends a plain-HTTP client a 400 response, then briefly discards its input. Closing with unread
+/// bytes would reset the connection and lose the response.
+async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, HandshakeError> {
+    stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(HandshakeError::Stream)?;
+    stream.shutdown().await.map_err(HandshakeError::Stream)?;
+    let linger = async {
+        let mut scrap = [0; 4096];
+        let mut discarded = 0;
+        while let Ok(read @ 1..) = stream.read(&mut scrap).await {
+            discarded += read;
+            if discarded > 64 << 10 {
+                break;
+            }
+        }
+    };
+    // The response is already sent, so it does not matter whether the client closes or the wait
+    // times out.
+    let _ended = tokio::time::timeout(PLAIN_LINGER, linger).await;
+    Err(HandshakeError::Plain)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_response_has_correct_content_length() {
+        let text = std::str::from_utf8(PLAIN_HTTP_RESPONSE).expect("text");
+        let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+        assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{}", body.len());
+    }
+
+    #[test]
+    fn suites_have_their_standard_names() {
+        assert_eq!(iana_suite_name("TLS13_AES_256_GCM_SHA384"), "TLS_AES_256_GCM_SHA384");
+        let old = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+        assert_eq!(iana_suite_name(old), old);
+    }
+}

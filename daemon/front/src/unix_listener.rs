@@ -1,0 +1,121 @@
+//! The unix socket: the same API without TLS, for processes of this machine.
+//!
+//! The kernel names the peer's user, and the login decides its rights. This module creates the
+//! socket file with its mode, accepts connections, and removes the file.
+
+use super::FrontShared;
+use super::http_connection::{Connection, ConnectionRole, HttpVersion, Peer, serve_connection};
+use super::tcp_listener::ACCEPT_PAUSE;
+use nix::unistd::{Group, chown};
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::net::{UnixListener, UnixStream};
+use tokio_util::sync::CancellationToken;
+
+/// The group whose members may connect, if the machine has it.
+const GROUP: &str = "tiebeam";
+/// Owner and group may connect.
+const MODE: u32 = 0o660;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SocketError {
+    /// The path exists and is not a socket.
+    #[error("{0} exists and is no socket")]
+    NotASocket(PathBuf),
+    /// Another process is listening on the socket.
+    #[error("another process serves {0}")]
+    InUse(PathBuf),
+    /// The socket of an earlier run cannot be removed.
+    #[error("the old socket {0} cannot be removed")]
+    Remove(PathBuf, #[source] io::Error),
+    /// The socket cannot be bound.
+    #[error("the socket {0} cannot be made")]
+    Bind(PathBuf, #[source] io::Error),
+    /// The socket's file mode cannot be set.
+    #[error("the mode of the socket {0} cannot be set")]
+    Mode(PathBuf, #[source] io::Error),
+}
+
+/// Makes the socket at `path`, in place of one that an earlier run left behind.
+///
+/// # Errors
+///
+/// [`SocketError`] with the path.
+pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
+    remove_stale_socket(path)?;
+    let listener = UnixListener::bind(path).map_err(|e| SocketError::Bind(path.into(), e))?;
+    std::fs::set_permissions(path, Permissions::from_mode(MODE))
+        .map_err(|e| SocketError::Mode(path.into(), e))?;
+    if let Ok(Some(group)) = Group::from_name(GROUP)
+        && let Err(error) = chown(path, None, Some(group.gid))
+    {
+        // The daemon is neither root nor in the group, so only the owner can use the socket.
+        tracing::info!(%error, "the socket's group stays as it is");
+    }
+    Ok(listener)
+}
+
+fn remove_stale_socket(path: &Path) -> Result<(), SocketError> {
+    let Ok(found) = std::fs::symlink_metadata(path) else {
+        return Ok(());
+    };
+    if !found.file_type().is_socket() {
+        return Err(SocketError::NotASocket(path.into()));
+    }
+    if std::os::unix::net::UnixStream::connect(path).is_ok() {
+        return Err(SocketError::InUse(path.into()));
+    }
+    std::fs::remove_file(path).map_err(|e| SocketError::Remove(path.into(), e))
+}
+
+/// Accepts until `close`, then removes the socket file.
+pub(super) async fn accept_loop(
+    listener: UnixListener,
+    path: PathBuf,
+    shared: Arc<FrontShared>,
+    close: CancellationToken,
+) {
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = close.cancelled() => break,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, _unnamed)) => admit_unix_connection(stream, &shared),
+            Err(error) => {
+                tracing::warn!(%error, "accepting on the unix socket fails");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    if let Err(error) = std::fs::remove_file(&path) {
+        tracing::debug!(%error, "the socket file is already gone");
+    }
+}
+
+fn admit_unix_connection(stream: UnixStream, shared: &Arc<FrontShared>) {
+    let Some(permit) = shared.admission.try_acquire_connection() else {
+        tracing::warn!("too many connections: closed");
+        return;
+    };
+    let peer = match stream.peer_cred() {
+        Ok(credentials) => {
+            Peer::Unix { uid: credentials.uid(), pid: credentials.pid().unwrap_or_default() }
+        }
+        Err(error) => {
+            tracing::warn!(%error, "the peer of the unix socket is unknown: closed");
+            return;
+        }
+    };
+    let connection =
+        Connection { shared: Arc::clone(shared), peer, role: ConnectionRole::Rpc, permit };
+    shared.drain.spawn_connection(serve_connection(
+        stream,
+        HttpVersion::Http1,
+        Arc::new(connection),
+    ));
+}

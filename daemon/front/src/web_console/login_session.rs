@@ -1,0 +1,133 @@
+//! The console's login, which needs both a token in a cookie and the page's key in a header. A page
+//! from another origin cannot send both.
+
+use crate::http_connection::Connection;
+use crate::http_response::{self, HttpResponse};
+use crate::request_body;
+use crate::request_credentials::LoginClaim;
+use crate::request_metadata::request_facts;
+use crate::request_router::authenticate;
+use crate::rpc_dispatch::RequestContext;
+use crate::service_trait::{Credentials, LoginError, Service, SessionCredential};
+use http::header::{COOKIE, HeaderValue, SET_COOKIE};
+use http::request::Parts;
+use http::{HeaderMap, Method, StatusCode};
+use hyper::body::Incoming;
+use serde::Deserialize;
+use std::sync::Arc;
+use tiebeam_proto::Params;
+use tiebeam_proto::limits::BODY_BYTES_BEFORE_LOGIN;
+use zeroize::Zeroizing;
+
+const KEY_HEADER: &str = "tiebeam-key";
+/// A shorter key could be guessed from its hash in the token.
+const KEY_BYTES_MIN: usize = 16;
+
+#[derive(Deserialize)]
+struct LoginForm {
+    name: Option<String>,
+    password: Option<String>,
+    code: Option<String>,
+}
+
+fn session_key_from_header(headers: &HeaderMap) -> Option<Zeroizing<String>> {
+    let key = headers.get(KEY_HEADER)?.to_str().ok().filter(|key| key.len() >= KEY_BYTES_MIN)?;
+    Some(Zeroizing::new(key.to_owned()))
+}
+
+fn session_token_from_cookie(
+    headers: &HeaderMap,
+    service: &dyn Service,
+) -> Option<Zeroizing<String>> {
+    let name = service.console_cookie_name()?;
+    // Other programs of the host set cookies too, and not all of those are ASCII.
+    let pairs =
+        headers.get_all(COOKIE).iter().flat_map(|all| all.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
+    pairs.find(|(own, _)| *own == name).map(|(_, token)| Zeroizing::new(token.to_owned()))
+}
+
+/// Extracts the session credentials, which are the only login accepted below `/console/`.
+pub fn extract_session_credentials(headers: &HeaderMap, service: &dyn Service) -> LoginClaim {
+    let both = session_token_from_cookie(headers, service).zip(session_key_from_header(headers));
+    both.map_or(LoginClaim::Malformed, |(token, key)| {
+        LoginClaim::Login(Credentials::Session { token, key })
+    })
+}
+
+fn with_session_cookie(
+    mut answer: HttpResponse,
+    service: &dyn Service,
+    value: &str,
+) -> HttpResponse {
+    let name = service.console_cookie_name().unwrap_or_default();
+    let cookie =
+        HeaderValue::try_from(format!("{name}={value}; Path=/; Secure; HttpOnly; SameSite=Strict"));
+    answer.headers_mut().extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
+    answer
+}
+
+/// Opens, renews or ends a session.
+pub async fn handle_session(
+    connection: &Connection,
+    parts: &mut Parts,
+    body: &mut Incoming,
+) -> HttpResponse {
+    let service = connection.shared.service.as_ref();
+    let Some(key) = session_key_from_header(&parts.headers) else {
+        return http_response::unauthorized(None);
+    };
+    let read =
+        request_body::read_body(body, parts, BODY_BYTES_BEFORE_LOGIN, &connection.shared.admission)
+            .await;
+    let form = read.ok().and_then(|body| serde_json::from_slice(&body.bytes).ok());
+    let proof = match (&parts.method, form, session_token_from_cookie(&parts.headers, service)) {
+        (&Method::DELETE, _, Some(token)) => {
+            return end_session(connection, parts, token, key).await;
+        }
+        (&Method::DELETE, ..) => return http_response::unauthorized(None),
+        (_, Some(LoginForm { name: Some(user), password, .. }), _) => {
+            SessionCredential::Login(Credentials::Basic {
+                user,
+                password: Zeroizing::new(password.unwrap_or_default()),
+            })
+        }
+        (_, Some(LoginForm { code: Some(code), .. }), _) => SessionCredential::Code(code),
+        (_, Some(_), Some(token)) => {
+            SessionCredential::Login(Credentials::Session { token, key: key.clone() })
+        }
+        _ => return http_response::unauthorized(None),
+    };
+    match service.open_console_session(proof, key, connection.peer.login_source()).await {
+        Ok((token, about)) => {
+            with_session_cookie(http_response::json(StatusCode::OK, &about), service, &token)
+        }
+        Err(LoginError::Wrong) => http_response::unauthorized(None),
+        Err(error) => http_response::unavailable(&error.to_string()),
+    }
+}
+
+async fn end_session(
+    connection: &Connection,
+    parts: &Parts,
+    token: Zeroizing<String>,
+    key: Zeroizing<String>,
+) -> HttpResponse {
+    let (service, params) =
+        (connection.shared.service.as_ref(), Params::Positional(vec![token.as_str().into()]));
+    let caller = match authenticate(connection, parts, Credentials::Session { token, key }).await {
+        Ok(caller) => caller,
+        Err(answer) => return answer,
+    };
+    let mut facts =
+        request_facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
+    facts.path = super::RPC.to_owned();
+    let ended = RequestContext::new(connection, Some(caller), Arc::new(facts))
+        .call("user_logout", params)
+        .await;
+    let answer = ended.map_or_else(
+        |error| http_response::unavailable(&error.message),
+        |_| http_response::no_content(),
+    );
+    with_session_cookie(answer, service, "; Max-Age=0")
+}

@@ -1,0 +1,531 @@
+//! The shim: a process that supervises one command and outlives the daemon.
+//!
+//! The shim supervises the program from its start until its last process exits. It captures the
+//! output, enforces the timeout, stops the process tree on request (SIGTERM, or the file `stop`),
+//! and writes the result to the journal. It has one thread and no async runtime. The host starts it
+//! as `tiebeamd exec-shim`. It knows nothing of jobs or the cluster, and uses none of the daemon's
+//! files outside its command's directory.
+
+use super::HostError;
+use super::command_journal::{CommandDir, Journal, JournalLine};
+use super::command_spec::{
+    CommandResult, JournalEndLine, LaunchSpec, ShimRequest, read_shim_frame, write_shim_frame,
+};
+use super::output_capture::{OutputCapture, Redactor};
+use super::process_identity::ProcessIdentity;
+use super::process_tree::{ChildExit, ProcessTree, reap_exited_children};
+use super::stdin_writer::{StdinWriter, set_nonblocking};
+use nix::sys::{
+    prctl,
+    resource::{Resource, setrlimit},
+    signal::{SigSet, Signal},
+    signalfd::{SfdFlags, SignalFd},
+    stat::{Mode, umask},
+};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    io::{self, PipeReader, Read, Write},
+    os::{fd::AsFd, unix::process::CommandExt},
+    path::PathBuf,
+    process::{Command, ExitCode, Stdio},
+    time::{Duration, Instant, SystemTime},
+};
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeamd_store::crash_point::crash_point;
+use zeroize::Zeroizing;
+
+/// The daemon's first argument that makes a process a shim.
+pub const SHIM_ARGUMENT: &str = "exec-shim";
+/// The shim's message once nothing can prevent the program's start.
+pub(crate) const RUNNING: &str = "running";
+/// Output is read for this long after the program has ended. Its remaining children are killed
+/// then.
+const LINGER: Duration = Duration::from_millis(500);
+/// The interval and the limit for retrying a journal write. A command's result is worth waiting for
+/// free disk space.
+const APPEND_RETRY_DELAY: Duration = Duration::from_millis(500);
+const APPEND_RETRY_LIMIT: Duration = Duration::from_secs(3600);
+/// Interval between SIGKILLs for a process tree that keeps forking.
+const KILL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of leftover processes that the evidence lists by name.
+const LISTED_PROCESSES_MAX: usize = 3;
+/// Bytes read from the program at once: a pipe's capacity.
+const READ_BYTES: usize = 64 << 10;
+
+/// Entry point of `tiebeamd exec-shim`: to be called from `main` before any thread or runtime is
+/// started. Reads its arguments from the process.
+pub fn shim_main() -> ExitCode {
+    let Some(arguments) = ShimArguments::parse(std::env::args_os().skip(2)) else {
+        let _ = writeln!(io::stderr(), "{SHIM_ARGUMENT} is started by the daemon only");
+        return ExitCode::from(2);
+    };
+    let dir = CommandDir { folder: arguments.folder };
+    let Some(nonce) = arguments.nonce else {
+        return super::exec_program::exec_or_report_error(&dir);
+    };
+    match Supervisor::claim_and_start(&dir, &nonce) {
+        Ok(Some(supervisor)) => supervisor.run(),
+        Ok(None) => ExitCode::SUCCESS,
+        Err(reason) => {
+            void_start_attempt(&dir, &nonce, &reason);
+            let _ = writeln!(io::stdout(), "{reason}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+struct ShimArguments {
+    folder: PathBuf,
+    /// Absent when this process is the shim's child, which executes the program.
+    nonce: Option<String>,
+}
+
+impl ShimArguments {
+    fn parse(mut from: impl Iterator<Item = OsString>) -> Option<ShimArguments> {
+        let (mut folder, mut nonce) = (None, None);
+        while let Some(name) = from.next() {
+            match name.to_str()? {
+                "--dir" => folder = Some(PathBuf::from(from.next()?)),
+                "--nonce" => nonce = Some(from.next()?.into_string().ok()?),
+                _ => return None,
+            }
+        }
+        Some(ShimArguments { folder: folder?, nonce })
+    }
+}
+
+/// Voids the attempt if it is still pending, to record that the program did not run.
+fn void_start_attempt(dir: &CommandDir, nonce: &str, why: &str) {
+    let Ok(mut journal) = Journal::lock(dir) else {
+        return;
+    };
+    if journal.summary.is_attempt_pending(nonce) {
+        let line = JournalLine::Void { nonce: nonce.to_owned(), why: why.to_owned() };
+        let _ = journal.append(line);
+    }
+}
+
+/// Closes every descriptor above standard error. The daemon opens all of its own close-on-exec;
+/// this is for those that a library did not.
+pub(crate) fn close_inherited_fds() {
+    let Ok(entries) = fs::read_dir("/proc/self/fd") else {
+        return;
+    };
+    let open: Vec<i32> =
+        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for descriptor in open.into_iter().filter(|descriptor| *descriptor > 2) {
+        // The listing's own descriptor is among them and is closed already.
+        let _ = nix::unistd::close(descriptor);
+    }
+}
+
+/// Hardens the shim's process before it reads any secret.
+fn harden_process() -> Result<SignalFd, String> {
+    close_inherited_fds();
+    umask(Mode::from_bits_truncate(0o077));
+    std::env::set_current_dir("/").map_err(error_context("the root directory"))?;
+    prctl::set_dumpable(false).map_err(error_context("dumpable"))?;
+    setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(error_context("the core limit"))?;
+    prctl::set_child_subreaper(true).map_err(error_context("subreaper"))?;
+    let mut blocked = SigSet::empty();
+    // Block terminal signals too. They are meant for the daemon, and the shim must outlive it.
+    let signals = [
+        Signal::SIGTERM,
+        Signal::SIGCHLD,
+        Signal::SIGHUP,
+        Signal::SIGINT,
+        Signal::SIGQUIT,
+        Signal::SIGTSTP,
+        Signal::SIGUSR1,
+        Signal::SIGUSR2,
+    ];
+    for signal in signals {
+        blocked.add(signal);
+    }
+    blocked.thread_block().map_err(error_context("the signal mask"))?;
+    SignalFd::with_flags(&blocked, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
+        .map_err(error_context("signalfd"))
+}
+
+/// Returns a closure that prefixes an error with `what`.
+fn error_context<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> String {
+    move |error| format!("{what}: {error}")
+}
+
+/// Wall clock in microseconds since 1970.
+pub(crate) fn wall_clock_us() -> i64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StopCause {
+    Timeout,
+    Cancelled,
+    /// A process other than the daemon sent SIGTERM to the shim, for example at system shutdown.
+    External,
+}
+
+/// Supervises one running command.
+struct Supervisor<'a> {
+    dir: &'a CommandDir,
+    signals: SignalFd,
+    tree: ProcessTree,
+    program: i32,
+    stdin: StdinWriter,
+    output_pipe: Option<PipeReader>,
+    capture: OutputCapture,
+    started: Instant,
+    started_us: i64,
+    deadline: Option<Instant>,
+    grace: Duration,
+    stop: Option<StopCause>,
+    kill_at: Option<Instant>,
+    exit: Option<(ChildExit, Instant)>,
+    leave_running: bool,
+}
+
+impl<'a> Supervisor<'a> {
+    /// Reads the request, claims the attempt in the journal, and starts the program.
+    ///
+    /// Returns `None` if the command has already ended and the journal records that, because it was
+    /// stopped early or could not start. On error the program did not run, and the attempt may be
+    /// voided.
+    fn claim_and_start(dir: &'a CommandDir, nonce: &str) -> Result<Option<Supervisor<'a>>, String> {
+        let signals = harden_process()?;
+        let (mut request, input) = read_shim_request()?;
+        let mut tree = ProcessTree::for_own_descendants(&cgroup_name(dir, nonce));
+        claim_start_attempt(dir, nonce, &tree)?;
+        // The journal says from here on that the program may run, so every exit path must write a
+        // result. Until this point only the journal was touched, because the directory could belong
+        // to another attempt.
+        crash_point("shim.running");
+        let _ = writeln!(io::stdout(), "{RUNNING}");
+        if dir.stop_marker_path().exists() {
+            record_not_started(
+                dir,
+                &tree,
+                CommandResult::Cancelled,
+                "stopped before it began".to_owned(),
+            );
+            return Ok(None);
+        }
+        tree.create_cgroup();
+        request.launch.cgroup.clone_from(&tree.cgroup);
+        request.launch.parent = nix::unistd::getpid().as_raw();
+        match Supervisor::spawn_program(dir, signals, tree.clone(), request, &input) {
+            Ok(supervisor) => Ok(Some(supervisor)),
+            Err(error) => {
+                let why = format!("the program could not be started: {error}");
+                record_not_started(dir, &tree, CommandResult::Failed, why);
+                Ok(None)
+            }
+        }
+    }
+
+    fn spawn_program(
+        dir: &'a CommandDir,
+        signals: SignalFd,
+        tree: ProcessTree,
+        request: ShimRequest,
+        input: &[u8],
+    ) -> io::Result<Supervisor<'a>> {
+        let (output, end) = (dir.output_path(), dir.output_tail_path());
+        let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
+        let redactor = Redactor::new(request.secrets, secret_input);
+        let capture = OutputCapture::create(&output, end, request.output_bytes_max, redactor)?;
+        let (started, started_us) = (Instant::now(), wall_clock_us());
+        let timeout = request.timeout_us.map(Duration::from_micros);
+        let (program, stdin, output_pipe) = spawn_launcher(dir, &request.launch, input)?;
+        Ok(Supervisor {
+            dir,
+            signals,
+            tree,
+            program,
+            stdin,
+            output_pipe: Some(output_pipe),
+            capture,
+            started,
+            started_us,
+            deadline: timeout.and_then(|timeout| started.checked_add(timeout)),
+            grace: Duration::from_micros(request.grace_us),
+            stop: None,
+            kill_at: None,
+            exit: None,
+            leave_running: request.leave,
+        })
+    }
+
+    /// Supervises until the program and its process tree have ended, then journals the result.
+    fn run(mut self) -> ExitCode {
+        if let Ok(mut journal) = Journal::lock(self.dir) {
+            let _ = journal.append_unsynced(JournalLine::Spawned { pid: self.program });
+        }
+        crash_point("shim.spawned");
+        while !self.is_finished() {
+            self.wait_for_events();
+            self.handle_signals();
+            self.stdin.write_nonblocking();
+            self.read_output();
+            self.enforce_deadlines();
+        }
+        let remark = self.kill_or_detach_leftovers();
+        // Limit the final read, because a process outside the tree may hold the pipe and keep
+        // writing (`systemd-run --pipe`).
+        let until = Instant::now() + LINGER;
+        while self.read_output() && Instant::now() < until {}
+        self.record_result(remark)
+    }
+
+    /// Kills the processes that outlived the program, or detaches them if they are to keep running.
+    /// Returns a description of them for the evidence.
+    fn kill_or_detach_leftovers(&self) -> Option<String> {
+        let rest = self.tree.running_pids();
+        let named = describe_processes(&rest);
+        if self.leave_running && self.stop.is_none() {
+            self.tree.detach();
+            return (!rest.is_empty()).then(|| format!("{named} runs on behind the program"));
+        }
+        let (found, survivors) = self.tree.kill_and_reap();
+        let killed = format!("{found} processes outlived the program and were killed: {named}");
+        match survivors {
+            0 => (found > 0).then_some(killed),
+            _ => Some(format!("{killed}; {survivors} processes did not die of SIGKILL")),
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        self.exit.is_some_and(|(_, at)| self.output_pipe.is_none() || at.elapsed() >= LINGER)
+    }
+
+    /// Sleeps until there is something to do.
+    fn wait_for_events(&self) {
+        let mut polled = vec![PollFd::new(&self.signals, PollFlags::IN)];
+        if let Some(pipe) = &self.output_pipe {
+            polled.push(PollFd::new(pipe, PollFlags::IN));
+        }
+        if let Some(pipe) = self.stdin.pipe() {
+            polled.push(PollFd::new(pipe, PollFlags::OUT));
+        }
+        let linger = self.exit.and_then(|(_, at)| at.checked_add(LINGER));
+        let next = [self.deadline, self.kill_at, linger].into_iter().flatten().min();
+        let time = next.map(|at| at.saturating_duration_since(Instant::now()));
+        let time = time.and_then(|time| Timespec::try_from(time).ok());
+        // Ignore the result, even an interruption. Each following step checks its own readiness.
+        let _ = poll(&mut polled, time.as_ref());
+    }
+
+    fn handle_signals(&mut self) {
+        while let Ok(Some(signal)) = self.signals.read_signal() {
+            if signal.ssi_signo == Signal::SIGTERM as u32 {
+                // A cancel writes the stop file before it signals.
+                let asked = self.dir.stop_marker_path().exists();
+                self.begin_stop(if asked { StopCause::Cancelled } else { StopCause::External });
+            }
+        }
+        for exit in reap_exited_children() {
+            if exit.pid == self.program {
+                self.exit = Some((exit, Instant::now()));
+                self.deadline = None;
+                self.kill_at = None;
+            }
+        }
+    }
+
+    /// Performs one non-blocking read of the output pipe. Returns false if no more data is
+    /// available.
+    fn read_output(&mut self) -> bool {
+        let Some(pipe) = &mut self.output_pipe else {
+            return false;
+        };
+        let mut bytes = [0; READ_BYTES];
+        match pipe.read(&mut bytes) {
+            Ok(0) => {
+                self.output_pipe = None;
+                false
+            }
+            Ok(read) => {
+                self.capture.write(bytes.get(..read).unwrap_or_default());
+                true
+            }
+            Err(error) => error.kind() == io::ErrorKind::Interrupted,
+        }
+    }
+
+    fn enforce_deadlines(&mut self) {
+        let now = Instant::now();
+        if self.deadline.is_some_and(|at| now >= at) {
+            self.begin_stop(StopCause::Timeout);
+        }
+        if self.kill_at.is_some_and(|at| now >= at) {
+            self.tree.kill();
+            self.kill_at = now.checked_add(KILL_INTERVAL);
+        }
+    }
+
+    /// Begins to stop the command's processes. They are killed after the grace period.
+    fn begin_stop(&mut self, why: StopCause) {
+        if self.stop.is_some() || self.exit.is_some() {
+            return;
+        }
+        self.stop = Some(why);
+        self.deadline = None;
+        self.kill_at = Instant::now().checked_add(self.grace);
+        self.tree.signal(Signal::SIGTERM);
+    }
+
+    /// Writes the command's result to the journal and removes the cgroup.
+    fn record_result(self, rest: Option<String>) -> ExitCode {
+        let exit = self.exit.map(|(exit, _)| exit);
+        let (status, signal) = exit.map_or((None, None), |exit| (exit.status, exit.signal));
+        let captured = self.capture.finish();
+        let mut remarks: Vec<String> = captured.write_error.into_iter().chain(rest).collect();
+        let refusal = fs::read_to_string(self.dir.launch_error_path()).unwrap_or_default();
+        let launched = refusal.trim().is_empty();
+        if !launched {
+            remarks.insert(0, format!("the program could not be started: {}", refusal.trim()));
+        }
+        if self.stop == Some(StopCause::External) {
+            remarks.push("stopped by SIGTERM from outside, as when its host shuts down".to_owned());
+        }
+        let result = match (self.stop, status) {
+            (Some(StopCause::Timeout), _) => CommandResult::Timeout,
+            (Some(StopCause::Cancelled), _) => CommandResult::Cancelled,
+            (None, Some(0)) if launched => CommandResult::Ok,
+            (None | Some(StopCause::External), _) => CommandResult::Failed,
+        };
+        let took = i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX);
+        let end = JournalEndLine {
+            result,
+            status: status.filter(|_| launched),
+            signal,
+            started_us: self.started_us,
+            // Use the monotonic clock for the duration, so that a wall clock step cannot distort
+            // it.
+            ended_us: self.started_us.saturating_add(took),
+            output_bytes: captured.output_bytes,
+            kept_bytes: captured.kept_bytes,
+            output_sha256: captured.sha256,
+            evidence: (!remarks.is_empty()).then(|| remarks.join("; ")),
+        };
+        crash_point("shim.ending");
+        append_result_with_retry(self.dir, end);
+        crash_point("shim.ended");
+        self.tree.delete_cgroup();
+        ExitCode::SUCCESS
+    }
+}
+
+/// Formats the first few processes by name and pid, and counts the rest.
+fn describe_processes(pids: &[i32]) -> String {
+    let name = |pid: &i32| {
+        let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        format!("{} (process {pid})", name.trim())
+    };
+    let mut named: Vec<String> = pids.iter().take(LISTED_PROCESSES_MAX).map(name).collect();
+    if pids.len() > LISTED_PROCESSES_MAX {
+        named.push(format!("{} more", pids.len() - LISTED_PROCESSES_MAX));
+    }
+    named.join(", ")
+}
+
+/// Reads the complete request and the program's input. Fails if the daemon died while sending them,
+/// so that nothing is started.
+fn read_shim_request() -> Result<(ShimRequest, Zeroizing<Vec<u8>>), String> {
+    let mut from =
+        io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(error_context("stdin"))?;
+    let (request, bytes): (ShimRequest, usize) =
+        read_shim_frame(&mut from).map_err(error_context("the order is incomplete"))?;
+    let mut input = Zeroizing::new(vec![0; bytes]);
+    from.read_exact(&mut input).map_err(error_context("the order is incomplete"))?;
+    Ok((request, input))
+}
+
+/// A readable cgroup name that is unique to this command and attempt.
+fn cgroup_name(dir: &CommandDir, nonce: &str) -> String {
+    let part = |name: Option<&std::ffi::OsStr>| {
+        name.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+    };
+    let job = part(dir.folder.parent().and_then(std::path::Path::file_name));
+    let attempt: String = nonce.chars().rev().take(8).collect();
+    format!("tiebeam-{job}-{}-{attempt}", part(dir.folder.file_name()))
+}
+
+/// Writes `running`, unless the attempt was voided or the command refused meanwhile.
+fn claim_start_attempt(dir: &CommandDir, nonce: &str, tree: &ProcessTree) -> Result<(), String> {
+    let mut journal = Journal::lock(dir).map_err(|error| error.format_with_sources())?;
+    if !journal.summary.can_start_program(nonce, &NoFaults) {
+        return Err("the attempt was taken back".to_owned());
+    }
+    let shim = ProcessIdentity::current().map_err(error_context("this process's start"))?;
+    let cgroup = tree.cgroup.clone();
+    let line =
+        JournalLine::Running { nonce: nonce.to_owned(), shim, cgroup, at_us: wall_clock_us() };
+    journal.append(line).map_err(|error| error.format_with_sources())
+}
+
+/// Spawns this binary again as the launcher of the program. The user is then changed in a fresh
+/// process, without copying a parent's memory.
+fn spawn_launcher(
+    dir: &CommandDir,
+    launch: &LaunchSpec,
+    input: &[u8],
+) -> io::Result<(i32, StdinWriter, PipeReader)> {
+    // Reserve space for a launch error, because the disk may be full when one occurs.
+    fs::write(dir.launch_error_path(), "\n")?;
+    let (output_reader, output_writer) = io::pipe()?;
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg0("tiebeamd")
+        .arg(SHIM_ARGUMENT)
+        .arg("--dir")
+        .arg(&dir.folder)
+        .env_clear()
+        .stdin(Stdio::piped())
+        .stderr(output_writer.try_clone()?)
+        .stdout(output_writer);
+    let mut bytes = Zeroizing::new(Vec::new());
+    write_shim_frame(&mut *bytes, launch, input)?;
+    let mut child = command.spawn()?;
+    set_nonblocking(&output_reader)?;
+    let program = i32::try_from(child.id()).unwrap_or_default();
+    Ok((program, StdinWriter::new(child.stdin.take(), bytes)?, output_reader))
+}
+
+/// Writes the end of a command whose program did not start.
+fn record_not_started(dir: &CommandDir, tree: &ProcessTree, result: CommandResult, why: String) {
+    let at_us = wall_clock_us();
+    let end = JournalEndLine {
+        result,
+        status: None,
+        signal: None,
+        started_us: at_us,
+        ended_us: at_us,
+        output_bytes: 0,
+        kept_bytes: 0,
+        output_sha256: None,
+        evidence: Some(why),
+    };
+    append_result_with_retry(dir, end);
+    tree.kill_and_reap();
+    tree.delete_cgroup();
+}
+
+/// Appends the result to the journal, retrying for up to an hour.
+fn append_result_with_retry(dir: &CommandDir, end: JournalEndLine) {
+    let begun = Instant::now();
+    let append = || -> Result<(), HostError> {
+        Journal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))
+    };
+    while let Err(error) = append() {
+        // If the directory was removed, no process waits for the result.
+        let is_gone = !dir.folder.exists();
+        if is_gone || begun.elapsed() >= APPEND_RETRY_LIMIT {
+            let _ = writeln!(io::stderr(), "{}", error.format_with_sources());
+            return;
+        }
+        std::thread::sleep(APPEND_RETRY_DELAY);
+    }
+}

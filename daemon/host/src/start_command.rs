@@ -1,0 +1,180 @@
+//! Starts a command: it journals the intent, spawns the shim, sends the request and awaits the
+//! confirmation.
+//!
+//! This is the daemon's side of a start. It blocks on the disk and on a pipe, so it runs on a
+//! blocking thread. The shim must be started with `posix_spawn`. Avoid options that make the
+//! standard library fork, because copying a large daemon's page tables stalls all its threads.
+//! Called only by [`super::CommandHost::start`].
+
+use super::command_journal::{CommandDir, Journal, JournalLine};
+use super::command_spec::{CommandStart, ShimRequest, write_shim_frame};
+use super::process_identity::ProcessIdentity;
+use super::shim_supervisor::{RUNNING, SHIM_ARGUMENT, wall_clock_us};
+use super::{COMMANDS_MAX, HostError, HostInner, command_state};
+use crate::CommandState;
+use std::{
+    fs::OpenOptions,
+    io::{BufRead, BufReader, Read},
+    os::unix::{fs::OpenOptionsExt, process::CommandExt},
+    process::{Child, Command, Stdio},
+    sync::{Arc, atomic::Ordering},
+};
+use tiebeam_executor::command_journal::{FailedStart, StartDecision};
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeamd_store::crash_point::crash_point;
+
+/// The size limit of a shim's last message.
+const MESSAGE_BYTES_MAX: u64 = 4096;
+
+/// Starts a command, unless it was already started.
+pub(super) fn start_command(
+    inner: &Arc<HostInner>,
+    command: &CommandStart,
+) -> Result<(), HostError> {
+    let dir = CommandDir::new(&inner.journal, &command.job, &command.key)?;
+    command.spec.validate()?;
+    let launch = inner.policy.load().authorize_command(&command.spec, command.origin)?;
+    if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
+        return Err(HostError::TooMany { limit: COMMANDS_MAX });
+    }
+    let request = ShimRequest {
+        launch,
+        timeout_us: command.spec.timeout_us,
+        grace_us: command.spec.grace_us,
+        output_bytes_max: command.spec.output_bytes_max,
+        secrets: command.spec.secrets.iter().map(|secret| secret.to_string()).collect(),
+        stdin_is_secret: command.spec.stdin_is_secret,
+        leave: command.spec.leave_running,
+    };
+    let Some(nonce) = journal_start_intent(inner, &dir, command)? else {
+        return Ok(());
+    };
+    crash_point("command.intent");
+    let begun = launch_and_confirm_shim(inner, &dir, &nonce, &request, &command.spec.stdin);
+    match begun {
+        Ok(()) => Ok(()),
+        Err(error) => void_failed_start(&dir, &nonce, command, error),
+    }
+}
+
+/// Journals the intent and returns the attempt's nonce. Returns `None` if the command is already
+/// running or has ended.
+fn journal_start_intent(
+    inner: &HostInner,
+    dir: &CommandDir,
+    command: &CommandStart,
+) -> Result<Option<String>, HostError> {
+    dir.create()?;
+    let (job, key) = (command.job.clone(), command.key.clone());
+    let mut journal = Journal::lock(dir)?;
+    match journal.summary.decide_start(&command.digest, &NoFaults) {
+        StartDecision::OtherArguments => return Err(HostError::OtherArguments { job, key }),
+        StartDecision::Begin => {
+            let nonce = uuid::Uuid::now_v7().simple().to_string();
+            let (epoch, digest) = (command.epoch, command.digest.clone());
+            let at_us = wall_clock_us();
+            journal.append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us })?;
+            return Ok(Some(nonce));
+        }
+        StartDecision::Known => {}
+    }
+    drop(journal);
+    match command_state::resolve_command_state(inner, dir)? {
+        CommandState::Refused { why } => Err(HostError::Refused { job, key, why }),
+        CommandState::Unknown { evidence } => Err(HostError::Unknown { job, key, evidence }),
+        _ => Ok(None),
+    }
+}
+
+/// Spawns the shim, sends it the request and waits for its confirmation.
+fn launch_and_confirm_shim(
+    inner: &Arc<HostInner>,
+    dir: &CommandDir,
+    nonce: &str,
+    request: &ShimRequest,
+    input: &[u8],
+) -> Result<(), HostError> {
+    let mut child = spawn_shim(inner, dir, nonce)?;
+    let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+    reap_in_background(inner, child);
+    if let Some(mut pipe) = stdin {
+        crash_point("command.spawned");
+        // Ignore write errors. A shim that does not read has reported an error or died, and its
+        // message below decides the result.
+        let _ = write_shim_frame(&mut pipe, request, input);
+        crash_point("command.ordered");
+    }
+    let mut message = String::new();
+    if let Some(pipe) = stdout {
+        let _ = BufReader::new(pipe.take(MESSAGE_BYTES_MAX)).read_line(&mut message);
+    }
+    match message.trim() {
+        RUNNING => Ok(()),
+        "" => Err(HostError::ShimFailed { reason: "the shim ended without a word".to_owned() }),
+        reason => Err(HostError::ShimFailed { reason: reason.to_owned() }),
+    }
+}
+
+fn spawn_shim(inner: &HostInner, dir: &CommandDir, nonce: &str) -> Result<Child, HostError> {
+    let path = dir.shim_stderr_path();
+    let stderr = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&path)
+        .map_err(HostError::wrap_file_error("open", &path))?;
+    let mut command = Command::new(&inner.shim);
+    command
+        .arg0("tiebeamd")
+        .args([SHIM_ARGUMENT, "--nonce", nonce, "--dir"])
+        .arg(&dir.folder)
+        .env_clear()
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(stderr);
+    #[cfg(feature = "crash-points")]
+    for name in tiebeamd_store::crash_point::VARIABLES {
+        command.envs(std::env::var_os(name).map(|value| (name, value)));
+    }
+    command.spawn().map_err(|source| HostError::Spawn { program: inner.shim.clone(), source })
+}
+
+/// Reaps the shim when it ends, so that no zombie remains. The command's result is read from the
+/// journal later.
+fn reap_in_background(inner: &Arc<HostInner>, mut child: Child) {
+    inner.shims.fetch_add(1, Ordering::Relaxed);
+    let inner = Arc::clone(inner);
+    tokio::spawn(async move {
+        if let Ok(identity) =
+            ProcessIdentity::from_pid(i32::try_from(child.id()).unwrap_or_default())
+        {
+            let _ = identity.wait_for_exit().await;
+        }
+        let _ = tokio::task::spawn_blocking(move || child.wait()).await;
+        inner.shims.fetch_sub(1, Ordering::Relaxed);
+    });
+}
+
+/// Voids the attempt after a failed start, unless the shim has claimed it after all.
+fn void_failed_start(
+    dir: &CommandDir,
+    nonce: &str,
+    command: &CommandStart,
+    error: HostError,
+) -> Result<(), HostError> {
+    let (job, key) = (command.job.clone(), command.key.clone());
+    let mut journal = Journal::lock(dir)?;
+    match journal.summary.classify_failed_start(nonce) {
+        FailedStart::Void => {
+            journal.append(JournalLine::Void {
+                nonce: nonce.to_owned(),
+                why: error.format_with_sources(),
+            })?;
+            Err(error)
+        }
+        FailedStart::Begun => Ok(()),
+        FailedStart::Refused(why) => Err(HostError::Refused { job, key, why: why.to_owned() }),
+        FailedStart::AlreadyVoid => Err(error),
+    }
+}

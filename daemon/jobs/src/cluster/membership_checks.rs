@@ -1,0 +1,211 @@
+//! Checks that a membership change leaves a majority of voters online.
+//!
+//! The membership jobs share these rules: one node changes at a time, voters and learners are
+//! limited in number, and a majority must stay online. Apply decides whether a change is possible,
+//! and this module whether it is safe. It writes nothing to State.
+
+use crate::error::invalid_param;
+use crate::node_selector;
+use crate::{JobError, Run};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::State;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::replicated_state::Member;
+use tiebeam_proto::RpcError;
+
+/// Maximum number of voters. Every entry waits for a majority of them.
+pub(crate) const VOTERS_MAX: usize = 7;
+/// Maximum number of learners. Each costs the master one replication stream.
+pub(crate) const LEARNERS_MAX: usize = 64;
+/// Joining nodes become voters by default up to this number. Further voters need an explicit role.
+pub(crate) const DEFAULT_VOTERS: usize = 3;
+/// The largest node id. A raft id has 48 bits for it, but a certificate's name has less room.
+pub(crate) const NODE_ID_MAX: i64 = 0xffff;
+/// The number of polls for live nodes. Together they last longer than an election timeout.
+const POLLS_MAX: u32 = 8;
+const POLL_EVERY_MS: u64 = 200;
+
+/// The parameter that names one node.
+pub(crate) const NODE_PARAM: Param =
+    Param::mandatory("nid", ParamType::Nodes, "the id or name of the node");
+
+/// ConfD's name of the parameter `address`.
+pub(crate) const PRIV_NET: Param =
+    Param::optional("priv_net", ParamType::Line, "ConfD's name for `address`");
+
+/// The lock that serializes membership changes.
+pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<Lock> {
+    vec![Lock::write("nodes")]
+}
+
+/// Resolves `nid` to exactly one node. Adds the node entries to the job's read set.
+pub(crate) fn resolve_single_node(run: &Run) -> Result<u32, JobError> {
+    run.get_config(&path(&["nodes"]));
+    match node_selector::nodes_from_param(run, "nid")?.as_slice() {
+        [node] => Ok(*node),
+        many => Err(JobError::Failed(format!(
+            "this would change {}: nodes are changed one after the other, by a job each",
+            node_selector::format_nodes(many)
+        ))),
+    }
+}
+
+/// The configuration entries of all nodes, by id. Adds them to the job's read set.
+pub(crate) fn node_entries(run: &Run) -> BTreeMap<u32, Value> {
+    run.get_config(&path(&["nodes"]));
+    node_selector::node_config_entries(run)
+}
+
+/// A node's raft membership. Fails if the node is not a member.
+pub(crate) fn find_member(run: &Run, node: u32) -> Result<Member, JobError> {
+    let state = run.state();
+    state.members.get(&node).cloned().ok_or_else(|| {
+        JobError::Failed(format!("node {node} is no member of the cluster; node_list shows them"))
+    })
+}
+
+/// Nodes that vote, or will once they have caught up.
+pub(crate) fn count_configured_voters(entries: &BTreeMap<u32, Value>) -> usize {
+    entries.values().filter(|entry| entry["role"] == "voter").count()
+}
+
+/// Declines to remove or demote a voter if the remaining voters would have no online majority.
+pub(crate) async fn check_quorum_without(run: &Run, node: u32) -> Result<(), JobError> {
+    let state = run.state();
+    let remaining: Vec<u32> = state.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
+    check_online_majority(run, &remaining).await
+}
+
+/// Declines unless a majority of these voters is online. Polls briefly first, because a new master
+/// has not heard from every node yet.
+pub(crate) async fn check_online_majority(run: &Run, remaining: &[u32]) -> Result<(), JobError> {
+    let count_online = || {
+        remaining.iter().filter(|id| run.cluster().node_state(**id) == NodeState::Online).count()
+    };
+    for _ in 0..POLLS_MAX {
+        if count_online() > remaining.len() / 2 {
+            return Ok(());
+        }
+        run.clock().sleep(POLL_EVERY_MS).await;
+    }
+    let online = count_online();
+    Err(JobError::Declined(format!(
+        "of the {} voters that would be left {online} answer, which is no majority",
+        remaining.len()
+    )))
+}
+
+/// Waits briefly until at least one of these nodes is not offline. A new master has not heard from
+/// them yet.
+pub(crate) async fn wait_for_any_contact(run: &Run, nodes: &[u32]) {
+    let is_silent =
+        || nodes.iter().all(|node| run.cluster().node_state(*node) == NodeState::Offline);
+    for _ in 0..POLLS_MAX {
+        if !is_silent() {
+            return;
+        }
+        run.clock().sleep(POLL_EVERY_MS).await;
+    }
+}
+
+/// Declines to remove or demote the last voter, even with `force`.
+pub(crate) fn check_not_last_voter(run: &Run, node: u32) -> Result<(), JobError> {
+    if run.state().voters().any(|(other, _)| other != node) {
+        return Ok(());
+    }
+    Err(JobError::Declined(format!("node {node} is the only voter: a cluster has at least one")))
+}
+
+/// Transfers leadership if `node` is the master. The job then starts again on the new master, and
+/// this run's result is discarded.
+pub(crate) async fn step_down_if_master(run: &Run, node: u32) -> Result<(), JobError> {
+    if run.master_node_id() != node {
+        return Ok(());
+    }
+    run.world().report_progress(10, "another voter becomes the master first");
+    run.cluster().transfer_leadership(&[]).await?;
+    Err(JobError::failed("the job goes on on the new master"))
+}
+
+/// Warns about an even number of voters, which should only be temporary.
+pub(crate) fn warn_if_even_voters(run: &Run, voters: usize) {
+    if voters.is_multiple_of(2) {
+        let fewer = voters.saturating_sub(1);
+        run.warn(format!("even voters: {voters} survive {} failures, as {fewer} would", fewer / 2));
+    }
+}
+
+/// Whether `name` is a valid node name. It must be usable as a DNS name in certificates.
+fn is_node_name(name: &str) -> bool {
+    let fits = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
+    (1..=63).contains(&name.len()) && name.chars().all(fits) && !name.starts_with(['-', '.'])
+}
+
+/// Whether `text` has the form `HOST:PORT`, with an IPv6 address in brackets.
+fn is_host_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let host_fits = match inner {
+        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => host.len() <= 253 && host.split('.').all(is_node_name),
+    };
+    host_fits && port.parse::<u16>().is_ok_and(|port| port != 0)
+}
+
+/// Validates a node's name, address and role, as far as they are given.
+pub(crate) fn check_node_params(params: &Params) -> Result<(), RpcError> {
+    let text = |name: &str| params.get(name).and_then(Value::as_str);
+    if text("name").is_some_and(|name| !is_node_name(name)) {
+        return Err(invalid_param(
+            "name",
+            "`name` must have 1 to 63 letters, digits, dots or dashes",
+        ));
+    }
+    for name in ["address", PRIV_NET.name] {
+        if text(name).is_some_and(|address| !is_host_port(address)) {
+            let must = format!("`{name}` must be HOST:PORT, as others reach the node");
+            let hint = "for example 10.0.0.12:20003 or [fd00::12]:20003";
+            return Err(invalid_param(name, must).hint(hint));
+        }
+    }
+    if text("role").is_some_and(|role| !["voter", "learner"].contains(&role)) {
+        return Err(invalid_param("role", "`role` must be voter or learner"));
+    }
+    Ok(())
+}
+
+/// Refuses a name or an address that another node has.
+pub(crate) fn check_node_field_unique(
+    entries: &BTreeMap<u32, Value>,
+    node: u32,
+    field: &str,
+    value: &str,
+) -> Result<(), JobError> {
+    let other = entries.iter().find(|(id, entry)| **id != node && entry[field] == value);
+    match other {
+        Some((id, _)) => Err(JobError::Failed(format!("the {field} {value} belongs to node {id}"))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_addresses_are_what_certificates_and_sockets_take() {
+        for good in ["127.0.0.12:20003", "n12.example:1", "[fd00::12]:20003", "n12:65535"] {
+            assert!(is_host_port(good), "{good}");
+        }
+        for bad in ["", "n12", "n12:0", "n12:65536", ":1", "a b:1", "fd00::12:1", "[x]:1", "n:-1"] {
+            assert!(!is_host_port(bad), "{bad}");
+        }
+        assert!(
+            is_node_name("n12") && !is_node_name("") && !is_node_name("-n") && !is_node_name("a_b")
+        );
+    }
+}

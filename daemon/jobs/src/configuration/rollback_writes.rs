@@ -1,0 +1,134 @@
+//! Writes the values that `config_rollback` and `config_undo` restore, section by section.
+//!
+//! [`crate::configuration::rollback_rules`] chooses the values to restore. This module writes them
+//! to the draft, one value per subtree, and only if they differ from the current ones.
+
+use crate::configuration::app_section_writes::{secret_paths, value_at, without_secrets};
+use crate::configuration::config_schema_set::plaintext_secret_paths;
+use crate::configuration::rollback_rules;
+use crate::{JobError, Run};
+use serde_json::{Map, Value, json};
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_tree::sealed_digest;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::{Path, config_validation};
+
+/// The reason why the caller may not run these jobs, if there is one.
+pub(crate) fn missing_rights_reason(run: &Run, jobs: &[&str]) -> Option<String> {
+    jobs.iter().find_map(|name| {
+        let declaration = &crate::find_job(name)?.declaration;
+        let needs = crate::declared_rights(declaration, &Params::new());
+        let denied = run.state().authorize(run.caller(), &needs).err()?;
+        Some(format!("{name}: {denied}"))
+    })
+}
+
+/// The last step of rollback and undo: check for plaintext secrets, warn about skipped paths, and
+/// return the diff.
+pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value, JobError> {
+    refuse_plaintext_secrets(run)?;
+    left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
+    Ok(json!(run.config_changes()))
+}
+
+/// A final safety check. Fails if any schema in the resulting configuration marks a plaintext value
+/// as secret.
+fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
+    run.revision_at(&path(&["schemas"]));
+    let config = run.config();
+    let before = config_validation::overlapping_schemas(&run.state().config, &Path::root());
+    for (covered, schema) in config_validation::overlapping_schemas(&config, &Path::root()) {
+        if !before.iter().any(|(at, known)| *at == covered && *known == schema) {
+            // Record a read, because a value that the restored schema marks could be set in
+            // plaintext meanwhile.
+            run.revision_at(&covered);
+        }
+        if let Some(place) = plaintext_secret_paths(&config, &covered, &schema).first() {
+            let text = format!("{place} is in clear and would be marked as secret by a schema");
+            return Err(JobError::Failed(text));
+        }
+    }
+    Ok(())
+}
+
+/// Restores `at`, which is a section or a path within one. Values that are not restored are
+/// reported in `left_out`.
+pub(crate) fn restore_config_path(
+    run: &Run,
+    at: &Path,
+    old: Option<&Value>,
+    left_out: &mut Vec<String>,
+) -> Result<(), JobError> {
+    let now = run.get_config(at).and(run.config().get(at).map(|node| node.to_sealed_value()));
+    let now = now.as_ref();
+    let restored = match at.section() {
+        "users" => return restore_users(run, at, old, now, left_out),
+        "ssl" if at.depth() == 1 => rollback_rules::ssl_after_rollback(at, old, now, left_out),
+        "app" => {
+            let restored = rollback_rules::value_after_rollback(at, old, now, left_out);
+            let restored =
+                restored.and_then(|value| strip_newly_secret_fields(run, at, value, left_out));
+            if at.depth() == 1 { restored.or_else(|| Some(json!({}))) } else { restored }
+        }
+        _ => rollback_rules::value_after_rollback(at, old, now, left_out),
+    };
+    match restored {
+        Some(value) if now != Some(&value) => run.set_config(at, value),
+        None if now.is_some() => run.remove_config(at),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the fields that were plaintext in the old revision and that a current schema marks as
+/// secret.
+fn strip_newly_secret_fields(
+    run: &Run,
+    at: &Path,
+    value: Value,
+    left_out: &mut Vec<String>,
+) -> Option<Value> {
+    let mut places = secret_paths(&run.config(), at, &value);
+    places.retain(|place| {
+        value_at(&value, at, place).is_some_and(|part| sealed_digest(&part).is_none())
+    });
+    let lines =
+        places.iter().map(|place| format!("{place}: is marked as secret now; set it again"));
+    left_out.extend(lines);
+    let is_all_secret = places.iter().any(|place| place.covers(at));
+    (!is_all_secret).then(|| without_secrets(&value, at, &places))
+}
+
+fn restore_users(
+    run: &Run,
+    at: &Path,
+    then: Option<&Value>,
+    now: Option<&Value>,
+    left_out: &mut Vec<String>,
+) -> Result<(), JobError> {
+    let named = |value: Option<&Value>| -> Map<String, Value> {
+        match (at.segments().nth(1), value) {
+            (Some(name), Some(value)) => [(name.into_owned(), value.clone())].into_iter().collect(),
+            (None, Some(Value::Object(users))) => users.clone(),
+            _ => Map::new(),
+        }
+    };
+    let (then, now) = (named(then), named(now));
+    for name in now.keys().filter(|name| !then.contains_key(*name)) {
+        run.remove_config(&path(&["users", name]))?;
+        run.add_state_write(Write::CredentialRemove { user: name.clone() });
+    }
+    for (name, then) in &then {
+        let at = path(&["users", name]);
+        let restored = rollback_rules::user_after_rollback(&at, then, now.get(name), left_out);
+        if restored.as_ref() == now.get(name) {
+            continue;
+        }
+        if name == "root" && run.caller() != "root" {
+            left_out.push(format!("{at}: only root changes root"));
+        } else if let Some(entry) = restored {
+            run.set_config(&at, entry)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Decides which devices a caller may see, and which permits cover a call.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::device_action::DeviceScope;
+use tiebeam_core::device_permit::Permit;
+use tiebeam_core::job_declaration::{Params, Principal};
+use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::registry::DeviceRegistry;
+
+/// The groups that may view all devices.
+pub(crate) const VIEWER_GROUPS: &[&str] = &["root", "exaadm", "monitor"];
+
+/// The device names that a permit selects. Permits with the same selectors share one set.
+type PermitDevices = Arc<BTreeSet<String>>;
+
+/// The valid permits of one caller, each with its id and the devices that it currently selects.
+pub(crate) struct DeviceRights<'a> {
+    permits: Vec<(u64, &'a Permit, PermitDevices)>,
+    sees_all: bool,
+}
+
+impl<'a> DeviceRights<'a> {
+    /// Resolves the selectors of the caller's permits against `registry`.
+    pub fn for_caller(
+        state: &'a State,
+        caller: Principal<'_>,
+        registry: &DeviceRegistry,
+    ) -> DeviceRights<'a> {
+        let selector = LazyCell::new(|| {
+            let mut selector = DeviceSelector::new(&registry.devices);
+            selector.skips_unknown = true;
+            selector
+        });
+        let mut chosen: BTreeMap<&[String], PermitDevices> = BTreeMap::new();
+        let mut named = |permit: &'a Permit| {
+            let choose =
+                || Arc::new(selector.select_device_names(&permit.devices).unwrap_or_default());
+            chosen.entry(&permit.devices).or_insert_with(choose).clone()
+        };
+        let permits = state.valid_user_permits(caller.user, caller.now);
+        DeviceRights {
+            permits: permits.map(|(id, permit)| (*id, permit, named(permit))).collect(),
+            sees_all: caller.user == "root" || state.is_in_any_group(caller.user, VIEWER_GROUPS),
+        }
+    }
+
+    /// Removes the devices that the caller may not see, so that not even an error hint names them.
+    pub fn filter_visible(&self, mut registry: DeviceRegistry) -> DeviceRegistry {
+        if !self.sees_all {
+            let mut sets = Vec::from_iter(self.permits.iter().map(|(.., names)| names));
+            sets.sort_by_key(|names| Arc::as_ptr(names));
+            sets.dedup_by_key(|names| Arc::as_ptr(names));
+            let named: BTreeSet<&String> = sets.into_iter().flat_map(|set| set.iter()).collect();
+            registry.devices.retain(|name, _| named.contains(name));
+        }
+        registry
+    }
+
+    /// The permits that allow a job with this verb on all of these devices.
+    pub fn covering_permits(&self, (job, verb): (&str, &str), devices: &[&String]) -> Vec<u64> {
+        let covers = |permit: &Permit, named: &BTreeSet<String>| {
+            permit.may.iter().any(|may| may == job || may.split_once('/') == Some((job, verb)))
+                && devices.iter().all(|device| named.contains(*device))
+                && permit.uses.is_none_or(|uses| uses >= devices.len() as u64)
+        };
+        let covering = self.permits.iter().filter(|(_, permit, named)| covers(permit, named));
+        covering.map(|(id, ..)| *id).collect()
+    }
+}
+
+/// The registry as a caller sees it.
+pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRegistry {
+    let registry = DeviceRegistry::from_config(&state.config);
+    DeviceRights::for_caller(state, caller, &registry).filter_visible(registry)
+}
+
+/// The scope of a read-only poll. Any permit allows it, and the job shows only the devices that the
+/// caller may see.
+pub(crate) fn read_only_permit_scope(
+    state: &State,
+    caller: Principal<'_>,
+    _: &Params,
+) -> DeviceScope {
+    let permits = state.valid_user_permits(caller.user, caller.now).map(|(id, _)| *id).collect();
+    DeviceScope { permits, ..DeviceScope::default() }
+}

@@ -1,0 +1,269 @@
+//! The parameters of an action on devices, its locks, and the permits that cover it.
+
+use crate::JobError;
+use crate::devices::access_rights::{self, DeviceRights};
+use crate::devices::shared_params;
+use crate::error::check_param_range;
+use crate::node_batches::{self, BatchPolicy};
+use tiebeam_core::device_action::{self, ActTarget, DeviceScope};
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::action_request::PowerRequest;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_selector;
+use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::network_address::is_valid_identifier;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_proto::RpcError;
+
+/// The maximum duration of an action in seconds. A drain may wait for Slurm jobs that run for days.
+pub(crate) const DURATION_MAX_S: u64 = 14 * 86_400;
+
+/// The size of the sliding window of child jobs.
+pub(crate) const BATCH: Param = Param {
+    about: "how many devices to handle at once, at most 200: a number or \"5%\" (default: \
+        50)",
+    ..node_batches::BATCH
+};
+/// The parameter that stops starting further devices after a number of failures.
+pub(crate) const STOP_AFTER_FAILURES: Param = Param {
+    about: "start no more devices after this many failures (default: 5 for a restart of more than \
+        10 devices)",
+    ..node_batches::STOP_AFTER_FAILURES
+};
+/// The parameter that overrides the check for machines in use.
+pub(crate) const BUSY: Param = Param::optional(
+    "busy",
+    ParamType::Bool,
+    "proceed even if the machine has jobs or users (default: false)",
+);
+/// The parameter that overrides the checks against mistakes. It never overrides the checks that
+/// protect other users.
+pub(crate) const FORCE: Param = Param::optional(
+    "force",
+    ParamType::Bool,
+    "proceed even if per_day is exceeded or the BMC is busy; requires a reason (default: false)",
+);
+
+/// The base of the declarations of actions.
+pub(crate) const DECLARATION: Declaration = Declaration {
+    locks: device_action_locks,
+    precheck: |params| DeviceActionParams::parse(params).map(drop),
+    state_check: check_devices_support_action,
+    supports_dry_run: true,
+    deadline_s: Some(DURATION_MAX_S),
+    since_level: feature_level::ACTS,
+    ..Declaration::ACT
+};
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ActionKind {
+    /// Set the power state.
+    SetPower(PowerRequest),
+    /// Restart with these escalation steps, or by default with the device's own.
+    Restart(Option<Vec<LadderStep>>),
+    /// Run the program of this name.
+    Run(String),
+}
+
+/// The parameters that define an action.
+#[derive(Clone, Debug)]
+pub(crate) struct DeviceActionParams {
+    /// The job's name.
+    pub job: &'static str,
+    /// The action's name as it appears in permits and listings.
+    pub verb_name: String,
+    /// The parsed action, for the job function.
+    pub verb: ActionKind,
+    /// Whether `force` is given.
+    pub is_forced: bool,
+}
+
+impl ActionKind {
+    /// Parses a value of the `to` parameter of `device_power`.
+    pub fn from_power_name(word: &str) -> Option<ActionKind> {
+        match word {
+            "soft_off" => Some(ActionKind::SetPower(PowerRequest::SoftOff)),
+            "reset" => Some(ActionKind::Restart(Some(vec![LadderStep::Reset]))),
+            "cycle" => Some(ActionKind::Restart(Some(vec![LadderStep::Cycle]))),
+            word => PowerRequest::from_name(word).map(ActionKind::SetPower),
+        }
+    }
+}
+
+impl DeviceActionParams {
+    /// Parses parameters that have passed admission. The mandatory parameter that is present
+    /// identifies the job.
+    pub fn parse(params: &Params) -> Result<DeviceActionParams, RpcError> {
+        if params.contains_key("batch")
+            && BatchPolicy::parse_size(shared_params::str_param(params, "batch"), 1).is_none()
+        {
+            return Err(RpcError::invalid(
+                "batch",
+                "give a number of devices or a share: 3, \"5%\"",
+            ));
+        }
+        check_param_range(params, "stop_after_failures", 1..=i64::MAX)?;
+        check_param_range(params, "drain_s", 1..=DURATION_MAX_S.cast_signed())?;
+        if params.contains_key("drain_s") && !shared_params::bool_param(params, "drain") {
+            return Err(RpcError::invalid("drain_s", "give `drain: true`, too"));
+        }
+        let to = shared_params::str_param(params, "to");
+        let program = shared_params::str_param(params, "program");
+        let (job, word, verb) = if params.contains_key("to") {
+            let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
+            ("device_power", to, ActionKind::from_power_name(to).ok_or_else(wrong)?)
+        } else if params.contains_key("program") {
+            ("device_run", program, ActionKind::Run(program.to_owned()))
+        } else {
+            let names = shared_params::string_list_param(params, "ladder");
+            let rungs = device_selector::split_selectors(&names)
+                .map(|name| LadderStep::try_from(name.to_owned()));
+            let rungs =
+                rungs.collect::<Result<_, _>>().map_err(|why| RpcError::invalid("ladder", why))?;
+            (
+                "device_reboot",
+                "reboot",
+                ActionKind::Restart(params.contains_key("ladder").then_some(rungs)),
+            )
+        };
+        Ok(DeviceActionParams {
+            job,
+            verb_name: word.to_owned(),
+            verb,
+            is_forced: shared_params::bool_param(params, "force"),
+        })
+    }
+
+    /// Declines `force` without a reason.
+    pub fn check_force_has_reason(&self, reason: Option<&str>) -> Result<(), JobError> {
+        match self.is_forced && reason.is_none_or(|why| why.trim().is_empty()) {
+            true => Err(JobError::Declined("`force` needs a reason".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the action is a restart, which counts towards `per_day`.
+    pub fn is_restart(&self) -> bool {
+        matches!(self.verb, ActionKind::Restart(_))
+    }
+
+    /// Whether the act may take a machine down.
+    pub fn is_disruptive(&self) -> bool {
+        self.verb != ActionKind::SetPower(PowerRequest::On)
+    }
+
+    /// The escalation steps for a device.
+    pub fn escalation_steps(&self, device: &Device) -> Vec<LadderStep> {
+        match &self.verb {
+            ActionKind::Restart(Some(rungs)) => rungs.clone(),
+            _ => device.entry.escalation_steps(),
+        }
+    }
+
+    /// The permits that cover this call on these devices.
+    pub(crate) fn covering_permits(
+        &self,
+        rights: &DeviceRights<'_>,
+        devices: &[Device],
+    ) -> Vec<u64> {
+        // Permits cover only the device's own escalation steps, because a caller's `ladder` could
+        // name any program.
+        let is_own = |one: &Device| {
+            self.escalation_steps(one)
+                .iter()
+                .all(|rung| one.entry.escalation_steps().contains(rung))
+        };
+        if self.is_forced || self.job == "device_reboot" && !devices.iter().all(is_own) {
+            return Vec::new();
+        }
+        let names = Vec::from_iter(devices.iter().map(|device| &device.target.name));
+        rights.covering_permits((self.job, &self.verb_name), &names)
+    }
+}
+
+/// Whether the call names exactly one device, so that the job acts without child jobs. Only the
+/// selector's text decides, so admission and the job always agree.
+pub(super) fn is_single_device(params: &Params) -> bool {
+    let selectors = shared_params::device_selectors(params);
+    let items = Vec::from_iter(device_selector::split_selectors(&selectors));
+    matches!(items[..], [name] if name != "all" && is_valid_identifier(name, 63))
+}
+
+fn device_action_locks(state: &State, params: &Params) -> Vec<Lock> {
+    let one = is_single_device(params).then(|| {
+        let registry = DeviceRegistry::for_device(
+            &state.config,
+            &shared_params::device_selectors(params).concat(),
+        );
+        shared_params::selected_devices(&registry, params)
+    });
+    let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
+        return Vec::new();
+    };
+    let bmc = target.bmc.map(|bmc| Lock::read(format!("bmcs/{}", bmc.address)));
+    [device_action::device_action_lock(&target.name)].into_iter().chain(bmc).collect()
+}
+
+/// The permit scope of a call of `job`. An unknown device is refused in the same way as a device
+/// that the caller may not access.
+pub(crate) fn action_permit_scope(
+    job: &str,
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> DeviceScope {
+    let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
+    // A child job inherits its permits, and is always about one device.
+    if !has_permit && !state.is_permit_issuer(caller.user) && !is_single_device(params) {
+        return DeviceScope::default();
+    }
+    let registry = DeviceRegistry::from_config(&state.config);
+    let rights = DeviceRights::for_caller(state, caller, &registry);
+    let call = DeviceActionParams::parse(params).ok().filter(|call| call.job == job);
+    let Some((call, devices)) =
+        call.zip(shared_params::selected_devices(&rights.filter_visible(registry), params).ok())
+    else {
+        return DeviceScope::default();
+    };
+    let aim =
+        devices.first().filter(|_| is_single_device(params)).map(|Device { entry, target }| {
+            ActTarget {
+                device: target.name.clone(),
+                verb: call.verb_name.clone(),
+                restarts: call.is_restart(),
+                member: entry.node.filter(|_| call.is_disruptive()),
+            }
+        });
+    DeviceScope { permits: call.covering_permits(&rights, &devices), aim, paid: None }
+}
+
+fn check_devices_support_action(
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> Result<(), RpcError> {
+    let registry = access_rights::visible_registry(state, caller);
+    let call = DeviceActionParams::parse(params)?;
+    let devices = shared_params::selected_devices(&registry, params)?;
+    if devices.is_empty() {
+        return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
+    }
+    let asks_slurm =
+        shared_params::bool_param(params, "drain") || shared_params::bool_param(params, "resume");
+    for Device { entry, target } in &devices {
+        let missing = match () {
+            () if call.job == "device_power" && target.bmc.is_none() => "bmc",
+            () if asks_slurm && entry.scheduler.is_none() => "scheduler",
+            () => continue,
+        };
+        let error = RpcError::invalid("devices", format!("{} has no `{missing}`", target.name));
+        return Err(error.hint(format!("set it by device_set, or add `!{}`", target.name)));
+    }
+    match &call.verb {
+        ActionKind::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
+        ActionKind::Run(program) => registry.find_action_program("program", program).map(drop),
+        ActionKind::Restart(None) | ActionKind::SetPower(_) => Ok(()),
+    }
+}

@@ -1,0 +1,86 @@
+//! The dry run of an action: one line for each device, from polls alone.
+
+use super::action_params::{ActionKind, DeviceActionParams};
+use super::device_handle::DeviceHandle;
+use super::{multi_device, preconditions, quorum_guard};
+use crate::{JobError, Run};
+use futures_util::future::{join_all, try_join};
+use serde_json::{Map, Value};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::machine_status::MachineStatus;
+use tiebeam_devices::registry::DeviceRegistry;
+
+/// Describes the planned steps in one line per device, keyed by device name.
+pub(super) async fn preview_action(
+    run: &Run,
+    call: &DeviceActionParams,
+    devices: Vec<Device>,
+) -> Result<Value, JobError> {
+    let registry = DeviceRegistry::from_config(&run.state().config);
+    let (others, last) = multi_device::partition_cluster_nodes_last(run, call, devices);
+    let machines =
+        others.iter().chain(&last).map(|one| DeviceHandle::new(run, &registry, call, one));
+    let machines = Vec::from_iter(machines);
+    let mut lines = Map::new();
+    let mut gone = Vec::new();
+    for machines in machines.chunks(multi_device::CONCURRENCY_MAX) {
+        let mut asked = Vec::new();
+        for machine in machines {
+            asked.push(describe_planned_steps(machine));
+        }
+        for (machine, steps) in machines.iter().zip(join_all(asked).await) {
+            machine.ensure_not_stopped()?;
+            let steps = quorum_guard::check_quorum_survives(machine, &gone).and(steps);
+            // A member that is switched off does not come back before the next one's turn.
+            let stays_away = steps.is_ok() && matches!(call.verb, ActionKind::SetPower(_));
+            gone.extend(quorum_guard::affected_cluster_node(machine).filter(|_| stays_away));
+            let line = steps.unwrap_or_else(|error| format!("{}: {error}", error.outcome().name()));
+            lines.insert(machine.name().to_owned(), line.into());
+        }
+    }
+    Ok(lines.into())
+}
+
+async fn describe_planned_steps(machine: &DeviceHandle<'_>) -> Result<String, JobError> {
+    let DeviceHandle { run, call, .. } = machine;
+    if let Some(why) = run.world().latest_state().device_busy_reason(machine.name()) {
+        return Err(JobError::Declined(why));
+    }
+    let (system, status) =
+        try_join(preconditions::check_preconditions(machine), machine.probe_status()).await?;
+    let pending_work =
+        system.updating.or(system.starting).filter(|_| call.is_disruptive() && !call.is_forced);
+    let act = match &call.verb {
+        ActionKind::SetPower(to) if status.has_power_state(to.resulting_power_state()) => {
+            format!("nothing: the power is {}", to.resulting_power_state())
+        }
+        ActionKind::SetPower(_) => format!("{} by its BMC", call.verb_name),
+        ActionKind::Run(program) => format!("run {program}"),
+        ActionKind::Restart(_) => describe_escalation_steps(machine, &status),
+    };
+    let steps = [
+        run.bool_param("drain", false).then(|| "drain".to_owned()),
+        pending_work.map(|work| format!("wait for {work}")),
+        quorum_guard::affected_cluster_node(machine).map(|node| format!("alone, as node {node}")),
+        Some(act),
+        run.bool_param("resume", false).then(|| "resume".to_owned()),
+    ];
+    Ok(Vec::from_iter(steps.into_iter().flatten()).join("; "))
+}
+
+fn describe_escalation_steps(
+    DeviceHandle { registry, call, device, .. }: &DeviceHandle<'_>,
+    status: &MachineStatus,
+) -> String {
+    let mut then = "";
+    let describe = |rung: LadderStep| match rung.to_device_request(registry, device, status) {
+        Ok(_) => format!(
+            "{}{}",
+            std::mem::replace(&mut then, "then "),
+            rung.describe_for_dry_run(device)
+        ),
+        Err(why) => format!("{rung} left out ({why})"),
+    };
+    Vec::from_iter(call.escalation_steps(device).into_iter().map(describe)).join("; ")
+}

@@ -1,0 +1,97 @@
+//! The steps that `device_power`, `device_reboot` and `device_run` share.
+//!
+//! `action_params` validates the call. `multi_device` starts a child job for each device, and `dry_run` is the
+//! dry run. For one device, `device_handle` polls and sends requests, `preconditions` and
+//! `quorum_guard` check the rules, and `slurm_drain` takes the device out of Slurm. The action itself is
+//! `set_power`, `restart_escalation` or `run_program`.
+//!
+//! A new master runs the job function again from the start, possibly in a newer version. Every poll
+//! that affects a decision is therefore memoized, and the keys of memoized values and commands must
+//! stay stable across versions.
+
+mod action_output;
+pub(crate) mod action_params;
+pub(crate) mod device_handle;
+mod dry_run;
+pub(crate) mod multi_device;
+pub(crate) mod preconditions;
+pub(crate) mod quorum_guard;
+mod restart_escalation;
+mod run_program;
+mod set_power;
+pub(crate) mod slurm_drain;
+
+pub(crate) use preconditions::restart_limit_reason;
+
+use super::{access_rights, shared_params as device_params};
+use crate::{JobError, Run};
+use action_output::ActionOutput;
+use action_params::{ActionKind, DeviceActionParams};
+use device_handle::DeviceHandle;
+use serde_json::{Value, json};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_proto::Outcome;
+
+/// The job function of `device_power`, `device_reboot` and `device_run`.
+pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
+    let state = run.state();
+    let call = DeviceActionParams::parse(run.params())?;
+    let chosen = || {
+        device_params::selected_devices(
+            &access_rights::visible_registry(&state, run.principal()),
+            run.params(),
+        )
+    };
+    if run.is_action_dry_run() {
+        return dry_run::preview_action(&run, &call, chosen()?).await;
+    }
+    if !action_params::is_single_device(run.params()) {
+        return multi_device::run_on_many_devices(&run, &call, chosen).await;
+    }
+    let registry = DeviceRegistry::from_config(&state.config);
+    let device = device_params::selected_devices(&registry, run.params())?.pop();
+    let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
+    let registry = registry.retain_pdu_neighbors(&device);
+    let machine = DeviceHandle::new(&run, &registry, &call, &device);
+    let mut job_output = ActionOutput::default();
+    let ended = run_single_device_action(&machine, &mut job_output).await;
+    let outcome = match ended.as_ref().map_err(JobError::outcome) {
+        // Callers take "declined" to mean that nothing was done.
+        Err(Outcome::Declined) if machine.current_job()?.has_device_request_intent() => {
+            Outcome::Failed
+        }
+        other => other.err().unwrap_or(Outcome::Ok),
+    };
+    if job_output.result.is_none() {
+        let fault = ended.as_ref().err().and_then(JobError::partial_output).and_then(Value::as_str);
+        job_output.result = Some(fault.unwrap_or(outcome.name()).to_owned());
+    }
+    let name = machine.name();
+    let output = json!({machine.name(): job_output});
+    let Err(error) = ended else { return Ok(output) };
+    Err(JobError::Partly { outcome, text: format!("{name}: {error}"), output })
+}
+
+/// Runs the action on one device, from its preconditions to its return into service. `job_output`
+/// collects the result.
+async fn run_single_device_action(
+    machine: &DeviceHandle<'_>,
+    job_output: &mut ActionOutput,
+) -> Result<(), JobError> {
+    preconditions::admit_action(machine).await?;
+    let acted = async {
+        slurm_drain::drain_if_requested(machine).await?;
+        match &machine.call.verb {
+            ActionKind::SetPower(to) => set_power::set_power(machine, *to, job_output).await,
+            ActionKind::Restart(_) => restart_escalation::restart_device(machine, job_output).await,
+            ActionKind::Run(name) => {
+                run_program::run_device_program(machine, name, job_output).await
+            }
+        }
+    };
+    if let Err(error) = Box::pin(acted).await {
+        return slurm_drain::revert_drain(machine, &error).await.and(Err(error));
+    }
+    quorum_guard::wait_for_node_state(machine).await?;
+    slurm_drain::resume_if_requested(machine).await
+}

@@ -1,0 +1,239 @@
+//! Runs an action on many devices: one child job each, in a sliding window, with cluster members
+//! last.
+
+use super::action_params::{DURATION_MAX_S, DeviceActionParams};
+use crate::node_batches::BatchPolicy;
+use crate::world_traits::{ChildJob, ChildOptions};
+use crate::{JobError, Run};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tiebeam_core::membership::NodeState;
+use tiebeam_devices::check_result;
+use tiebeam_devices::device_config::Device;
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{Outcome, RpcError, natural};
+
+/// Default number of concurrent child jobs, if `batch` is not given.
+const DEFAULT_CONCURRENCY: usize = 50;
+/// Maximum number of concurrent child jobs. The scheduler considers only the first thousand waiting
+/// jobs.
+pub(crate) const CONCURRENCY_MAX: usize = 200;
+/// The default failure limit for large restarts, as (devices, failures). A restart of more than
+/// that many devices stops after that many failures, so that a kernel which does not boot cannot
+/// take down the whole fleet.
+const LARGE_RESTART_LIMIT: (usize, usize) = (10, 5);
+/// Maximum number of child failures in the job's error message, and of child warnings that the job
+/// repeats.
+const REPORTED_MAX: usize = 5;
+
+/// A child job's result. It is recorded, because the history may have dropped the child's record
+/// before a new master reads it.
+#[derive(Serialize, Deserialize)]
+struct ChildResult {
+    outcome: Outcome,
+    output: Value,
+    warnings: Vec<String>,
+}
+
+impl ChildResult {
+    fn from_record(name: &str, record: &JobRecord) -> ChildResult {
+        let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
+        let mut output = json!({"result": outcome.name(), "job": record.job});
+        let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
+        for key in ["result", "by"].into_iter().filter(|key| !own[key].is_null()) {
+            output[key] = own[key].clone();
+        }
+        if let Some(why) = &record.result.result_desc {
+            output["error"] = json!(check_result::sanitize_line(
+                why.strip_prefix(&format!("{name}: ")).unwrap_or(why)
+            ));
+        }
+        ChildResult { outcome, output, warnings: record.result.result_warnings.clone() }
+    }
+}
+
+/// Splits the devices into those that may be handled concurrently and the cluster nodes that the
+/// action disrupts. Among the nodes, online voters come late and the master last, so that
+/// leadership is transferred only once.
+pub(crate) fn partition_cluster_nodes_last(
+    run: &Run,
+    call: &DeviceActionParams,
+    mut devices: Vec<Device>,
+) -> (Vec<Device>, Vec<Device>) {
+    let world = run.world();
+    let state = run.state();
+    let rank = |device: &Device| {
+        let node = device.entry.node.filter(|_| call.is_disruptive())?;
+        let votes = state.members.get(&node)?.voter;
+        Some((
+            node == world.cluster().master_and_term().0,
+            votes,
+            world.cluster().node_state(node) == NodeState::Online,
+        ))
+    };
+    devices.sort_by_cached_key(|device| (rank(device), natural::key(&device.target.name)));
+    devices.into_iter().partition(|device| rank(device).is_none())
+}
+
+struct MultiDeviceRun<'a> {
+    run: &'a Run,
+    call: &'a DeviceActionParams,
+    count: usize,
+    failures_max: usize,
+    /// In the order in which the child jobs ended.
+    results: Vec<(&'a str, ChildResult)>,
+}
+
+/// Runs one child job per device. The result of `select_devices` is memoized for all runs of the
+/// job, because groups and permits may change.
+pub(crate) async fn run_on_many_devices(
+    run: &Run,
+    call: &DeviceActionParams,
+    select_devices: impl FnOnce() -> Result<Vec<Device>, RpcError>,
+) -> Result<Value, JobError> {
+    let reason = run.world().own_job().and_then(|job| job.record.reason.clone());
+    call.check_force_has_reason(reason.as_deref())?;
+    let names =
+        |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
+    let order = async {
+        Ok(<[_; 2]>::from(partition_cluster_nodes_last(run, call, select_devices()?)).map(names))
+    };
+    let [others, members] = run.memoize("order", order).await?;
+    let count = others.len() + members.len();
+    let BatchPolicy { size, mut failures_max } = BatchPolicy::from_params(run, count);
+    if run.param("stop_after_failures").is_none()
+        && call.is_restart()
+        && count > LARGE_RESTART_LIMIT.0
+    {
+        failures_max = LARGE_RESTART_LIMIT.1;
+    }
+    let mut fleet = MultiDeviceRun { run, call, count, failures_max, results: Vec::new() };
+    fleet
+        .run_children_concurrently(
+            &others,
+            run.param("batch").map_or(DEFAULT_CONCURRENCY, |_| size.min(CONCURRENCY_MAX)),
+        )
+        .await?;
+    fleet.run_children_concurrently(&members, 1).await?;
+    fleet.merge_results(others.iter().chain(&members))
+}
+
+impl<'a> MultiDeviceRun<'a> {
+    async fn run_children_concurrently(
+        &mut self,
+        names: &'a [String],
+        concurrency: usize,
+    ) -> Result<(), JobError> {
+        // Children that an earlier master started come first, so that their failures count at once.
+        let (begun, new): (Vec<_>, Vec<_>) =
+            names.iter().partition(|name| self.was_child_started(name));
+        let mut live = FuturesUnordered::new();
+        let mut new = new.into_iter();
+        for name in begun {
+            let ended = self.run.world().recorded_value(&child_result_key(name)).is_some();
+            let child = run_child_job(self.run, self.call, name);
+            if ended { self.results.push(child.await?) } else { live.push(child) }
+        }
+        loop {
+            while live.len() < concurrency
+                && self.failure_count() < self.failures_max
+                && self.run.stop_reason().is_none()
+                && let Some(name) = new.next()
+            {
+                live.push(run_child_job(self.run, self.call, name));
+            }
+            let count = self.count;
+            let done = self.results.len();
+            let failed = self.failure_count();
+            let text = format!("{} of {count} at work; {done} done, {failed} failed", live.len());
+            self.run.report_progress(done, count, &text);
+            let Some(end) = live.next().await else { return Ok(()) };
+            self.results.push(end?);
+        }
+    }
+
+    fn was_child_started(&self, name: &str) -> bool {
+        self.run.world().recorded_value(&child_started_key(name)).is_some()
+    }
+
+    fn failure_count(&self) -> usize {
+        let has_failed =
+            |end: &ChildResult| matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate);
+        self.results.iter().filter(|(_, end)| has_failed(end)).count()
+    }
+
+    fn merge_results(&self, names: impl Iterator<Item = &'a String>) -> Result<Value, JobError> {
+        let mut output = Value::from_iter(names.map(|name| (name, json!({"result": "not_run"}))));
+        self.results.iter().for_each(|(name, end)| output[name] = end.output.clone());
+        let mut warnings = self.results.iter().flat_map(|(_, end)| &end.warnings);
+        warnings.by_ref().take(REPORTED_MAX).for_each(|warning| self.run.warn(warning));
+        if let more @ 1.. = warnings.count() {
+            self.run.warn(format!("the child jobs have {more} more warnings"));
+        }
+        let bad = Vec::from_iter(self.results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
+        let count_of = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
+        let not_run = self.count - self.results.len();
+        let outcome = match self.run.stop_reason() {
+            _ if bad.is_empty() && not_run == 0 => return Ok(output),
+            _ if count_of(Outcome::Indeterminate) > 0 => Outcome::Indeterminate,
+            Some(stop) => stop.outcome(),
+            None if count_of(Outcome::Declined) == self.count => Outcome::Declined,
+            None => Outcome::Failed,
+        };
+        let line = |(name, end): &&(&str, ChildResult)| {
+            format!("{name}: {}", end.output["error"].as_str().unwrap_or_default())
+        };
+        let mut lines = Vec::from_iter(bad.iter().take(REPORTED_MAX).map(line));
+        lines.extend((not_run > 0).then(|| format!("{not_run} were not begun")));
+        let text = format!(
+            "{} of {} devices did not succeed: {}",
+            bad.len() + not_run,
+            self.count,
+            lines.join("; ")
+        );
+        Err(JobError::Partly { outcome, text, output })
+    }
+}
+
+fn child_started_key(name: &str) -> String {
+    format!("begun {name}")
+}
+
+fn child_result_key(name: &str) -> String {
+    format!("end {name}")
+}
+
+/// Runs the child job for one device, and memoizes its result.
+async fn run_child_job<'a>(
+    run: &Run,
+    call: &DeviceActionParams,
+    name: &'a str,
+) -> Result<(&'a str, ChildResult), JobError> {
+    let mut params = run.params().clone();
+    params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
+    params.insert("devices".to_owned(), json!([name]));
+    let child = ChildJob {
+        job: call.job,
+        params,
+        key: name.to_owned(),
+        deadline_s: DURATION_MAX_S,
+        child_options: ChildOptions::default(),
+    };
+    let term = run.raft_term();
+    let world = run.world();
+    let end = async {
+        world.record_value(&child_started_key(name), Value::Null).await?;
+        match world.run_child(child).await {
+            Ok(record) => Ok(ChildResult::from_record(name, &record)),
+            // The term changed, so record no result. The child job may still be running, and the
+            // next master will find it.
+            Err(error) if run.raft_term() != term => Err(error),
+            Err(error) => {
+                let output = json!({"result": error.outcome().name(), "error": error.to_string()});
+                Ok(ChildResult { outcome: error.outcome(), output, warnings: Vec::new() })
+            }
+        }
+    };
+    Ok((name, run.memoize(&child_result_key(name), end).await?))
+}

@@ -1,0 +1,224 @@
+//! The preconditions of an action. Some are checked once, and some before each request.
+
+use super::action_params::ActionKind;
+use super::device_handle::{DeviceHandle, check_failure_error};
+use super::{quorum_guard, slurm_drain};
+use crate::JobError;
+use crate::devices::access_rights::DeviceRights;
+use crate::devices::status_advice;
+use futures_util::future::try_join;
+use tiebeam_core::State;
+use tiebeam_core::device_action::{self, ADVICE_KEY};
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_hold::Hold;
+use tiebeam_devices::device_state::DeviceState;
+use tiebeam_devices::probe_protocol::{BmcSystem, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::slurm_node_state;
+
+/// Maximum seconds to wait for a machine that is booting or writing firmware.
+const BMC_BUSY_WAIT_S: u64 = 1800;
+/// Seconds after submission from which the in-use check is repeated before the first request.
+const RECHECK_AFTER_S: u64 = 30;
+
+/// Declines if there is a reason.
+pub(crate) fn decline_if(why: Option<String>) -> Result<(), JobError> {
+    why.map_or(Ok(()), |why| Err(JobError::Declined(why)))
+}
+
+/// The reason to refuse another restart, if the device had too many lately.
+pub(crate) fn restart_limit_reason(
+    state: &State,
+    device: &Device,
+    clock_us: u64,
+) -> Option<String> {
+    let acts = state.past_device_actions(&device.target.name).iter();
+    let count = acts.filter(|act| act.is_recent_restart(clock_us)).count();
+    let limit = device.entry.max_daily_restarts();
+    (count >= limit)
+        .then(|| format!("it was restarted {count} times within a day; per_day is {limit}"))
+}
+
+/// Decides once whether the action may start, and records which advice rule it follows.
+pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let DeviceHandle { run, registry, call, device, .. } = machine;
+    let job = machine.current_job()?;
+    let member = device.entry.node.filter(|_| call.is_disruptive());
+    if !job.locks.contains(&device_action::device_action_lock(machine.name()))
+        || job.own_device_action().is_some_and(|aim| aim.member != member)
+    {
+        return decline_if(Some("its entry changed while the call was on its way".to_owned()));
+    }
+    // A job from the previous feature level has no recorded target, and may already have sent its
+    // request.
+    if job.own_device_action().is_none() {
+        return Ok(());
+    }
+    let followed =
+        async { Ok(status_advice::find_recommending_rule(run, registry, call, device).await) };
+    let admitted = async { Ok(try_join(check_preconditions(machine), followed).await?.1) };
+    machine.memoize(ADVICE_KEY, admitted).await.map(drop)
+}
+
+/// Checks the preconditions for starting the action. Returns the system as the BMC reported it.
+pub(crate) async fn check_preconditions(machine: &DeviceHandle<'_>) -> Result<BmcSystem, JobError> {
+    let call = machine.call;
+    let world = machine.run.world();
+    check_device_not_held(machine)?;
+    call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
+    if call.is_restart() && !call.is_forced {
+        let why = restart_limit_reason(
+            &world.latest_state(),
+            machine.device,
+            world.clock().cluster_time_us(),
+        );
+        decline_if(why.map(|why| format!("{why}. `force` with a reason passes that")))?;
+    }
+    let system = verify_machine_identity(machine).await?;
+    check_not_in_use(machine).await?;
+    Ok(system)
+}
+
+/// Declines if the device is unregistered or has a hold that excludes this job. Uses the latest
+/// configuration, because a hold may have been placed while the job waited.
+pub(crate) fn check_device_not_held(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let state = machine.run.world().latest_state();
+    let is_gone = state.config.get_by_segments(&["devices", machine.name()]).is_none();
+    decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
+    let job = machine.current_job()?;
+    let hold = Hold::for_device(&state.config, machine.name());
+    let parent = job.record.part_of().map(|(parent, _)| parent);
+    decline_if(
+        hold.filter(|hold| !hold.allows_action(machine.run.caller(), parent))
+            .map(|hold| format!("it is {hold}")),
+    )
+}
+
+/// Checks that a permit still covers the device, which may have left the permit's group while the
+/// job waited. Apply checks everything else.
+pub(crate) fn check_permit_covers_device(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let state = machine.run.world().latest_state();
+    let caller = machine.run.principal();
+    if state.is_permit_issuer(caller.user) || machine.current_job()?.has_device_request_intent() {
+        return Ok(());
+    }
+    let rights =
+        DeviceRights::for_caller(&state, caller, &DeviceRegistry::from_config(&state.config));
+    let permits = machine.call.covering_permits(&rights, std::slice::from_ref(machine.device));
+    decline_if(permits.is_empty().then(|| "no valid permit covers it any more".to_owned()))
+}
+
+/// Declines an action that would interrupt jobs or users on the machine.
+async fn check_not_in_use(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    decline_if(in_use_reason(machine).await?.map(|why| format!("{why}; see `busy`, `drain`")))
+}
+
+/// The reason that the machine is or may be in use. Returns `None` if it is free or the check does
+/// not apply.
+pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<String>, JobError> {
+    let DeviceHandle { run, registry, call, device, .. } = machine;
+    let ends_work = match &call.verb {
+        ActionKind::Run(program) => registry.find_action_program("program", program)?.rekeys,
+        _ => call.is_disruptive(),
+    };
+    let has_scheduler = device.entry.scheduler.is_some();
+    let can_detect = has_scheduler || device.target.has_liveness_check();
+    if !ends_work || !can_detect || run.bool_param("busy", false) || run.bool_param("drain", false)
+    {
+        return Ok(None);
+    }
+    let report = machine.poll_until_reachable(&[Check::State, Check::Jobs, Check::Users]).await?;
+    if report.state == Some(DeviceState::Off) {
+        return Ok(None);
+    }
+    let counted = |check: Check| {
+        let count = report.check_value(&check).as_u64().filter(|count| *count > 0)?;
+        Some(format!("it is in use: {check} {count}"))
+    };
+    let is_up = report.state == Some(DeviceState::Up);
+    let without_slurm =
+        |why: &str| match has_scheduler && !report.check_value(&Check::Jobs).is_u64() {
+            true => {
+                Some(format!("it may be in use: its jobs could not be counted over ssh, and {why}"))
+            }
+            false => counted(Check::Jobs),
+        };
+    let jobs_reason = match slurm_drain::query_slurm_status(machine, 0).await {
+        // Slurm goes on showing the jobs of a hung machine.
+        Ok(slurm_node) if slurm_node_state::is_not_responding(&slurm_node.state) && !is_up => None,
+        Ok(slurm_node) if slurm_node.has_jobs() => {
+            Some(format!("it is in use: Slurm has jobs there ({})", slurm_node.state))
+        }
+        Ok(slurm_node) => slurm_node.queue_error.and_then(|why| without_slurm(&why)),
+        Err(failure) => without_slurm(&failure.why),
+    };
+    Ok(jobs_reason.or(counted(Check::Users)))
+}
+
+/// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
+/// undeclared cluster node.
+async fn verify_machine_identity(machine: &DeviceHandle<'_>) -> Result<BmcSystem, JobError> {
+    let mut report = machine.probe_once(SurveyKind::Machine, &[Check::Bmc]).await?;
+    quorum_guard::check_cluster_node_declared(machine, &report)?;
+    let needs_bmc = machine.call.job == "device_power";
+    if let Some(failure) =
+        report.failures().find(|failure| needs_bmc || failure.fault == CheckFailureKind::Changed)
+    {
+        return Err(check_failure_error(failure));
+    }
+    Ok(report.systems.pop().unwrap_or_default())
+}
+
+/// Waits while the BMC writes firmware or the power-on self-test makes progress. A self-test that
+/// has stalled for `up_s` is not awaited, because the restart is meant to fix it.
+pub(crate) async fn wait_until_bmc_idle(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let began_s = machine.now_s();
+    let mut step = None;
+    let mut moved_s = began_s;
+    let mut task = None;
+    loop {
+        let BmcSystem { starting, updating, has_told_tasks, .. } =
+            verify_machine_identity(machine).await?;
+        // Remember the last known task, because a BMC often stops responding while it writes
+        // firmware.
+        task = if has_told_tasks { updating } else { task };
+        if starting != step {
+            (step, moved_s) = (starting, machine.now_s());
+        }
+        let moves = step
+            .as_ref()
+            .filter(|_| machine.now_s() < moved_s + machine.device.entry.boot_timeout_s());
+        let why = task.as_ref().map(|task| format!("its BMC writes firmware ({task})"));
+        let why = why.or(moves.map(|step| format!("it is starting ({step})")));
+        let Some(why) = why.filter(|_| machine.call.is_disruptive() && !machine.call.is_forced)
+        else {
+            return Ok(());
+        };
+        if machine.now_s() >= began_s + BMC_BUSY_WAIT_S {
+            return decline_if(Some(format!("{why}. `force` with a reason passes that")));
+        }
+        machine.run.world().report_progress(0, &format!("{} waits: {why}", machine.name()));
+        machine.backoff(began_s).await?;
+    }
+}
+
+/// Checks the preconditions immediately before a request. Returns the node that is to send it.
+pub(crate) async fn check_before_send(machine: &DeviceHandle<'_>) -> Result<u32, JobError> {
+    wait_until_bmc_idle(machine).await?;
+    check_permit_covers_device(machine)?;
+    quorum_guard::prepare_node_outage(machine).await?;
+    let job = machine.current_job()?;
+    if !job.has_device_request_intent()
+        && machine.now_s() >= job.submitted_us / 1_000_000 + RECHECK_AFTER_S
+    {
+        check_not_in_use(machine).await?;
+    }
+    let actor = machine.choose_sender_node().await?;
+    // There must be no wait between these checks and the command's intent.
+    machine.ensure_not_stopped()?;
+    check_device_not_held(machine)?;
+    quorum_guard::check_quorum_survives(machine, &[])?;
+    Ok(actor)
+}

@@ -1,0 +1,197 @@
+//! Protects the quorum when a device is a node of this cluster. Such devices are handled one at a
+//! time.
+
+use super::action_params::ActionKind;
+use super::device_handle::DeviceHandle;
+use crate::JobError;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use tiebeam_core::State;
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::network_address::Address;
+use tiebeam_devices::probe_protocol::DeviceReport;
+
+/// Timeout in seconds for acquiring the `nodes` lock. Most jobs hold it for milliseconds.
+const LOCK_TIMEOUT_S: u64 = 60;
+/// Seconds for which a node must stay in the expected state, because the master detects a lost node
+/// with some delay.
+const STEADY_S: u64 = 5;
+
+/// The cluster node that this action may take down, if any.
+pub(crate) fn affected_cluster_node(machine: &DeviceHandle<'_>) -> Option<u32> {
+    let is_member = |node: &u32| machine.run.world().latest_state().members.contains_key(node);
+    machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
+}
+
+/// Declines if the device appears to be a cluster node but its entry's `node` field does not name
+/// that node. A forgotten field must not cost the quorum.
+pub(crate) fn check_cluster_node_declared(
+    machine: &DeviceHandle<'_>,
+    report: &DeviceReport,
+) -> Result<(), JobError> {
+    let state = machine.run.world().latest_state();
+    let named = machine.device.entry.node;
+    for node in
+        state.members.keys().filter(|node| Some(**node) != named && machine.call.is_disruptive())
+    {
+        let member = state.config.redacted_value(&State::node_path(*node)).unwrap_or_default();
+        let facts = machine.run.cluster().node_facts(*node);
+        if let Some(sign) =
+            node_identifying_attribute(machine.device, report, &member, &facts["machine"])
+        {
+            return Err(JobError::Declined(format!(
+                "by its {sign} it is a node of this cluster; run device_set with `node: {node}`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The attribute (UUID, address or name) that identifies the device as this cluster node, if any.
+fn node_identifying_attribute(
+    device: &Device,
+    report: &DeviceReport,
+    member: &Value,
+    machine: &Value,
+) -> Option<&'static str> {
+    let Device { entry, target } = device;
+    let mut hosts: Vec<String> = report.addresses.iter().map(ToString::to_string).collect();
+    hosts.extend([&target.name, &target.address.host].into_iter().chain(&entry.also).cloned());
+    let is_device = |host: &str| hosts.iter().any(|own| own.eq_ignore_ascii_case(host));
+    let uuid = report.systems.first().map_or(&target.is, |system| &system.is).uuid.as_deref();
+    let advertised = member["address"].as_str().and_then(|text| Address::parse(text).ok());
+    let mut addresses =
+        json_array_strings(&machine["addresses"]).chain(advertised.iter().map(|a| &*a.host));
+    let signs = [
+        (uuid.is_some() && uuid == machine["uuid"].as_str(), "UUID"),
+        (addresses.any(is_device), "address"),
+        (member["name"].as_str().is_some_and(is_device), "name"),
+    ];
+    signs.into_iter().find_map(|(holds, sign)| holds.then_some(sign))
+}
+
+/// Declines unless the other online voters are a majority of all voters. The nodes in `gone` count
+/// as offline.
+pub(crate) fn check_quorum_survives(
+    machine: &DeviceHandle<'_>,
+    gone: &[u32],
+) -> Result<(), JobError> {
+    let world = machine.run.world();
+    let state = world.latest_state();
+    let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
+    let Some(own) = affected_cluster_node(machine).filter(|node| voters.contains(node)) else {
+        return Ok(());
+    };
+    let unsure = state
+        .acts
+        .values()
+        .flatten()
+        .filter_map(|act| act.member_at_risk(world.clock().cluster_time_us()));
+    let unsure = BTreeSet::from_iter(unsure.filter(|node| *node != own));
+    let is_available = |node: &&u32| {
+        **node != own
+            && !gone.contains(node)
+            && !unsure.contains(node)
+            && world.cluster().node_state(**node) == NodeState::Online
+    };
+    let left = voters.len() - 1;
+    let online = voters.iter().filter(is_available).count();
+    if online > voters.len() / 2 {
+        return Ok(());
+    }
+    let verb = if online == 1 { "answers" } else { "answer" };
+    let notes =
+        unsure.iter().map(|node| format!("; node {node} may still go down after an action"));
+    Err(JobError::Declined(format!(
+        "it is a cluster node, and of the {left} voters that would be left {online} {verb}, which \
+            is no majority{}",
+        String::from_iter(notes)
+    )))
+}
+
+/// Like [`check_quorum_survives`], but counts only voters that the master hears from after this call
+/// begins.
+pub(crate) async fn confirm_quorum_survives(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let world = machine.run.world();
+    let since_us = machine.run.clock().cluster_time_us();
+    let check = || {
+        let state = world.latest_state();
+        let voters = state.voters().map(|(node, _)| node);
+        check_quorum_survives(
+            machine,
+            &Vec::from_iter(voters.filter(|node| !world.cluster().seen_since(*node, since_us))),
+        )
+    };
+    machine.wait_briefly_until(|| check().is_ok()).await;
+    machine.ensure_not_stopped().and(check())
+}
+
+/// If the action may take down a cluster node, acquires the `nodes` lock and confirms the majority.
+/// Transfers leadership if that node is the master.
+pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    if affected_cluster_node(machine).is_none() {
+        return Ok(());
+    }
+    let world = machine.run.world();
+    let lock = [Lock::write("nodes")];
+    let began_s = machine.now_s();
+    while !machine.current_job()?.locks.contains(&lock[0]) {
+        // A job from the previous feature level cannot acquire a lock while it runs.
+        if machine.now_s() >= began_s + LOCK_TIMEOUT_S
+            || machine.current_job()?.own_device_action().is_none()
+        {
+            let why = "it is a cluster node, and the lock `nodes` is taken; see lock_list";
+            return Err(JobError::Declined(why.to_owned()));
+        }
+        match world.latest_state().locks_held.conflicts_with_any(&lock) {
+            true => machine.backoff(began_s).await?,
+            false => world.try_acquire_lock(lock[0].clone()).await?,
+        }
+    }
+    confirm_quorum_survives(machine).await?;
+    step_down_if_affected(machine).await
+}
+
+/// Transfers leadership if the action may take down the master.
+pub(crate) async fn step_down_if_affected(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let world = machine.run.world();
+    if affected_cluster_node(machine) == Some(world.cluster().master_and_term().0) {
+        world.cluster().transfer_leadership(&[]).await?;
+        return Err(JobError::Indeterminate("the job goes on on the new master".to_owned()));
+    }
+    Ok(())
+}
+
+/// Waits, with the lock still held, until the master sees the node in its expected state: ready
+/// again, or offline after a power-off.
+pub(crate) async fn wait_for_node_state(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let has_acted = machine.current_job()?.has_device_request_intent();
+    let Some(node) = affected_cluster_node(machine).filter(|_| has_acted) else { return Ok(()) };
+    let world = machine.run.world();
+    let is_off = matches!(machine.call.verb, ActionKind::SetPower(_));
+    let is_settled = || match world.cluster().node_state(node) {
+        NodeState::Online => !is_off && world.cluster().is_caught_up(node),
+        _ => is_off,
+    };
+    let began_s = machine.memoize_time("settling").await?;
+    let wait = async {
+        let mut since_s = machine.now_s();
+        while !is_settled() || machine.now_s() < since_s + STEADY_S {
+            if !is_settled() {
+                since_s = machine.now_s();
+                if since_s >= began_s + STEADY_S + machine.device.entry.boot_timeout_s() {
+                    let how = if is_off { "still answers; check `node`" } else { "is not ready" };
+                    return Err(JobError::Failed(format!(
+                        "the action worked, but node {node} {how}"
+                    )));
+                }
+            }
+            machine.backoff(machine.now_s()).await?;
+        }
+        Ok(())
+    };
+    machine.memoize("settled", wait).await
+}

@@ -1,0 +1,306 @@
+//! Restarts a machine by escalation. Each step polls, sends a request and watches, until the
+//! machine is back.
+
+use super::action_output::ActionOutput;
+use super::device_handle::{
+    DEVICE_POLICY, Delivery, DeviceHandle, EXTERNAL_POLICY, RESTORE_POLICY,
+};
+use super::{preconditions, quorum_guard, set_power};
+use crate::JobError;
+use serde_json::json;
+use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
+use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::machine_status::{self, MachineStatus};
+use tiebeam_devices::restart_watch::{RestartOutcome, RestartWatch};
+
+/// An escalation step whose request may have reached the machine.
+struct RestartAttempt {
+    rung: LadderStep,
+    /// The key prefix of this attempt's memoized values and commands.
+    key: String,
+    before: MachineStatus,
+    step: DeviceRequest,
+    sent: Delivery,
+    /// Cluster time of the intent.
+    began_s: u64,
+}
+
+/// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
+/// status.
+type WatchResult = (RestartOutcome, MachineStatus, u64);
+
+struct Escalation<'a> {
+    machine: &'a DeviceHandle<'a>,
+    job_output: &'a mut ActionOutput,
+    /// One line for each rung that did not work.
+    failures: Vec<String>,
+    /// The most recently polled status.
+    status: MachineStatus,
+    last: Option<RestartAttempt>,
+    /// Whether the job has cut the power and no poll has shown it on since.
+    is_left_off: bool,
+}
+
+/// Performs `device_reboot`, and `device_power` with reset or cycle.
+pub(super) async fn restart_device(
+    machine: &DeviceHandle<'_>,
+    job_output: &mut ActionOutput,
+) -> Result<(), JobError> {
+    let status = machine.memoize("sight", probe_after_bmc_idle(machine)).await?;
+    let mut escalation = Escalation {
+        machine,
+        job_output,
+        failures: Vec::new(),
+        status,
+        last: None,
+        is_left_off: false,
+    };
+    let ended = escalation.try_all_steps().await;
+    if ended.is_err() && escalation.is_left_off {
+        escalation.job_output.result = Some("left off".to_owned());
+    }
+    escalation.job_output.attempts = escalation.failures;
+    ended
+}
+
+/// Waits for the BMC and the `nodes` lock, then polls. The poll comes last, because the machine may
+/// come up during those waits.
+async fn probe_after_bmc_idle(machine: &DeviceHandle<'_>) -> Result<MachineStatus, JobError> {
+    preconditions::wait_until_bmc_idle(machine).await?;
+    if !machine.current_job()?.has_device_request_intent() {
+        quorum_guard::prepare_node_outage(machine).await?;
+    }
+    Ok(MachineStatus::from_report(&machine.poll_until_reachable(&machine_status::CHECKS).await?))
+}
+
+impl Escalation<'_> {
+    async fn try_all_steps(&mut self) -> Result<(), JobError> {
+        let rungs = self.machine.call.escalation_steps(self.machine.device);
+        for (at, rung) in rungs.iter().enumerate().filter(|(_, rung)| **rung != LadderStep::Tell) {
+            // Keys appear in file names and URLs.
+            let key = if matches!(rung, LadderStep::Program(_)) {
+                format!("program-{at}")
+            } else {
+                rung.to_string()
+            };
+            if self.has_recovered_late(&key).await? || Box::pin(self.try_step(rung, key)).await? {
+                return Ok(());
+            }
+            if self.last.is_some() && self.status.has_ssh_key_problem() {
+                break;
+            }
+        }
+        let text = format!("no escalation step worked. {}", self.failures.join(". "));
+        if rungs.contains(&LadderStep::Tell) {
+            self.run_failure_notifier(&text).await?;
+        }
+        let is_unreachable = self.status.power.is_err() && !self.status.is_responsive();
+        Err(match self.last {
+            _ if self.is_left_off => JobError::Failed(format!("it is left off; {text}")),
+            Some(_) if is_unreachable => {
+                JobError::Indeterminate(format!("nothing can be read; {text}"))
+            }
+            _ => JobError::Failed(text),
+        })
+    }
+
+    /// Polls before the next escalation step. Returns true if the previous step has worked after
+    /// all.
+    async fn has_recovered_late(&mut self, key: &str) -> Result<bool, JobError> {
+        let Some(last) = &self.last else { return Ok(false) };
+        let machine = self.machine;
+        let poll = async { Ok((probe_after_bmc_idle(machine).await?, machine.now_s())) };
+        let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
+        let is_back = last.rebuild_restart_watch(machine, at_s).process_poll(&status, 0)
+            == Some(RestartOutcome::Up);
+        if is_back {
+            *self.job_output = last.success_output(machine, at_s);
+        }
+        self.status = status;
+        Ok(is_back)
+    }
+
+    /// Tries one escalation step. Returns true if the machine is up again.
+    async fn try_step(&mut self, rung: &LadderStep, key: String) -> Result<bool, JobError> {
+        let machine = self.machine;
+        let step = match rung.to_device_request(machine.registry, machine.device, &self.status) {
+            Ok(step) => step,
+            Err(why) => return Ok(self.record_failure(rung, &format!("left out ({why})"))),
+        };
+        machine.run.world().report_progress(
+            0,
+            &format!("{}: {}", machine.name(), rung.describe_for_dry_run(machine.device)),
+        );
+        let answer = machine
+            .send_at_most_once(
+                &key,
+                (step.clone(), DEVICE_POLICY),
+                preconditions::check_before_send(machine),
+            )
+            .await?;
+        if answer.sent == Delivery::NotSent {
+            return Ok(self.record_failure(rung, &answer.message));
+        }
+        let expires_us =
+            machine.current_job()?.command_by_key(&key).map_or(0, |command| command.deadline_us);
+        let began_s = (expires_us / 1_000_000).saturating_sub(step.time_limit_s());
+        let rung = rung.clone();
+        let before = self.status.clone();
+        let attempt = RestartAttempt { rung, key, before, step, sent: answer.sent, began_s };
+        let (verdict, status, at_s) = self.watch_attempt(&attempt).await?;
+        let entry = &machine.device.entry;
+        let why = match (verdict, &status.login) {
+            (RestartOutcome::Up, _) => {
+                *self.job_output = attempt.success_output(machine, at_s);
+                return Ok(true);
+            }
+            (RestartOutcome::Off, _) => "the power stays off".to_owned(),
+            (RestartOutcome::NotDown, _) => {
+                format!("not down within {} s", entry.shutdown_timeout_s())
+            }
+            (RestartOutcome::NotUp, Err(failure)) if status.has_ssh_key_problem() => {
+                format!("it answers, but {}", failure.why)
+            }
+            (RestartOutcome::NotUp, _) => format!("not up within {} s", entry.boot_timeout_s()),
+        };
+        self.record_failure(&attempt.rung, &format!("{why} ({})", answer.message));
+        (self.status, self.last) = (status, Some(attempt));
+        Ok(false)
+    }
+
+    /// Records an escalation step that did not work. Always returns false, for the caller to pass
+    /// on.
+    fn record_failure(&mut self, rung: &LadderStep, why: &str) -> bool {
+        self.failures.push(format!("{rung}: {why}"));
+        false
+    }
+
+    /// Watches the machine, and restores its power if a power cycle left it off.
+    async fn watch_attempt(&mut self, attempt: &RestartAttempt) -> Result<WatchResult, JobError> {
+        let machine = self.machine;
+        let key = &attempt.key;
+        let DeviceRequest::Cycle { feeds, .. } = &attempt.step else {
+            return attempt.poll_until_outcome(machine, 1).await;
+        };
+        self.is_left_off = attempt.sent != Delivery::Complete;
+        if self.is_left_off && !feeds.is_empty() {
+            self.is_left_off = !self
+                .send_power_restore(&format!("{key}-feed"), DeviceRequest::Feed(feeds.clone()))
+                .await?;
+        }
+        let mut watched = attempt.poll_until_outcome(machine, 1).await;
+        let may_be_off = self.is_left_off || !feeds.is_empty();
+        if let Ok((RestartOutcome::Off, ..)) = watched {
+            self.is_left_off = true;
+            set_power::restore_power(machine, key).await?;
+            watched = attempt.poll_until_outcome(machine, 2).await;
+        } else if watched.is_err() && may_be_off && machine.device.target.bmc.is_some() {
+            // A stopping job cannot poll any more, so send "on" without checking. That does not
+            // harm a running machine.
+            self.is_left_off = !self
+                .send_power_restore(&format!("{key}-on"), DeviceRequest::Power(PowerRequest::On))
+                .await?;
+        }
+        if watched
+            .as_ref()
+            .is_ok_and(|(_, seen, _)| seen.has_power_state("on") || seen.is_responsive())
+        {
+            self.is_left_off = false;
+        }
+        watched
+    }
+
+    async fn send_power_restore(&self, key: &str, step: DeviceRequest) -> Result<bool, JobError> {
+        Ok(self
+            .machine
+            .send_at_most_once(key, (step, RESTORE_POLICY), self.machine.choose_sender_node())
+            .await?
+            .sent
+            == Delivery::Complete)
+    }
+
+    async fn run_failure_notifier(&mut self, error: &str) -> Result<(), JobError> {
+        let machine = self.machine;
+        let Ok(DeviceRequest::Program { program, .. }) =
+            LadderStep::Tell.to_device_request(machine.registry, machine.device, &self.status)
+        else {
+            return Ok(());
+        };
+        let step = DeviceRequest::Program {
+            program,
+            words: [("error".to_owned(), error.to_owned())].into(),
+        };
+        let master = async { Ok(machine.run.master_node_id()) };
+        let answer = machine.send_at_most_once("tell", (step, EXTERNAL_POLICY), master).await?;
+        self.record_failure(
+            &LadderStep::Tell,
+            if answer.sent == Delivery::Complete { "done" } else { &answer.message },
+        );
+        Ok(())
+    }
+}
+
+impl RestartAttempt {
+    fn down_time_key(&self) -> String {
+        format!("{}-down", self.key)
+    }
+
+    /// Cluster time at which any run saw the machine down.
+    fn recorded_down_time_s(&self, machine: &DeviceHandle<'_>) -> Option<u64> {
+        machine.run.world().recorded_value(&self.down_time_key())?.as_u64()
+    }
+
+    fn rebuild_restart_watch<'a>(
+        &'a self,
+        machine: &'a DeviceHandle<'_>,
+        since_s: u64,
+    ) -> RestartWatch<'a> {
+        let mut watch = RestartWatch::new(machine.device, &self.before);
+        watch.has_cut_power = matches!(self.step, DeviceRequest::Cycle { .. });
+        watch.down_after_s =
+            self.recorded_down_time_s(machine).map(|down_s| down_s.saturating_sub(since_s));
+        watch
+    }
+
+    /// Polls until the attempt has an outcome. The time at which the machine went down is memoized
+    /// immediately, because a new master would otherwise restart it a second time.
+    async fn poll_until_outcome(
+        &self,
+        machine: &DeviceHandle<'_>,
+        nth: u32,
+    ) -> Result<WatchResult, JobError> {
+        if self.sent == Delivery::Complete && matches!(self.step, DeviceRequest::Cycle { .. }) {
+            // The cycle itself has read the power as off.
+            machine.memoize_time(&self.down_time_key()).await?;
+        }
+        let since_s = machine.memoize_time(&format!("{}-since-{nth}", self.key)).await?;
+        let mut watch = self.rebuild_restart_watch(machine, since_s);
+        let is_by_bmc =
+            matches!(&self.step, DeviceRequest::Cycle { feeds, .. } if feeds.is_empty());
+        watch.may_be_off = is_by_bmc && self.sent != Delivery::Complete && nth == 1;
+        let poll = async {
+            loop {
+                let status = machine.probe_status().await?;
+                let verdict = watch.process_poll(&status, machine.now_s().saturating_sub(since_s));
+                if watch.down_after_s.is_some() {
+                    machine.memoize_time(&self.down_time_key()).await?;
+                }
+                match verdict {
+                    Some(verdict) => return Ok((verdict, status, machine.now_s())),
+                    None => machine.backoff(since_s).await?,
+                }
+            }
+        };
+        machine.memoize(&format!("{}-verdict-{nth}", self.key), poll).await
+    }
+
+    fn success_output(&self, machine: &DeviceHandle<'_>, up_s: u64) -> ActionOutput {
+        let after = |at_s: u64| at_s.saturating_sub(self.began_s);
+        ActionOutput {
+            by: Some(json!(self.rung.to_string())),
+            down_after_s: self.recorded_down_time_s(machine).map(after),
+            up_after_s: Some(after(up_s)),
+            ..ActionOutput::default()
+        }
+    }
+}

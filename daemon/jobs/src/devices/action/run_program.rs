@@ -1,0 +1,91 @@
+//! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
+
+use super::action_output::ActionOutput;
+use super::device_handle::{DEVICE_POLICY, Delivery, DeviceHandle};
+use super::preconditions;
+use crate::JobError;
+use serde_json::json;
+use std::collections::BTreeMap;
+use tiebeam_core::config_path::path;
+use tiebeam_core::device_action::RequestPolicy;
+use tiebeam_devices::action_request::DeviceRequest;
+use tiebeam_devices::probe_protocol::SurveyKind;
+
+/// Number of trailing output bytes in the job's result. The command's record holds more.
+const OUTPUT_BYTES: usize = 2000;
+
+/// Performs `device_run` on one device.
+pub(super) async fn run_device_program(
+    machine: &DeviceHandle<'_>,
+    name: &str,
+    job_output: &mut ActionOutput,
+) -> Result<(), JobError> {
+    let program = machine.registry.find_action_program("program", name)?;
+    let rekeys = program.rekeys && machine.device.target.ssh.is_some();
+    let mut boot = None;
+    if rekeys {
+        boot = machine.memoize("sight", machine.probe_status()).await?.boot;
+    }
+    // The request never expires. A program's effects are unknown, so it must not be assumed to have
+    // ended.
+    let request = (
+        DeviceRequest::Program { program, words: BTreeMap::new() },
+        RequestPolicy { expires: false, ..DEVICE_POLICY },
+    );
+    let answer = machine
+        .send_at_most_once("run", request, preconditions::check_before_send(machine))
+        .await?;
+    let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
+    job_output.by = Some(json!(name));
+    job_output.output = Some(answer.output[start..].to_owned());
+    match answer.sent {
+        Delivery::Complete if rekeys => repin_host_key(machine, boot).await,
+        Delivery::Complete => Ok(()),
+        Delivery::InDoubt => Err(JobError::Indeterminate(answer.message)),
+        Delivery::NotSent | Delivery::Partial => Err(JobError::Failed(answer.message)),
+    }
+}
+
+async fn repin_host_key(machine: &DeviceHandle<'_>, boot: Option<String>) -> Result<(), JobError> {
+    let began_s = machine.memoize_time("rekeying").await?;
+    let key = machine.memoize("host-key", wait_for_new_host_key(machine, boot, began_s)).await?;
+    let is_registered = machine
+        .run
+        .world()
+        .latest_state()
+        .config
+        .get_by_segments(&["devices", machine.name()])
+        .is_some();
+    match key.filter(|_| is_registered) {
+        Some(key) => machine
+            .run
+            .set_config(&path(&["devices", machine.name(), "pins", "ssh"]), json!(key))?,
+        None => machine.run.warn(format!("{} has shown no new host key", machine.name())),
+    }
+    Ok(())
+}
+
+/// The first host key other than the pinned one; `None` if the machine restarts with its old key.
+async fn wait_for_new_host_key(
+    machine: &DeviceHandle<'_>,
+    boot: Option<String>,
+    began_s: u64,
+) -> Result<Option<String>, JobError> {
+    let mut unpinned_device = machine.device.clone();
+    unpinned_device.target.bmc = None;
+    let old = unpinned_device.target.pins.ssh.take();
+    let unpinned = DeviceHandle::new(machine.run, machine.registry, machine.call, &unpinned_device);
+    loop {
+        let key = unpinned.probe_once(SurveyKind::Trust, &[]).await?.pins.ssh;
+        if key.is_some() && key != old {
+            return Ok(key);
+        }
+        let now = machine.probe_status().await?.boot;
+        if now.is_some() && now != boot
+            || machine.now_s() >= began_s + machine.device.entry.boot_timeout_s()
+        {
+            return Ok(None);
+        }
+        machine.backoff(began_s).await?;
+    }
+}

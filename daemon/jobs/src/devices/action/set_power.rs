@@ -1,0 +1,116 @@
+//! Sets a device's power state. Success is decided by reading the state afterwards, never by the
+//! BMC's response.
+
+use super::action_output::ActionOutput;
+use super::device_handle::{
+    DEVICE_POLICY, Delivery, DeviceHandle, RESTORE_POLICY, check_failure_error,
+};
+use super::preconditions;
+use crate::JobError;
+use serde_json::{Value, json};
+use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_result::Cell;
+use tiebeam_devices::probe_protocol::SurveyKind;
+
+/// Maximum number of requests for one power change, because busy BMCs drop some.
+const REQUESTS_MAX: u32 = 5;
+
+/// Performs `device_power` with on, off or soft_off.
+pub(super) async fn set_power(
+    machine: &DeviceHandle<'_>,
+    to: PowerRequest,
+    job_output: &mut ActionOutput,
+) -> Result<(), JobError> {
+    let entry = &machine.device.entry;
+    job_output.by = Some(json!(machine.device.target.bmc.as_ref().map(|bmc| bmc.kind)));
+    job_output.sent = Some(0);
+    let before = async {
+        let (master, power) = wait_for_power_state(machine, to, 0).await?;
+        Ok((master, power.map_err(|failure| check_failure_error(&failure))?))
+    };
+    job_output.power = Some(machine.memoize("before", before).await?.1);
+    // A second press of the power button could start a machine that has just gone down.
+    let (attempts_max, wait_s) = if to == PowerRequest::SoftOff {
+        (1, entry.boot_timeout_s())
+    } else {
+        (REQUESTS_MAX, entry.shutdown_timeout_s())
+    };
+    let mut last_message = String::new();
+    for nth in 1..=attempts_max {
+        if job_output.power_state() == to.resulting_power_state() {
+            break;
+        }
+        let request = (DeviceRequest::Power(to), DEVICE_POLICY);
+        let answer = machine
+            .send_at_most_once(
+                &format!("power-{nth}"),
+                request,
+                preconditions::check_before_send(machine),
+            )
+            .await?;
+        last_message = answer.message;
+        if answer.sent == Delivery::NotSent {
+            return Err(JobError::Failed(last_message));
+        }
+        job_output.sent = Some(nth);
+        job_output.power = Some(Value::Null);
+        let (_, power) = machine
+            .memoize(&format!("after-{nth}"), wait_for_power_state(machine, to, wait_s))
+            .await?;
+        let unread = |failure| format!("the power cannot be read after the request: {failure}");
+        job_output.power = Some(power.map_err(|failure| JobError::Indeterminate(unread(failure)))?);
+        if answer.sent == Delivery::InDoubt
+            && job_output.power_state() != to.resulting_power_state()
+        {
+            return Err(JobError::Indeterminate(last_message));
+        }
+    }
+    match job_output.power_state() {
+        power if power == to.resulting_power_state() => Ok(()),
+        power => Err(JobError::Failed(format!("the power is still {power}; last {last_message}"))),
+    }
+}
+
+/// Powers on a machine that the step `key` left off. Preconditions are not checked for this.
+pub(super) async fn restore_power(machine: &DeviceHandle<'_>, key: &str) -> Result<(), JobError> {
+    for nth in 1..=REQUESTS_MAX {
+        let key = format!("{key}-on-{nth}");
+        machine
+            .send_at_most_once(
+                &key,
+                (DeviceRequest::Power(PowerRequest::On), RESTORE_POLICY),
+                machine.choose_sender_node(),
+            )
+            .await?;
+        let read = wait_for_power_state(
+            machine,
+            PowerRequest::On,
+            machine.device.entry.shutdown_timeout_s(),
+        );
+        if machine.memoize(&key, read).await?.1 == Ok(json!("on")) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Polls the power state until it equals `to` or `wait_s` has passed. Returns the id of the master
+/// that polled, and the last state.
+async fn wait_for_power_state(
+    machine: &DeviceHandle<'_>,
+    to: PowerRequest,
+    wait_s: u64,
+) -> Result<(u32, Cell), JobError> {
+    let began_s = machine.now_s();
+    loop {
+        let mut report = machine.probe_once(SurveyKind::Checks, &[Check::Power]).await?;
+        if *report.check_value(&Check::Power) == to.resulting_power_state()
+            || machine.now_s() >= began_s + wait_s
+        {
+            let power = report.cells.remove(&Check::Power).unwrap_or(Ok(Value::Null));
+            return Ok((machine.run.master_node_id(), power));
+        }
+        machine.backoff(began_s).await?;
+    }
+}

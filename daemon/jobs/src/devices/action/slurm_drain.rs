@@ -1,0 +1,250 @@
+//! Drains a machine in Slurm before an action, and resumes it afterwards.
+
+use super::action_params::DURATION_MAX_S;
+use super::device_handle::{
+    Delivery, DeviceHandle, DeviceRequestResult, EXTERNAL_POLICY, GAVE_UP_KEY, RESTORE_POLICY,
+};
+use super::{preconditions, quorum_guard};
+use crate::JobError;
+use crate::devices::probe_requests;
+use serde::{Deserialize, Serialize};
+use tiebeam_core::membership::NodeState;
+use tiebeam_devices::action_request::{
+    DRAIN_REASON_PREFIX, DeviceRequest, DrainRequest, NOT_RESPONDING,
+};
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::slurm_node_state;
+use tiebeam_proto::Outcome;
+
+/// Timeout in seconds for one `sinfo` and one `squeue` together.
+const POLL_TIMEOUT_S: u64 = 20;
+/// Maximum age in seconds of a cached `sinfo` result, which lets the child jobs of a fleet share
+/// one.
+const CACHE_AGE_S: u64 = 2;
+/// Maximum attempts for a drain request that is not confirmed. Repeating such a request is
+/// harmless.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// A device's status in Slurm.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SlurmNode {
+    /// The cluster node that has Slurm's programs.
+    member: u32,
+    /// Slurm's name of the device.
+    node: String,
+    /// Slurm's node state.
+    pub state: String,
+    /// Whether a drain reason blocks new Slurm jobs until it is cleared.
+    pub has_reason: bool,
+    /// Slurm's drain reason, unless a job of this cluster set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_reason: Option<String>,
+    /// The number of Slurm jobs that `squeue` lists on the device. A node of an older version
+    /// reports 0.
+    #[serde(default)]
+    jobs: u64,
+    /// The error from `squeue`, if it failed. Only `state` can then indicate running jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue_error: Option<String>,
+}
+
+impl SlurmNode {
+    /// Whether Slurm jobs are running on the device.
+    pub fn has_jobs(&self) -> bool {
+        // Check the node state too, because `PrivateData=jobs` hides other users' jobs from
+        // `squeue`.
+        self.jobs > 0 || slurm_node_state::has_visible_jobs(&self.state)
+    }
+}
+
+/// Slurm's status of the device.
+pub(crate) async fn query_slurm_status(
+    machine: &DeviceHandle<'_>,
+    max_age_s: u64,
+) -> Result<SlurmNode, CheckFailure> {
+    let entry = &machine.device.entry;
+    let target = &machine.device.target;
+    entry
+        .scheduler
+        .ok_or_else(|| CheckFailureKind::Skipped.into_failure("the device has no scheduler"))?;
+    let survey = DeviceSurvey {
+        question: SurveyKind::Slurm,
+        timeout_s: POLL_TIMEOUT_S,
+        max_age_s,
+        counts_jobs: true,
+        ..DeviceSurvey::default()
+    };
+    let via = probe_requests::slurm_query_selectors(&entry.via_selectors());
+    let (member, nodes) =
+        probe_requests::send_probe_returning_node(machine.run, &via, survey).await?;
+    let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
+    let (node, found) =
+        found.ok_or_else(|| CheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
+    let state = found.check_value(&Check::Slurm).as_str().unwrap_or_default().to_owned();
+    let reason =
+        found.check_value(&Check::Reason).as_str().filter(|reason| *reason != NOT_RESPONDING);
+    let reason = reason.filter(|_| !slurm_node_state::is_in_service(&state));
+    Ok(SlurmNode {
+        member,
+        node: node.clone(),
+        has_reason: reason.is_some(),
+        foreign_reason: reason
+            .filter(|text| slurm_node_state::parse_drain_job_id(text).is_none())
+            .map(str::to_owned),
+        jobs: found.check_value(&Check::Jobs).as_u64().unwrap_or(0),
+        queue_error: found.failures().next().map(|failure| failure.why.clone()),
+        state,
+    })
+}
+
+/// Sends a drain, undrain or resume request to Slurm. Retries until it is confirmed or the attempts
+/// are used up.
+pub(crate) async fn send_drain_request(
+    machine: &DeviceHandle<'_>,
+    key: &str,
+    change: DrainRequest,
+) -> Result<DeviceRequestResult, JobError> {
+    let first = async {
+        query_slurm_status(machine, CACHE_AGE_S)
+            .await
+            .map_err(|failure| JobError::Failed(failure.why))
+    };
+    let SlurmNode { member, node, .. } = machine.memoize("seat", first).await?;
+    let step = DeviceRequest::Slurm {
+        change,
+        node,
+        reason: format!("{DRAIN_REASON_PREFIX}{}", machine.current_job()?.record.job),
+    };
+    let policy = if change == DrainRequest::Undrain { RESTORE_POLICY } else { EXTERNAL_POLICY };
+    let world = machine.run.world();
+    let mut attempt = 1;
+    loop {
+        let actor = async {
+            Ok(if world.cluster().node_state(member) == NodeState::Online {
+                member
+            } else {
+                world.cluster().master_and_term().0
+            })
+        };
+        let answer = machine
+            .send_at_most_once(&format!("{key}-{attempt}"), (step.clone(), policy), actor)
+            .await?;
+        if answer.sent == Delivery::Complete || attempt == ATTEMPTS_MAX {
+            return Ok(answer);
+        }
+        attempt += 1;
+    }
+}
+
+/// If the `drain` parameter is set, drains the machine in Slurm and waits for its running jobs to
+/// end.
+pub(crate) async fn drain_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    if !machine.run.bool_param("drain", false) {
+        return Ok(());
+    }
+    let begin = async {
+        // Check the quorum first, so that the caller does not wait days for a refusal that is
+        // already certain.
+        machine
+            .wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok())
+            .await;
+        quorum_guard::check_quorum_survives(machine, &[])?;
+        Ok(machine.now_s())
+    };
+    let began_s = machine.memoize("draining", begin).await?;
+    match send_drain_request(machine, "drain", DrainRequest::Drain).await? {
+        DeviceRequestResult { sent: Delivery::Complete, .. } => {
+            machine
+                .memoize(
+                    "drained",
+                    wait_until_drained(machine, began_s, &|| {
+                        preconditions::check_permit_covers_device(machine)
+                    }),
+                )
+                .await
+        }
+        DeviceRequestResult { message: said, .. } => {
+            Err(JobError::Failed(format!("it cannot be drained: {said}")))
+        }
+    }
+}
+
+/// Waits until a drained machine has no Slurm jobs. Stops early if `check` fails.
+pub(crate) async fn wait_until_drained(
+    machine: &DeviceHandle<'_>,
+    began_s: u64,
+    check: &(dyn Fn() -> Result<(), JobError> + Sync),
+) -> Result<(), JobError> {
+    let timeout_s = machine.run.int_param("drain_s").map_or(DURATION_MAX_S, i64::unsigned_abs);
+    // Bypass the cache for the first poll, because a cached result may predate the drain.
+    let mut max_age_s = 0;
+    loop {
+        let state =
+            match query_slurm_status(machine, std::mem::replace(&mut max_age_s, CACHE_AGE_S)).await
+            {
+                Ok(slurm_node) if !slurm_node.has_reason => {
+                    return Err(JobError::Declined("somebody has taken its drain back".to_owned()));
+                }
+                Ok(slurm_node) if slurm_node.has_jobs() => {
+                    format!("Slurm still has jobs there ({})", slurm_node.state)
+                }
+                Ok(SlurmNode { queue_error: Some(why), .. }) => why,
+                Ok(_) => return machine.ensure_not_stopped(),
+                Err(failure) => failure.why,
+            };
+        check()?;
+        if machine.now_s() >= began_s + timeout_s {
+            return Err(JobError::Timeout(format!("drain_s is over: {state}")));
+        }
+        machine.run.world().report_progress(0, &format!("{} drains: {state}", machine.name()));
+        machine.backoff(began_s).await?;
+    }
+}
+
+/// Reverts the job's own drain if the job fails with `error` before its first request to the
+/// device.
+pub(crate) async fn revert_drain(
+    machine: &DeviceHandle<'_>,
+    error: &JobError,
+) -> Result<(), JobError> {
+    let job = machine.current_job()?;
+    if job.has_device_request_intent()
+        || job.command_by_key("drain-1").is_none()
+        || error.outcome() == Outcome::Indeterminate
+    {
+        return Ok(());
+    }
+    // Record the failure first, so that a later run of the job cannot act on a machine that accepts
+    // Slurm jobs again.
+    machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
+    let answer = send_drain_request(machine, "undrain", DrainRequest::Undrain).await?;
+    if answer.sent != Delivery::Complete {
+        machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.message));
+    }
+    Ok(())
+}
+
+/// If the `resume` parameter is set, resumes the machine in Slurm once it is up again.
+pub(crate) async fn resume_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    if machine.run.bool_param("resume", false) {
+        resume_in_slurm(machine).await?;
+    }
+    Ok(())
+}
+
+/// Clears the drain that this cluster set. Warns and returns false if another drain reason keeps
+/// the machine drained.
+pub(crate) async fn resume_in_slurm(machine: &DeviceHandle<'_>) -> Result<bool, JobError> {
+    let DeviceRequestResult { sent, message: said, .. } =
+        send_drain_request(machine, "resume", DrainRequest::Resume).await?;
+    if sent != Delivery::Complete {
+        return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
+    }
+    let still_drained = said.starts_with(tiebeam_devices::action_request::REASON_KEPT);
+    if still_drained {
+        machine.run.warn(format!("{} is not resumed. {said}", machine.name()));
+    }
+    Ok(!still_drained)
+}

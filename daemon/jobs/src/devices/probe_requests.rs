@@ -1,0 +1,188 @@
+//! Probes devices through the nodes that can reach them.
+
+use crate::{Run, node_selector};
+use futures_util::future::{join, join_all};
+use serde_json::json;
+use std::collections::BTreeMap;
+use tiebeam_core::membership::NodeState;
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::status_table::StatusQuery;
+
+/// Maximum number of devices in one request to a node. The size of a request body is limited.
+const TARGETS_MAX: usize = 1000;
+
+/// Returns the online nodes among `via`, with the master first. An empty `via` selects only the
+/// master.
+pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
+    let (master, _) = run.cluster().master_and_term();
+    if via.is_empty() {
+        return Ok(vec![master]);
+    }
+    let named = node_selector::nodes_from_selectors(run, "via", &json!(via));
+    let mut nodes =
+        named.map_err(|error| CheckFailureKind::Failed.into_failure(error.to_string()))?;
+    nodes.retain(|node| run.cluster().node_state(*node) == NodeState::Online);
+    nodes.sort_by_key(|node| *node != master);
+    Ok(nodes)
+}
+
+/// The failure for a device whose `via` nodes are all offline.
+fn no_node_online_failure() -> CheckFailure {
+    CheckFailureKind::Failed.into_failure("no node of `via` is online")
+}
+
+/// Sends the survey to each `via` node in turn, until one of them can run it.
+pub(crate) async fn send_probe_request(
+    run: &Run,
+    via: &[String],
+    survey: DeviceSurvey,
+) -> SurveyResult {
+    Ok(send_probe_returning_node(run, via, survey).await?.1)
+}
+
+/// Like `query`, but also returns the node that ran the survey.
+pub(crate) async fn send_probe_returning_node(
+    run: &Run,
+    via: &[String],
+    survey: DeviceSurvey,
+) -> Result<(u32, BTreeMap<String, DeviceReport>), CheckFailure> {
+    let mut first_failure = None;
+    for node in online_via_nodes(run, via)? {
+        match run.devices().send_probe_request(node, survey.clone()).await {
+            Err(failure) if failure.fault == CheckFailureKind::Failed => {
+                first_failure.get_or_insert(failure);
+            }
+            answer => return Ok((node, answer?)),
+        }
+    }
+    Err(first_failure.unwrap_or_else(no_node_online_failure))
+}
+
+fn group_by_proxy_nodes<'a>(
+    devices: impl Iterator<Item = &'a Device>,
+) -> BTreeMap<Vec<String>, Vec<&'a Device>> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    devices.for_each(|device| groups.entry(device.entry.via_selectors()).or_default().push(device));
+    groups
+}
+
+/// Builds a survey of these devices that carries only the programs and credentials it needs.
+pub(crate) fn build_probe_request(
+    registry: &DeviceRegistry,
+    devices: &[&Device],
+    base: &DeviceSurvey,
+    checks: impl Fn(&Device) -> Vec<Check>,
+) -> DeviceSurvey {
+    let mut survey = base.clone();
+    survey.targets = devices.iter().map(|device| (device.target.clone(), checks(device))).collect();
+    for check in survey.targets.iter().flat_map(|(_, checks)| checks) {
+        if let Check::Program(name) = check
+            && !survey.programs.contains_key(name)
+        {
+            survey
+                .programs
+                .extend(registry.find_program(name).map(|program| (name.clone(), program)));
+        }
+    }
+    let of_programs = survey.programs.values().flat_map(|program| &program.credential);
+    let of_devices = devices.iter().flat_map(|device| device.target.credential_names());
+    survey.logins = registry.select_credentials(of_devices.chain(of_programs));
+    survey
+}
+
+/// Probes the devices and returns a report for each. If no node could probe a device, all of its
+/// checks carry that failure.
+pub(crate) async fn probe_devices(
+    run: &Run,
+    registry: &DeviceRegistry,
+    devices: &[Device],
+    base: &DeviceSurvey,
+    checks: &(impl Fn(&Device) -> Vec<Check> + Sync),
+) -> BTreeMap<String, DeviceReport> {
+    let groups = group_by_proxy_nodes(devices.iter());
+    let mut requests = Vec::new();
+    for (via, devices) in &groups {
+        for devices in devices.chunks(TARGETS_MAX) {
+            requests.push(async move {
+                let found = send_probe_request(
+                    run,
+                    via,
+                    build_probe_request(registry, devices, base, checks),
+                )
+                .await;
+                found.unwrap_or_else(|failure| {
+                    let missed =
+                        |one: &Device| DeviceReport::with_all_checks_failed(&checks(one), &failure);
+                    devices.iter().map(|one| (one.target.name.clone(), missed(one))).collect()
+                })
+            });
+        }
+    }
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+/// Collects the reports for a device table. `reports` holds Slurm's results if Slurm has already
+/// been queried.
+pub(crate) async fn collect_status_reports(
+    run: &Run,
+    registry: &DeviceRegistry,
+    (query, chosen): (&StatusQuery, &[Device]),
+    base: &DeviceSurvey,
+    reports: BTreeMap<String, Result<DeviceReport, CheckFailure>>,
+) -> BTreeMap<String, DeviceReport> {
+    let slurm_checks: Vec<Check> =
+        query.checks_to_run(chosen).into_iter().filter(Check::uses_slurm).collect();
+    let unasked = if slurm_checks.is_empty() || !reports.is_empty() { &[] } else { chosen };
+    let checks = |device: &Device| query.checks_to_run(std::slice::from_ref(device));
+    let probes = probe_devices(run, registry, chosen, base, &checks);
+    let (mut findings, slurm_reports) = join(probes, query_slurm(run, unasked, base)).await;
+    for (name, reports) in reports.into_iter().chain(slurm_reports) {
+        let reports = reports.unwrap_or_else(|failure| {
+            DeviceReport::with_all_checks_failed(&slurm_checks, &failure)
+        });
+        findings.entry(name).or_default().cells.extend(reports.cells);
+    }
+    findings
+}
+
+/// The nodes to query about Slurm. Without `via`, any node that has Slurm's programs is suitable.
+pub(crate) fn slurm_query_selectors(via: &[String]) -> Vec<String> {
+    if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
+}
+
+/// Slurm's status of each device that it manages, or the error of the query.
+pub(crate) async fn query_slurm(
+    run: &Run,
+    devices: &[Device],
+    base: &DeviceSurvey,
+) -> BTreeMap<String, Result<DeviceReport, CheckFailure>> {
+    let groups =
+        group_by_proxy_nodes(devices.iter().filter(|device| device.entry.scheduler.is_some()));
+    let survey = DeviceSurvey { question: SurveyKind::Slurm, ..base.clone() };
+    let mut requests = Vec::new();
+    for via in groups.keys() {
+        requests.push(async {
+            send_probe_request(run, &slurm_query_selectors(via), survey.clone()).await
+        });
+    }
+    let answers = join_all(requests).await;
+    let unknown = DeviceReport::with_all_checks_failed(
+        &[Check::Slurm],
+        &CheckFailureKind::Failed.into_failure("Slurm has no such node"),
+    );
+    let mut reports = BTreeMap::new();
+    for (devices, answer) in groups.values().zip(answers) {
+        for Device { entry, target } in devices {
+            let mut names = [&target.name].into_iter().chain(&entry.also);
+            let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
+            let found =
+                found.map(|found| found.unwrap_or(&unknown).clone()).map_err(CheckFailure::clone);
+            reports.insert(target.name.clone(), found);
+        }
+    }
+    reports
+}

@@ -1,0 +1,70 @@
+//! Parameters that the device jobs share. Admission and the job parse them in the same way.
+
+use super::access_rights;
+use serde_json::Value;
+use tiebeam_core::State;
+use tiebeam_core::job_declaration::{Param, ParamType, Params, Principal};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_selector::{self, DeviceSelector};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_proto::RpcError;
+
+/// The parameter that chooses devices.
+pub(crate) const DEVICES: Param = Param::mandatory(
+    "devices",
+    ParamType::Lines,
+    "the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`, `maker=GIGA*`, \
+        `!not-these`",
+);
+/// `devices` as an optional parameter, whose default is all devices.
+pub(crate) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };
+
+/// A string parameter, or the empty string if it was not given.
+pub(crate) fn str_param<'a>(params: &'a Params, name: &str) -> &'a str {
+    params.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A flag; false if it was not given.
+pub(crate) fn bool_param(params: &Params, name: &str) -> bool {
+    params.get(name) == Some(&Value::Bool(true))
+}
+
+/// The strings of a list parameter.
+pub(crate) fn string_list_param(params: &Params, name: &str) -> Vec<String> {
+    params
+        .get(name)
+        .into_iter()
+        .flat_map(device_selector::json_array_strings)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The selectors of `devices`.
+pub(crate) fn device_selectors(params: &Params) -> Vec<String> {
+    if params.contains_key("devices") {
+        string_list_param(params, "devices")
+    } else {
+        vec!["all".to_owned()]
+    }
+}
+
+/// The devices that the `devices` parameter selects.
+pub(crate) fn selected_devices(
+    registry: &DeviceRegistry,
+    params: &Params,
+) -> Result<Vec<Device>, RpcError> {
+    let names =
+        DeviceSelector::new(&registry.devices).select_device_names(&device_selectors(params))?;
+    names.iter().map(|name| registry.resolve_device(name)).collect()
+}
+
+/// Refuses a call whose `devices` names something unknown.
+pub(crate) fn check_device_selectors(
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> Result<(), RpcError> {
+    DeviceSelector::new(&access_rights::visible_registry(state, caller).devices)
+        .select_device_names(&device_selectors(params))
+        .map(drop)
+}

@@ -1,0 +1,191 @@
+//! Adds the last action and the advice to the rows of `device_status`.
+
+use super::access_rights::DeviceRights;
+use super::action::action_params::DeviceActionParams;
+use super::action::restart_limit_reason;
+use super::probe_requests;
+use crate::Run;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::State;
+use tiebeam_core::account_identity::JobViewer;
+use tiebeam_core::device_action::PastAct;
+use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::job_declaration::{Params, Principal};
+use tiebeam_devices::advice_rule::AdviceRule;
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::probe_protocol::DeviceSurvey;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::status_table::StatusQuery;
+use tiebeam_proto::{Outcome, RpcError};
+
+/// Maximum age in seconds of cached probe results when matching an action to advice. The user has
+/// probably just read the table built from them.
+const ADVICE_MAX_AGE_S: u64 = 30;
+
+/// The call that a rule advises for a device, if the rule names a job.
+pub(super) fn recommended_action_params(
+    rule: &AdviceRule,
+    device: &str,
+) -> Result<Option<(DeviceActionParams, Params)>, RpcError> {
+    let Some(job) = &rule.job else { return Ok(None) };
+    let job = crate::find_job(job).filter(|job| job.declaration.supports_dry_run);
+    let job = job
+        .ok_or_else(|| RpcError::invalid("do", "give device_reboot, device_power or device_run"))?;
+    let mut params = rule.with.clone();
+    if params.insert("devices".to_owned(), json!(device)).is_some() {
+        return Err(RpcError::invalid("with", "leave `devices` out: the row names the device"));
+    }
+    // YAML reads the words on and off as booleans.
+    if let Some(is_on) = params.get("to").and_then(Value::as_bool) {
+        params.insert("to".to_owned(), json!(if is_on { "on" } else { "off" }));
+    }
+    Ok(Some((DeviceActionParams::parse(&check_params(&job.declaration, &params)?)?, params)))
+}
+
+/// The checks that the rules' conditions refer to.
+pub(super) fn checks_used_by_rules(rules: &[AdviceRule]) -> Vec<Check> {
+    rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
+}
+
+/// The name of the rule that advises this call now.
+pub(super) async fn find_recommending_rule(
+    run: &Run,
+    registry: &DeviceRegistry,
+    call: &DeviceActionParams,
+    device: &Device,
+) -> Option<String> {
+    let rules = registry.advice_rules();
+    let is_same = |(own, _): (DeviceActionParams, Params)| {
+        (own.job, &own.verb_name) == (call.job, &call.verb_name)
+    };
+    let advises = |rule: &AdviceRule| {
+        recommended_action_params(rule, &device.target.name).ok().flatten().is_some_and(is_same)
+    };
+    if !rules.iter().any(advises) {
+        return None;
+    }
+    let mut query = StatusQuery::parse(registry, &[], &Value::Null).ok()?;
+    query.hidden_checks = checks_used_by_rules(&rules);
+    let base = DeviceSurvey {
+        timeout_s: ADVICE_MAX_AGE_S,
+        max_age_s: ADVICE_MAX_AGE_S,
+        ..DeviceSurvey::default()
+    };
+    let devices = std::slice::from_ref(device);
+    let findings = probe_requests::collect_status_reports(
+        run,
+        registry,
+        (&query, devices),
+        &base,
+        BTreeMap::new(),
+    )
+    .await;
+    let table = query.build_table(devices, findings, |_, _| ());
+    let first = rules.into_iter().find(|rule| rule.filter.matches(&table["rows"][0]));
+    first.filter(advises).map(|rule| rule.name)
+}
+
+/// Annotates status rows with past actions and advice for one caller.
+pub(super) struct StatusAdviser<'a> {
+    state: &'a State,
+    caller: Principal<'a>,
+    viewer: JobViewer,
+    rights: DeviceRights<'a>,
+    /// Each rule with the number of times that it worked and the number of times that it was
+    /// followed.
+    rules: Vec<(AdviceRule, (usize, usize))>,
+}
+
+impl<'a> StatusAdviser<'a> {
+    /// `visible` is the caller's registry: acts on the devices of others are not counted.
+    pub fn new(state: &'a State, run: &'a Run, visible: &DeviceRegistry) -> StatusAdviser<'a> {
+        let caller = run.principal();
+        let viewer = run.caller_as_viewer();
+        let counted = |rule: AdviceRule| {
+            let record = rule
+                .success_counts(visible.devices.keys().map(|name| state.past_device_actions(name)));
+            (rule, record)
+        };
+        let rules = visible.advice_rules().into_iter().map(counted).collect();
+        StatusAdviser {
+            state,
+            caller,
+            viewer,
+            rights: DeviceRights::for_caller(state, caller, visible),
+            rules,
+        }
+    }
+
+    /// Adds the last action and the advice to a row. With `lists_acts` it also adds all retained
+    /// actions.
+    pub fn annotate_status_row(&self, device: &Device, row: &mut Value, lists_acts: bool) {
+        let acts = self.state.past_device_actions(&device.target.name);
+        if let Some(last) = acts.last() {
+            row["last_act"] = json!(describe_past_action(last, self.caller.now.clock_us));
+        }
+        if lists_acts && !acts.is_empty() {
+            row["acts"] = acts.iter().rev().map(|act| self.past_action_to_json(act)).collect();
+        }
+        let hold = device.entry.held.as_ref();
+        hold.iter().for_each(|hold| row["advice"] = json!(hold.to_string()));
+        let fitting = self.rules.iter().find(|(rule, _)| rule.filter.matches(row));
+        if let Some((rule, record)) =
+            fitting.filter(|_| hold.is_none_or(|h| h.by == self.caller.user))
+        {
+            row["advice.because"] = json!(rule.filter.describe_tested_values(row));
+            row["advice.rule"] = json!(rule.name);
+            self.add_advice_to_row(device, rule, *record, row);
+        }
+    }
+
+    fn add_advice_to_row(
+        &self,
+        device: &Device,
+        rule: &AdviceRule,
+        (worked, all): (usize, usize),
+        row: &mut Value,
+    ) {
+        let Ok(Some((call, params))) = recommended_action_params(rule, &device.target.name) else {
+            return row["advice"] =
+                json!(rule.say.as_deref().map(tiebeam_devices::check_result::sanitize_line));
+        };
+        let over_limit = restart_limit_reason(self.state, device, self.caller.now.clock_us)
+            .filter(|_| call.is_restart());
+        let over_limit = over_limit.map(|why| format!("a person should look: {why}"));
+        if let Some(why) = self.state.device_busy_reason(&device.target.name).or(over_limit) {
+            return row["advice"] = json!(why);
+        }
+        let verb = if call.job == "device_reboot" {
+            String::new()
+        } else {
+            format!(" {}", call.verb_name)
+        };
+        let record =
+            if all == 0 { String::new() } else { format!(": worked {worked} of {all} times") };
+        row["advice"] = json!(format!("{}{verb}{record}", call.job));
+        let has_permit =
+            || !call.covering_permits(&self.rights, std::slice::from_ref(device)).is_empty();
+        if self.state.is_permit_issuer(self.caller.user) || has_permit() {
+            row["advice.call"] = json!({"job": call.job, "params": params});
+        }
+    }
+
+    fn past_action_to_json(&self, act: &PastAct) -> Value {
+        let job = self.viewer.can_see_job(&act.user, &act.job).then_some(&act.job);
+        json!({"act": act.aim.verb, "outcome": act.outcome, "time": act.time, "job": job})
+    }
+}
+
+fn describe_past_action(act: &PastAct, clock_us: u64) -> String {
+    let age = match clock_us.saturating_sub(act.ended_us) / 60_000_000 {
+        minutes @ ..120 => format!("{minutes} min"),
+        minutes @ ..2880 => format!("{} h", minutes / 60),
+        minutes => format!("{} d", minutes / 1440),
+    };
+    match act.outcome {
+        Outcome::Ok => format!("{}, {age} ago", act.aim.verb),
+        other => format!("{} {}, {age} ago", act.aim.verb, other.name()),
+    }
+}

@@ -1,0 +1,209 @@
+//! Takes a machine out of service. The hold and its undo list are written before any request is
+//! sent, so every step can be undone after a crash.
+
+use super::plan_format::PlanRow;
+use super::poll_timer::PollTimer;
+use super::update_options::ACT_PARAMS;
+use super::{flash, preconditions};
+use crate::JobError;
+use crate::devices::action::device_handle::{
+    Delivery, DeviceHandle, DeviceRequestResult, EXTERNAL_POLICY,
+};
+use crate::devices::action::preconditions::decline_if;
+use crate::devices::action::{quorum_guard, slurm_drain};
+use crate::world_traits::{ChildJob, ChildOptions};
+use serde_json::json;
+use std::collections::BTreeSet;
+use tiebeam_devices::action_request::{DeviceRequest, DrainRequest};
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_result::CheckFailure;
+use tiebeam_devices::device_hold::{EvacuationStep, Hold};
+use tiebeam_devices::firmware::image::images_from_config;
+use tiebeam_devices::probe_protocol::SurveyKind;
+use tiebeam_devices::vcenter::VcenterHost;
+
+/// Number of polls after which a wait that makes no progress is abandoned.
+pub const STALL_POLLS: u32 = 30;
+
+/// Puts a hold on the machine, and returns once its workloads have been moved away.
+pub async fn enter_maintenance(
+    machine: &DeviceHandle<'_>,
+    rows: &[PlanRow],
+    child_options: &ChildOptions,
+) -> Result<(), JobError> {
+    let is_shared = rows.iter().any(|row| row.shared);
+    let neighbours = if is_shared { machine.run.list_param("neighbours") } else { Vec::new() };
+    let images = images_from_config(&machine.run.state().config);
+    let stays_in_service = |row: &PlanRow| {
+        row.image
+            .as_ref()
+            .and_then(|name| images.get(name))
+            .is_some_and(|image| !image.needs_evacuation())
+    };
+    let evacuates = !rows.iter().all(stays_in_service);
+    let hold: Hold = machine.memoize("hold", prepare_hold(machine, evacuates)).await?;
+    let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
+    let claim = ChildJob::for_config_write("device_claim", params, child_options);
+    machine.memoize("held", machine.run.run_required_child(claim)).await?;
+    if !evacuates {
+        return machine.memoize("out", async { ensure_update_active(machine) }).await;
+    }
+    if hold.undo.contains(&EvacuationStep::Scheduler) {
+        let DeviceRequestResult { sent, message: said, .. } =
+            slurm_drain::send_drain_request(machine, "drain", DrainRequest::Drain).await?;
+        decline_if((sent != Delivery::Complete).then(|| format!("it cannot be drained: {said}")))?;
+    }
+    if machine.device.entry.scheduler.is_some() {
+        machine
+            .memoize(
+                "drained",
+                slurm_drain::wait_until_drained(machine, machine.now_s(), &|| {
+                    ensure_update_active(machine)
+                }),
+            )
+            .await?;
+    }
+    let mut vcenter_message = String::new();
+    if hold.undo.contains(&EvacuationStep::Vcenter) {
+        vcenter_message = set_maintenance_mode(machine, "enter", true).await?.message;
+    }
+    machine
+        .memoize("out", async {
+            wait_for_vm_evacuation(machine, &vcenter_message)
+                .await
+                .and(ensure_update_active(machine))
+        })
+        .await
+}
+
+/// Fails if this job or its parent update was stopped. Only a machine whose flash has begun may
+/// continue without its parent.
+fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    match machine.run.world().latest_state().is_orphaned_child_job(&*machine.current_job()?) {
+        true => Err(JobError::Cancelled("its update was stopped".to_owned())),
+        false => machine.ensure_not_stopped(),
+    }
+}
+
+/// Checks the preconditions and builds the hold, which lists the steps to undo later.
+async fn prepare_hold(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
+    let run = machine.run;
+    let wait = PollTimer::new(machine);
+    let declined = |failure: CheckFailure| JobError::Declined(failure.why);
+    decline_if(preconditions::hold_refusal_reason(
+        &run.world().latest_state(),
+        machine.name(),
+        run.caller(),
+    ))?;
+    while let Some(why) = run.world().latest_state().device_busy_reason(machine.name()) {
+        decline_if(wait.has_lasted_polls(STALL_POLLS).then(|| why.clone()))?;
+        wait.report_and_sleep(0, &format!("{}: {why}", machine.name()))
+            .await
+            .and(ensure_update_active(machine))?;
+    }
+    decline_if(preconditions::shared_bmc_refusal_reason(machine))?;
+    decline_if(preconditions::bmc_refusal_reason(
+        &flash::poll_full_inventory(machine).await?,
+        run.params(),
+    ))?;
+    let majority = quorum_guard::confirm_quorum_survives(machine).await;
+    ensure_update_active(machine).and(majority)?;
+    quorum_guard::step_down_if_affected(machine).await?;
+    let mut undo = BTreeSet::new();
+    if evacuates
+        && machine.device.entry.scheduler.is_some()
+        && !slurm_drain::query_slurm_status(machine, 0).await.map_err(declined)?.has_reason
+    {
+        undo.insert(EvacuationStep::Scheduler);
+    }
+    if evacuates
+        && poll_vcenter_host(machine)
+            .await?
+            .transpose()
+            .map_err(declined)?
+            .is_some_and(|host| !host.is_in_maintenance && host.entering.is_none())
+    {
+        undo.insert(EvacuationStep::Vcenter);
+    }
+    let status = machine.probe_status().await?;
+    let was = if status.is_up() {
+        Some("up".to_owned())
+    } else {
+        status.power.ok().filter(|word| word == "on" || word == "off")
+    };
+    let by = run.caller().to_owned();
+    let why = "firmware".to_owned();
+    Ok(Hold { by, why, job: Some(run.job_id()), undo, was, over: None })
+}
+
+/// vCenter's status of the machine; `None` if the device has no `host`.
+pub async fn poll_vcenter_host(
+    machine: &DeviceHandle<'_>,
+) -> Result<Option<Result<VcenterHost, CheckFailure>>, JobError> {
+    let Some(host) = &machine.device.entry.host else { return Ok(None) };
+    let (vcenter, name) = machine.registry.resolve_vcenter_host(host)?;
+    let vcenter = DeviceHandle::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
+    let mut found = vcenter.probe_once(SurveyKind::Hosts(Some(name)), &[Check::Bmc]).await?;
+    let failure = found.failures().next().cloned();
+    Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
+}
+
+/// Asks vCenter to enter or exit maintenance mode on the host. The request is idempotent, so it is
+/// retried once.
+pub async fn set_maintenance_mode(
+    machine: &DeviceHandle<'_>,
+    key: &str,
+    enters: bool,
+) -> Result<DeviceRequestResult, JobError> {
+    let (vcenter, host) = machine
+        .registry
+        .resolve_vcenter_host(machine.device.entry.host.as_deref().unwrap_or_default())?;
+    let vcenter = DeviceHandle::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
+    let request = (DeviceRequest::Maintenance { host, enters }, EXTERNAL_POLICY);
+    match vcenter.send_at_most_once(key, request.clone(), vcenter.choose_sender_node()).await? {
+        answer if answer.sent == Delivery::Complete => Ok(answer),
+        _ => {
+            vcenter
+                .send_at_most_once(&format!("{key}-again"), request, vcenter.choose_sender_node())
+                .await
+        }
+    }
+}
+
+async fn wait_for_vm_evacuation(
+    machine: &DeviceHandle<'_>,
+    vcenter_message: &str,
+) -> Result<(), JobError> {
+    let mut wait = PollTimer::new(machine);
+    let mut fewest = usize::MAX;
+    let mut furthest = None;
+    while let Some(polled) = poll_vcenter_host(machine).await? {
+        let state = match polled {
+            Ok(host) if host.is_in_maintenance => break,
+            Ok(VcenterHost { guests, failure, progress, .. }) => {
+                // On vSAN the task moves data after the last VM has left.
+                if guests.len() < fewest || progress > furthest {
+                    wait = PollTimer::new(machine);
+                    fewest = fewest.min(guests.len());
+                    furthest = furthest.max(progress);
+                }
+                let state = format!(
+                    "VMs that vCenter has to move: {} ({:.200})",
+                    guests.len(),
+                    guests.join(", ")
+                );
+                decline_if(failure.map(|why| format!("{state}, and fails: {why}")))?;
+                state
+            }
+            Err(failure) => failure.why,
+        };
+        decline_if(
+            wait.has_lasted_polls(STALL_POLLS)
+                .then(|| format!("no maintenance mode: {state}. {vcenter_message}")),
+        )?;
+        wait.report_and_sleep(0, &format!("{}: {state}", machine.name()))
+            .await
+            .and(ensure_update_active(machine))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! Confirms an update: the machine is back, and three polls agree on its version.
+
+use super::super::evacuation;
+use super::super::inventory::FirmwareStatus;
+use super::super::poll_timer::PollTimer;
+use super::operation::FlashOperation;
+use super::restart;
+use crate::JobError;
+use crate::devices::action::quorum_guard;
+use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
+use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_devices::firmware::flash_outcome::{
+    AGREEING_POLLS, RunningVersion, STALE_VERSION_POLLS,
+};
+
+/// The running version and the BMC's last message. `None` if the machine stays powered off.
+type VersionReading = Option<(RunningVersion, Option<String>)>;
+
+/// Waits until the machine runs the image, and returns the version that it reports.
+pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, JobError> {
+    let mut found = operation.machine.memoize("runs", poll_stable_version(operation, true)).await?;
+    if found.is_none() {
+        restart::send_with_retry(operation, "revive", DeviceRequest::Power(PowerRequest::On))
+            .await?;
+        found = operation
+            .machine
+            .memoize("runs-revived", poll_stable_version(operation, false))
+            .await?;
+    }
+    match found {
+        Some((RunningVersion::New(version), _)) => Ok(version),
+        Some((RunningVersion::Old, message)) => {
+            let detail =
+                message.map(|detail| format!("; the BMC says: {detail}")).unwrap_or_default();
+            Err(JobError::Failed(format!(
+                "the version is still {}{detail}",
+                operation.before.item.version
+            )))
+        }
+        Some((RunningVersion::Other(what), _)) => Err(JobError::Indeterminate(what)),
+        None => Err(JobError::Indeterminate("its power stays off".to_owned())),
+    }
+}
+
+/// Waits up to `up_s` until vCenter reconnects to a restarted host. Such a host has no ssh login
+/// that could show it is up, and a machine that is still booting would miss the next shutdown
+/// request.
+pub async fn wait_for_vcenter_reconnect(operation: &FlashOperation<'_>) -> Result<(), JobError> {
+    let machine = operation.machine;
+    if machine.device.entry.host.is_none() || !operation.was_down {
+        return Ok(());
+    }
+    let wait = operation.start_poll_timer();
+    let connected = async {
+        while !wait.has_lasted_s(machine.device.entry.boot_timeout_s())
+            && !evacuation::poll_vcenter_host(machine)
+                .await?
+                .is_some_and(|host| host.is_ok_and(|host| host.is_connected))
+        {
+            wait.report_and_sleep(
+                95,
+                &format!("{}: vCenter does not reach it yet", machine.name()),
+            )
+            .await?;
+        }
+        Ok(())
+    };
+    machine.memoize("connected", connected).await
+}
+
+fn should_be_powered_on(operation: &FlashOperation<'_>) -> bool {
+    operation.was_down || operation.before.seen.has_power_state("on")
+}
+
+/// The reason why a poll does not confirm the update yet. With ssh, only a new boot id proves a
+/// restart.
+async fn unconfirmed_reason(
+    operation: &FlashOperation<'_>,
+    polled: &FirmwareStatus,
+) -> Result<Option<String>, JobError> {
+    if should_be_powered_on(operation) && !polled.has_power_state("on") {
+        return Ok(Some("its power is not on".to_owned()));
+    }
+    if operation.before.sight.is_up() {
+        let status = operation.machine.probe_status().await?;
+        if !status.is_up() {
+            return Ok(Some("it is not up".to_owned()));
+        }
+        if operation.old_boot.is_some() && status.boot == operation.old_boot {
+            return Ok(Some("its boot id is the one from before the restart".to_owned()));
+        }
+    }
+    // Some BMCs report the same self-test step forever, so ignore a step that has not changed.
+    let is_as_before = polled.system.starting == operation.before.seen.system.starting;
+    Ok(if is_as_before { polled.firmware.busy_reason() } else { polled.busy_reason() })
+}
+
+/// Fails if a restarted cluster node stays down for longer than `up_s`. Its restart holds the lock
+/// `nodes`, which `node_remove` needs if the machine is dead.
+fn check_node_downtime(
+    operation: &FlashOperation<'_>,
+    downtime: PollTimer<'_>,
+    why: &str,
+) -> Result<(), JobError> {
+    let machine = operation.machine;
+    let is_late = downtime.has_lasted_s(machine.device.entry.boot_timeout_s());
+    match is_late && operation.was_down && quorum_guard::affected_cluster_node(machine).is_some() {
+        true => {
+            Err(JobError::Indeterminate(format!("it is a cluster node, and up_s is over: {why}")))
+        }
+        false => Ok(()),
+    }
+}
+
+async fn poll_stable_version(
+    operation: &FlashOperation<'_>,
+    may_power_on: bool,
+) -> Result<VersionReading, JobError> {
+    let wait = operation.start_poll_timer();
+    let mut powered = operation.start_poll_timer();
+    let mut downtime = operation.start_poll_timer();
+    let mut last = None;
+    let mut agreeing = 0;
+    let mut steady = operation.start_poll_timer();
+    // Remember our task, because the BMC may drop it before the version is confirmed.
+    let mut own_task = None;
+    loop {
+        let polled = operation.poll_bmc().await?;
+        let tasks = &polled.firmware.tasks;
+        own_task = tasks
+            .iter()
+            .find(|task| Some(&task.path) == operation.task.as_ref())
+            .cloned()
+            .or(own_task);
+        let is_writing = tasks.iter().any(|task| task.phase == TaskPhase::Running);
+        // Some BMCs keep the machine off while they write.
+        if !polled.has_power_state("off") || is_writing {
+            powered = operation.start_poll_timer();
+        } else if may_power_on
+            && should_be_powered_on(operation)
+            && powered.has_lasted_polls(AGREEING_POLLS)
+        {
+            return Ok(None);
+        }
+        let doubt = unconfirmed_reason(operation, &polled).await?;
+        match &doubt {
+            Some(why) if !is_writing => check_node_downtime(operation, downtime, why)?,
+            _ => downtime = operation.start_poll_timer(),
+        }
+        let runs = operation.running_version(&polled).filter(|_| doubt.is_none());
+        if runs != last {
+            (last, agreeing, steady) = (runs.clone(), 0, operation.start_poll_timer());
+        }
+        let Some(runs) = runs else {
+            operation
+                .sleep_until_next_poll(
+                    wait,
+                    75,
+                    doubt.as_deref().unwrap_or("its BMC lists no version"),
+                )
+                .await?;
+            continue;
+        };
+        agreeing += 1;
+        let is_sure =
+            matches!(runs, RunningVersion::New(_)) || steady.has_lasted_polls(STALE_VERSION_POLLS);
+        if is_sure && agreeing >= AGREEING_POLLS && steady.has_lasted_s(operation.image.settle_s) {
+            return Ok(Some((runs, own_task.map(|task| task.said))));
+        }
+        let apart = operation.start_poll_timer();
+        while !apart.has_lasted_polls(1) {
+            operation.sleep_until_next_poll(apart, 90, "its version is being confirmed").await?;
+        }
+    }
+}

@@ -1,0 +1,424 @@
+//! Has the BMC fetch and write an image. Each attempt gets its own download URL, which stops
+//! working when the attempt ends, so a late request writes nothing. An upload has no such fence,
+//! and is repeated only if it certainly was not accepted.
+
+use super::super::image_replicas;
+use super::super::poll_timer::PollTimer;
+use super::operation::{FlashOperation, parse_update_response};
+use crate::JobError;
+use crate::devices::action::device_handle::{DEVICE_POLICY, Delivery};
+use crate::devices::probe_requests;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tiebeam_devices::action_request::{DeviceRequest, ImageUpload, UpdateRequest, UpdateResponse};
+use tiebeam_devices::firmware::bmc_task::{BmcTask, TaskPhase};
+use tiebeam_devices::firmware::flash_outcome::{
+    AGREEING_POLLS, AfterAttempt, FETCH_POLLS, RunningVersion, UNRESPONSIVE_POLLS, WriteOutcome,
+    upload_transfer_state,
+};
+use tiebeam_devices::firmware::image::Restart;
+use tiebeam_devices::firmware::image_store_protocol::{
+    ImageOffer, ImageRequest, TransferAttempt, TransferState,
+};
+
+const ATTEMPTS_MAX: u32 = 3;
+/// Number of 503 responses that do not count as attempts. At three polls apart, they span 18
+/// minutes.
+const UNAVAILABLE_MAX: u32 = 12;
+/// The longest `Retry-After` that is waited for.
+const RETRY_AFTER_MAX_S: u64 = 600;
+/// HTTP statuses after which the BMC may accept the same request later.
+const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
+
+/// The outcome of watching a write, with the BMC's tasks at that time. It is persisted.
+#[derive(Serialize, Deserialize)]
+struct WatchedWrite(WriteOutcome, Vec<BmcTask>);
+
+/// A write attempt whose request has been sent.
+struct SentAttempt {
+    attempt: TransferAttempt,
+    /// `None` for an upload.
+    offer: Option<ImageOffer>,
+    response: UpdateResponse,
+    /// The tasks from before the request.
+    earlier_tasks: Vec<BmcTask>,
+}
+
+/// Has the BMC write the image. Returns when the BMC has finished everything that precedes the
+/// restart.
+pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
+    let machine = operation.machine;
+    let mut known = operation.before.seen.firmware.tasks.clone();
+    let mut unavailable = 0;
+    let mut retry_after_s = 0;
+    for nth in 1.. {
+        if nth > ATTEMPTS_MAX + unavailable.min(UNAVAILABLE_MAX) {
+            break;
+        }
+        let attempt = TransferAttempt { job: machine.current_job()?.sequence, nth };
+        let at_once = operation.applies_immediately();
+        let (update, offer) = build_update_request(operation, attempt, retry_after_s).await?;
+        // A BMC that applies an image at once restarts the machine by itself.
+        let sender = operation.choose_sender(at_once && operation.image.restarts_host());
+        let answer = machine
+            .send_at_most_once(
+                &format!("send-{nth}"),
+                (DeviceRequest::Update(update), DEVICE_POLICY),
+                sender,
+            )
+            .await?;
+        if answer.sent == Delivery::NotSent {
+            operation.attempts.push(answer.message);
+            continue;
+        }
+        let sending = SentAttempt {
+            attempt,
+            offer,
+            response: parse_update_response(&answer),
+            earlier_tasks: known.clone(),
+        };
+        (operation.task, operation.may_write) = (sending.response.task.clone(), true);
+        unavailable += u32::from(sending.response.status == Some(503));
+        retry_after_s = sending.response.retry_after_s.unwrap_or(0).min(RETRY_AFTER_MAX_S);
+        let (WatchedWrite(written, tasks), next) = sending.await_outcome(operation).await?;
+        let (WriteOutcome::Refused(why) | WriteOutcome::NotTaken(why) | WriteOutcome::Failed(why)) =
+            written
+        else {
+            check_can_activate(operation, &tasks)?;
+            operation.is_staged = tasks.iter().any(|task| task.phase == TaskPhase::Staged);
+            return Ok(());
+        };
+        operation.may_write = false;
+        operation.attempts.push(why);
+        known.extend(tasks);
+        if next == AfterAttempt::GiveUp {
+            break;
+        }
+    }
+    Err(JobError::Failed(operation.attempts.last().cloned().unwrap_or_default()))
+}
+
+/// Fails if the image needs an AC power cycle, which an ordinary restart does not provide.
+fn check_can_activate(operation: &FlashOperation<'_>, tasks: &[BmcTask]) -> Result<(), JobError> {
+    let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
+    match own
+        .filter(|task| task.needs_ac_cycle && operation.image.required_restart() != Restart::Outlet)
+    {
+        Some(task) => Err(JobError::Indeterminate(format!(
+            "the image is in the BMC, and runs only after a virtual AC cycle or a cut at the \
+             outlets; the BMC says: {}",
+            task.said
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The error for a task whose outcome cannot be determined.
+pub fn unclear_task_error(task: &BmcTask) -> JobError {
+    let text = "the BMC's response does not show how the update ended, so nothing is restarted";
+    JobError::Indeterminate(format!("{text}: {}", task.said))
+}
+
+/// Builds the update request of an attempt. If the BMC downloads the image, also returns the
+/// download offer.
+async fn build_update_request(
+    operation: &FlashOperation<'_>,
+    attempt: TransferAttempt,
+    retry_after_s: u64,
+) -> Result<(UpdateRequest, Option<ImageOffer>), JobError> {
+    let at_once = operation.applies_immediately();
+    let ready = prepare_attempt(operation, attempt, retry_after_s);
+    let machine = operation.machine;
+    let item = operation.before.item.path.clone();
+    if operation.before.seen.firmware.needs_upload {
+        machine.memoize(&format!("ready-{}", attempt.nth), ready).await?;
+        let name = machine.name();
+        let target = &operation.before.item.target;
+        machine
+            .run
+            .world()
+            .report_progress(5, &format!("{name} {target}: a node uploads the image"));
+        let upload = ImageUpload { file: operation.image.file.clone(), item, at_once, copy: None };
+        return Ok((UpdateRequest::Upload(upload), None));
+    }
+    let offer = async { create_download_offer(operation, attempt, ready.await?).await };
+    let offer = machine.memoize(&attempt.offer_key(), offer).await?;
+    Ok((UpdateRequest::Fetch { url: attempt.download_url(&offer), item, at_once }, Some(offer)))
+}
+
+/// Waits until the BMC is ready for another attempt and the file is replicated. Returns the nodes
+/// that can serve the file to BMCs.
+async fn prepare_attempt(
+    operation: &FlashOperation<'_>,
+    attempt: TransferAttempt,
+    retry_after_s: u64,
+) -> Result<Vec<u32>, JobError> {
+    let wait = operation.start_poll_timer();
+    while attempt.nth > 1
+        && (!wait.has_lasted_polls(AGREEING_POLLS)
+            || !wait.has_lasted_s(retry_after_s)
+            || operation.poll_bmc().await?.firmware.busy_reason().is_some())
+    {
+        operation.sleep_until_next_poll(wait, 5, "waits for another attempt").await?;
+    }
+    image_replicas::ensure_replicated(operation.machine.run, &operation.image.file)
+        .await?
+        .map_err(JobError::Declined)
+}
+
+/// Chooses the node that serves the file for an attempt. The choice rotates by job and by attempt.
+async fn create_download_offer(
+    operation: &FlashOperation<'_>,
+    attempt: TransferAttempt,
+    mut servers: Vec<u32>,
+) -> Result<ImageOffer, JobError> {
+    let run = operation.machine.run;
+    let device = operation.machine.device;
+    let file = &operation.image.file;
+    servers.retain(|node| Some(*node) != device.entry.node);
+    let turn = (attempt.job + u64::from(attempt.nth)) as usize % servers.len().max(1);
+    servers.rotate_left(turn);
+    if device.entry.via.is_some() {
+        let near = probe_requests::online_via_nodes(run, &device.entry.via_selectors())
+            .unwrap_or_default();
+        servers.sort_by_key(|node| !near.contains(node));
+    }
+    let bmc = device.target.bmc.clone().unwrap_or_default();
+    let mut why = image_replicas::NO_LISTENER.to_owned();
+    for node in servers {
+        match image_replicas::send_image_store_request(
+            run,
+            node,
+            ImageRequest::Locate(bmc.address.clone()),
+        )
+        .await
+        {
+            Ok(address) => {
+                let code =
+                    format!("{:.24}", run.secrets().derive("image", &attempt.offer_key()).hash);
+                return Ok(ImageOffer { node, address, code, file: file.clone() });
+            }
+            Err(error) => why = format!("node {node} cannot serve it: {error}"),
+        }
+    }
+    operation.machine.ensure_not_stopped().and(Err(JobError::Declined(why)))
+}
+
+impl SentAttempt {
+    /// Watches the BMC until the attempt has an outcome. Closes an attempt that seems to have
+    /// written nothing.
+    async fn await_outcome(
+        &self,
+        operation: &FlashOperation<'_>,
+    ) -> Result<(WatchedWrite, AfterAttempt), JobError> {
+        let machine = operation.machine;
+        let nth = self.attempt.nth;
+        let message = format!("the BMC answers {}", self.response.said);
+        let mut watched =
+            match self.response.status.filter(|_| self.response.is_accepted() == Some(false)) {
+                Some(status) if BUSY_STATUSES.contains(&status) => {
+                    WatchedWrite(WriteOutcome::NotTaken(message), Vec::new())
+                }
+                Some(_) => WatchedWrite(WriteOutcome::Refused(message), Vec::new()),
+                None => {
+                    machine
+                        .memoize(&format!("written-{nth}"), self.watch_bmc_write(operation, true))
+                        .await?
+                }
+            };
+        if watched.0 == WriteOutcome::Yes {
+            return Ok((watched, AfterAttempt::Watch));
+        }
+        let served =
+            machine.memoize(&format!("given-{nth}"), self.close_transfer(operation)).await?;
+        // Some BMCs fetch and check the file during the request. A 4xx is final even then, but a
+        // 5xx is not.
+        if matches!((&watched.0, self.response.status), (WriteOutcome::Refused(_), Some(400..500)))
+        {
+            return Ok((watched, AfterAttempt::GiveUp));
+        }
+        if watched.0.next_step(served) == AfterAttempt::Watch {
+            if self.response.is_accepted() == Some(false) {
+                let message = &self.response.said;
+                machine
+                    .run
+                    .warn(format!("the BMC answers {message}, and may have the image anyway"));
+            }
+            watched = machine
+                .memoize(&format!("watched-{nth}"), self.watch_bmc_write(operation, false))
+                .await?;
+        }
+        let next = watched.0.next_step(served);
+        Ok((watched, next))
+    }
+
+    /// Closes the attempt, and returns how much of the file was served. `None` if the serving node
+    /// does not respond.
+    async fn close_transfer(
+        &self,
+        operation: &FlashOperation<'_>,
+    ) -> Result<Option<TransferState>, JobError> {
+        let Some(ImageOffer { node, .. }) = self.offer else {
+            return Ok(Some(upload_transfer_state(self.response.status)));
+        };
+        let run = operation.machine.run;
+        let wait = operation.start_poll_timer();
+        run.world().record_value(&self.attempt.closed_key(), Value::Null).await?;
+        loop {
+            match image_replicas::send_image_store_request(
+                run,
+                node,
+                ImageRequest::Close(self.attempt),
+            )
+            .await
+            {
+                Err(why) if !wait.has_lasted_polls(FETCH_POLLS) => {
+                    operation
+                        .sleep_until_next_poll(wait, 10, &format!("node {node}: {why}"))
+                        .await?
+                }
+                served => {
+                    operation.machine.ensure_not_stopped()?;
+                    return Ok(served.ok());
+                }
+            }
+        }
+    }
+
+    /// Finds this attempt's task. Prefers the task that the BMC returned, then a task outside
+    /// `known` that has not failed.
+    fn find_bmc_task<'a>(&self, tasks: &'a [BmcTask], known: &[BmcTask]) -> Option<&'a BmcTask> {
+        let named = tasks.iter().find(|task| Some(&task.path) == self.response.task.as_ref());
+        let new = tasks.iter().filter(|task| !known.contains(task));
+        named.or(new.min_by_key(|task| task.phase == TaskPhase::Failed))
+    }
+
+    async fn watch_bmc_write(
+        &self,
+        operation: &FlashOperation<'_>,
+        is_open: bool,
+    ) -> Result<WatchedWrite, JobError> {
+        let wait = operation.start_poll_timer();
+        let mut quiet = operation.start_poll_timer();
+        let mut known = self.earlier_tasks.clone();
+        loop {
+            let polled = operation.poll_bmc().await?;
+            let tasks = &polled.firmware.tasks;
+            if let Some(task) =
+                tasks.iter().find(|t| t.phase == TaskPhase::Running && !t.is_unclear)
+            {
+                // Treat the next state of this task as new, even if it showed the same state
+                // before.
+                known.retain(|old| old.path != task.path);
+                let percent = task.percent.unwrap_or(0).min(100);
+                let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
+                operation.sleep_until_next_poll(wait, 10 + percent / 2, &state).await?;
+                quiet = operation.start_poll_timer();
+                continue;
+            }
+            let own_task = self.find_bmc_task(tasks, &known);
+            let runs = operation.running_version(&polled);
+            if let Some(task) = own_task.filter(|task| task.phase == TaskPhase::Failed)
+                && let Some(RunningVersion::Other(what)) = runs
+            {
+                // The flash may be half written, and the machine might not survive a restart.
+                return Err(JobError::Indeterminate(format!(
+                    "{what}; the BMC says: {}",
+                    task.said
+                )));
+            }
+            let unchanged =
+                [RunningVersion::Old, RunningVersion::New(operation.before.item.version.clone())];
+            let written = if runs.is_some_and(|runs| !unchanged.contains(&runs)) {
+                Some(WriteOutcome::Yes)
+            } else if let Some(task) = own_task.filter(|task| task.is_unclear) {
+                return Err(unclear_task_error(task));
+            } else {
+                let served =
+                    if is_open { self.query_download_progress(operation).await } else { None };
+                let written = self.decide_outcome(own_task, served, quiet);
+                // The update service reports a new failure with the same message as an old one.
+                let failure =
+                    tasks.iter().find(|t| t.is_service_state && t.phase == TaskPhase::Failed);
+                if own_task.is_none()
+                    && matches!(written, Some(WriteOutcome::Yes))
+                    && let Some(failure) = failure
+                {
+                    return Err(unclear_task_error(failure));
+                }
+                written
+            };
+            match written {
+                Some(written) => {
+                    return operation
+                        .machine
+                        .ensure_not_stopped()
+                        .map(|()| WatchedWrite(written, tasks.clone()));
+                }
+                None => {
+                    operation
+                        .sleep_until_next_poll(wait, 10, "its BMC shows no task at work")
+                        .await?
+                }
+            }
+        }
+    }
+
+    /// Asks the serving node how much of the file the BMC has downloaded so far.
+    async fn query_download_progress(
+        &self,
+        operation: &FlashOperation<'_>,
+    ) -> Option<TransferState> {
+        let node = self.offer.as_ref()?.node;
+        image_replicas::send_image_store_request(
+            operation.machine.run,
+            node,
+            ImageRequest::Count(self.attempt),
+        )
+        .await
+        .ok()
+    }
+
+    /// Decides the attempt's outcome while no task is running and the version is unchanged. `None`
+    /// means keep waiting.
+    fn decide_outcome(
+        &self,
+        own_task: Option<&BmcTask>,
+        served: Option<TransferState>,
+        quiet: PollTimer<'_>,
+    ) -> Option<WriteOutcome> {
+        let patience =
+            if served == Some(TransferState::Nothing) { FETCH_POLLS } else { UNRESPONSIVE_POLLS };
+        Some(match (own_task, served) {
+            (Some(task), _) if task.phase == TaskPhase::Failed => WriteOutcome::Failed(format!(
+                "the BMC says: {}{}",
+                task.said,
+                self.transfer_error_suffix(served)
+            )),
+            (Some(_), Some(TransferState::Whole) | None) => WriteOutcome::Yes,
+            // A BMC may fetch by ranges, and need only a part of a file for several models.
+            (Some(task), Some(TransferState::Part)) if task.phase == TaskPhase::Done => {
+                WriteOutcome::Yes
+            }
+            _ if !quiet.has_lasted_polls(patience) => return None,
+            (None, Some(TransferState::Whole) | None) => WriteOutcome::Yes,
+            // Some BMCs fetch only at the restart.
+            (Some(task), _) if task.is_unfinished() => WriteOutcome::Yes,
+            _ => WriteOutcome::NotTaken(format!(
+                "{}{}",
+                self.response.said,
+                self.transfer_error_suffix(served)
+            )),
+        })
+    }
+
+    fn transfer_error_suffix(&self, served: Option<TransferState>) -> String {
+        match (served, &self.offer) {
+            (Some(TransferState::Nothing), Some(ImageOffer { address, .. })) => {
+                format!("; nothing was ever asked for at {address}")
+            }
+            (Some(TransferState::Part), _) => "; the fetch broke off".to_owned(),
+            _ => String::new(),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Looks up stored images, snapshots and plans, and finds the jobs and snapshots that need an
+//! image.
+
+use crate::devices::shared_params;
+use crate::firmware::target_result::RowResult;
+use crate::{JobError, Run};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_devices::firmware::image::{CATALOG_FIELDS, Image, images_from_config};
+use tiebeam_devices::registry::{find_entry, parse_config_entries};
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{Outcome, RpcError};
+
+/// The key under which an update records its plan.
+pub const PLAN_KEY: &str = "plan";
+
+/// Looks up the image that the parameter `image` names.
+pub fn find_image(state: &State, params: &Params) -> Result<Image, RpcError> {
+    find_entry(
+        &images_from_config(&state.config),
+        ("image", "image"),
+        shared_params::str_param(params, "image"),
+    )
+    .cloned()
+}
+
+/// Rejects image fields that a node with an older version could not read.
+pub fn check_image_fields_supported(state: &State, fields: &Value) -> Result<(), RpcError> {
+    let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
+    match newer.filter(|_| state.feature_level < tiebeam_core::feature_level::MAKERS) {
+        Some(pointer) => Err(RpcError::not_in_this_version(&pointer[1..])),
+        None => Ok(()),
+    }
+}
+
+/// All firmware snapshots, by name.
+pub fn firmware_snapshots(state: &State) -> BTreeMap<String, Value> {
+    parse_config_entries(&state.config, &["firmware", "snapshots"])
+}
+
+/// The snapshot that a parameter names.
+pub fn find_snapshot(state: &State, params: &Params, field: &str) -> Result<Value, RpcError> {
+    find_entry(
+        &firmware_snapshots(state),
+        (field, "snapshot"),
+        shared_params::str_param(params, field),
+    )
+    .cloned()
+}
+
+/// The folded rows of a snapshot. They are stored by target, because one list is limited to 64 KiB.
+pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
+    snapshot["targets"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .flat_map(|(_, rows)| rows.as_array())
+        .flatten()
+}
+
+/// Returns the record of job `id` if that job created a plan.
+pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
+    run.history().job_record(id).filter(|record| {
+        let has_planned =
+            record.result.result_output.as_ref().is_some_and(|all| all["next"].is_string());
+        &*record.name == "firmware_update" && record.outcome == Some(Outcome::Ok) && has_planned
+    })
+}
+
+/// Declines a change to an image that an unfinished job is going to write.
+pub fn check_image_unused(run: &Run, image: &str) -> Result<(), JobError> {
+    let is_in = |rows: &Value| {
+        rows.as_array().into_iter().flatten().any(|row| {
+            row["image"] == image && RowResult::from_output(row) == Some(RowResult::Ready)
+        })
+    };
+    for job in run.world().latest_state().jobs.values().filter(|job| !job.has_ended()) {
+        let params = &job.record.parameters;
+        let needs = match (&*job.record.name, job.recorded.get(PLAN_KEY)) {
+            ("firmware_flash", _) => shared_params::str_param(params, "image") == image,
+            ("firmware_full_update", _) => params.get("rows").is_some_and(is_in),
+            ("firmware_update", Some(own)) => is_in(&own["rows"]),
+            ("firmware_update", None) => {
+                find_plan_record(run, shared_params::str_param(params, "plan")).is_some_and(
+                    |plan| plan.result.result_output.iter().any(|all| is_in(&all["rows"])),
+                )
+            }
+            _ => false,
+        };
+        if needs {
+            return Err(JobError::Declined(format!("job {} needs {image}", job.record.job)));
+        }
+    }
+    Ok(())
+}
+
+/// Declines a change to an image that a snapshot needs for its rollback, unless `force` is given.
+pub fn check_unused_by_snapshots(run: &Run, image: &str) -> Result<(), JobError> {
+    let mut all =
+        firmware_snapshots(&run.state()).into_iter().filter(|_| !run.bool_param("force", false));
+    let needing =
+        all.find(|(_, snapshot)| snapshot_rows(snapshot).any(|row| row["image"] == image));
+    needing.map_or(Ok(()), |(name, _)| {
+        Err(JobError::Declined(format!("the snapshot {name} needs {image}; see `force`")))
+    })
+}

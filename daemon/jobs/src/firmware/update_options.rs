@@ -1,0 +1,157 @@
+//! The parameters that an update passes to its child jobs, and the declarations that firmware jobs
+//! share.
+
+use crate::devices::action::action_params::{ActionKind, DeviceActionParams};
+use crate::devices::shared_params;
+use crate::error::check_param_range;
+use serde::Deserialize;
+use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::firmware::image_selection::SelectionOptions;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_proto::RpcError;
+
+/// The default and the maximum time for flashing one image to one target, in seconds.
+pub const LIMIT_S: (u64, u64) = (5400, 14_400);
+/// The deadline in seconds of an update, and of one machine's update including its drain.
+pub const WEEK_S: u64 = 7 * 86_400;
+
+/// The parameter that names one device.
+pub const DEVICE: Param = Param::mandatory("device", ParamType::Line, "the device's name");
+/// The parameter that selects firmware targets.
+pub const TARGETS: Param = Param::optional(
+    "targets",
+    ParamType::Lines,
+    "the firmware targets, such as BIOS or NIC* (default: all)",
+);
+/// The parameter that selects images by tag.
+pub const TAG: Param =
+    Param::optional("tag", ParamType::Line, "use the images with this tag (default: `default`)");
+
+/// The parameters that `firmware_flash` inherits from its parent jobs.
+const INHERITED: [Param; 9] = [
+    Param::optional(
+        "no_way_back",
+        ParamType::Bool,
+        "update even if there is no rollback image of the running version (default: false)",
+    ),
+    Param::optional(
+        "older",
+        ParamType::Bool,
+        "update even if the image is older or its version cannot be ordered (default: false)",
+    ),
+    Param::optional(
+        "same",
+        ParamType::Bool,
+        "update even if the image's version is already running (default: false)",
+    ),
+    Param::optional(
+        "any_device",
+        ParamType::Bool,
+        "update even if the named image is for other models (default: false)",
+    ),
+    Param::optional(
+        "unhealthy",
+        ParamType::Bool,
+        "update even if the machine's health is critical (default: false)",
+    ),
+    crate::devices::action::action_params::BUSY,
+    Param::optional(
+        "require",
+        ParamType::Lines,
+        "checks of device_status that must pass before each image and each restart",
+    ),
+    Param::optional(
+        "limit_s",
+        ParamType::Int,
+        "the time limit in seconds for one image on one target (default: 5400)",
+    ),
+    Param::optional(
+        "when",
+        ParamType::Line,
+        "when the BMC applies the image: restart or now (default: restart)",
+    ),
+];
+
+/// Appends the inherited parameters to a job's own.
+pub const fn with_inherited_params<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
+    let mut all = [DEVICE; ALL];
+    let (first, rest) = all.split_at_mut(own.len());
+    first.copy_from_slice(own);
+    rest.copy_from_slice(&INHERITED);
+    all
+}
+
+/// Base declaration for firmware jobs that modify the configuration.
+pub const MODIFY: Declaration =
+    Declaration { group: "firmware", since_level: feature_level::FIRMWARE, ..Declaration::MODIFY };
+/// Base declaration for firmware jobs that poll or change devices.
+pub const ACT: Declaration = Declaration {
+    group: "firmware",
+    since_level: feature_level::FIRMWARE,
+    is_patient: true,
+    ..Declaration::ACT
+};
+
+/// The act parameters of all firmware jobs. Each job counts as a restart, so that no node acts on
+/// its own machine.
+pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
+    job: "firmware_flash",
+    verb_name: String::new(),
+    verb: ActionKind::Restart(None),
+    is_forced: false,
+};
+
+/// The parameters for a child job: the inherited ones, and `own`.
+pub fn child_job_params(params: &Params, own: serde_json::Value) -> Params {
+    let mut params = params.clone();
+    params.retain(|name, _| INHERITED.iter().any(|param| param.name == name));
+    params.extend(own.as_object().cloned().unwrap_or_default());
+    params
+}
+
+/// Validates the inherited parameters.
+pub fn check_inherited_params(params: &Params) -> Result<(), RpcError> {
+    if !["", "restart", "now"].contains(&shared_params::str_param(params, "when")) {
+        return Err(RpcError::invalid("when", "give restart or now"));
+    }
+    check_param_range(params, "limit_s", 1..=LIMIT_S.1.cast_signed())
+}
+
+/// Reads the parameters that select images.
+pub fn image_selection_options(params: &Params) -> SelectionOptions {
+    SelectionOptions::deserialize(params).unwrap_or_default()
+}
+
+/// Resolves the parameter `device`. Also returns a registry that contains at least that device.
+pub fn resolve_device(
+    state: &State,
+    params: &Params,
+) -> Result<(DeviceRegistry, Device), RpcError> {
+    let name = shared_params::str_param(params, "device");
+    let registry = DeviceRegistry::for_device(&state.config, name);
+    let own = DeviceSelector::new(&registry.devices).canonical_name(name).unwrap_or(name);
+    let device = registry.resolve_device(own).map_err(|error| error.field("device"))?;
+    Ok((registry, device))
+}
+
+/// The locks of a job that takes `device` and its `neighbours` out of service or returns them.
+/// Blades are serialised by a lock on their BMC, which `on_bmc` builds. That lock does not reveal
+/// the names of other blades to a permit holder.
+pub fn maintenance_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock) -> Vec<Lock> {
+    let (own, bmc) = resolve_device(state, params)
+        .ok()
+        .map(|(_, one)| (one.target.name, one.target.bmc))
+        .unzip();
+    let names = own.into_iter().chain(shared_params::string_list_param(params, "neighbours"));
+    let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
+    names.map(|name| Lock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
+}
+
+/// The time limit for flashing one image to one target, in seconds.
+pub fn flash_limit_s(params: &Params) -> u64 {
+    params.get("limit_s").and_then(|seconds| seconds.as_u64()).unwrap_or(LIMIT_S.0)
+}

@@ -1,0 +1,299 @@
+//! Builds an update plan from one poll, with a row for each target of each device.
+
+use super::inventory::{self, FirmwareStatus};
+use super::plan_format::{self, ANY_TARGET, PlanRow, PlanRows, UpdateReport};
+use super::update_options::{self, WEEK_S};
+use super::{image_replicas, lookups, preconditions};
+use crate::devices::{access_rights, probe_requests, shared_params};
+use crate::firmware::target_result::RowResult;
+use crate::{JobError, Run};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::firmware::image::{Component, Image, Images, images_from_config};
+use tiebeam_devices::firmware::image_selection::{ImageSelector, SelectionOptions};
+use tiebeam_devices::hostlist::compress_names;
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
+
+/// Rough estimate of the seconds that one image takes, including the restart.
+const FLASH_ESTIMATE_S: u64 = 1080;
+/// Maximum clock skew of a BMC. With more skew, it may reject the signature of a new image.
+const CLOCK_SKEW_MAX_S: u64 = 300;
+
+/// The versions of a snapshot by device and target.
+type SnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
+
+/// Polls the devices and returns the plan as job output.
+pub async fn build_plan(run: &Run) -> Result<UpdateReport, JobError> {
+    let state = run.state();
+    let params = run.params();
+    let registry = access_rights::visible_registry(&state, run.principal());
+    let images = images_from_config(&state.config);
+    let snapshot = run.param("snapshot").map(|_| snapshot_versions(run)).transpose()?;
+    let mut devices = shared_params::selected_devices(&registry, params)?;
+    if let Some(known) = &snapshot
+        && run.param("devices").is_none()
+    {
+        devices.retain(|device| known.contains_key(&device.target.name));
+    }
+    let statuses = inventory::poll_fleet_firmware(run, &registry, &devices).await?;
+    let unmet = preconditions::unmet_requirements(run, &registry, &devices).await?;
+    let mut all = PlanRows::new();
+    let mut shared = BTreeSet::new();
+    // The first blade gets the rows that blades share. Sort cluster nodes to the end, because they
+    // are updated last and would delay those rows.
+    let mut ordered = Vec::from_iter(devices.iter().zip(&statuses));
+    ordered.sort_by_key(|(device, _)| device.entry.node.is_some());
+    for (Device { target, .. }, polled) in ordered {
+        let name = &target.name;
+        let known = snapshot.as_ref().map(|all| all.get(name).ok_or("the snapshot lacks it"));
+        let planned = || plan_device_rows(run, &images, polled.as_ref()?, known.transpose()?);
+        let mut rows = planned().unwrap_or_else(|why| vec![declined_row(ANY_TARGET, &why)]);
+        let of_bmc =
+            polled.as_ref().ok().and_then(|seen| preconditions::bmc_refusal_reason(seen, params));
+        if let Some(why) = preconditions::hold_refusal_reason(&state, name, run.caller())
+            .or(of_bmc)
+            .or(unmet.get(name).cloned())
+        {
+            rows.iter_mut()
+                .filter(|row| row.is_ready())
+                .for_each(|row| row.set_result(RowResult::Declined, Some(&why)));
+        }
+        let bmc = target.bmc.as_ref().map(|bmc| &bmc.address);
+        rows.retain(|row| {
+            !(row.shared && row.is_ready()) || shared.insert((bmc, row.target.clone()))
+        });
+        all.insert(name.clone(), rows);
+    }
+    check_image_files(run, &images, &mut all).await?;
+    warn_of_bmc_risks(run, &devices, &statuses, &all);
+    warn_missing_restart(run, &images, &devices, &statuses, &all);
+    Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
+    plan_format::check_output_size(build_plan_report(run, &all))
+}
+
+fn snapshot_versions(run: &Run) -> Result<SnapshotVersions, JobError> {
+    let mut known = SnapshotVersions::new();
+    for row in
+        lookups::snapshot_rows(&lookups::find_snapshot(&run.state(), run.params(), "snapshot")?)
+    {
+        for device in plan_format::row_device_names(row) {
+            let target = row["target"].as_str().unwrap_or_default().to_owned();
+            known.entry(device).or_default().insert(target, row["version"].clone());
+        }
+    }
+    Ok(known)
+}
+
+fn declined_row(target: &str, why: &str) -> PlanRow {
+    let mut row = PlanRow { target: target.to_owned(), ..PlanRow::default() };
+    row.set_result(RowResult::Declined, Some(why));
+    row
+}
+
+fn plan_device_rows(
+    run: &Run,
+    images: &Images,
+    polled: &FirmwareStatus,
+    known: Option<&BTreeMap<String, Value>>,
+) -> Result<Vec<PlanRow>, String> {
+    let request = update_options::image_selection_options(run.params());
+    let mut rows = Vec::new();
+    for item in polled.selected_items(run.params())? {
+        let choice = ImageSelector { images, system: &polled.system, item };
+        let mut row = PlanRow {
+            target: item.target.clone(),
+            from: Some(item.version.clone()),
+            shared: item.is_shared,
+            upload: polled.firmware.needs_upload,
+            ..PlanRow::default()
+        };
+        match known.map(|known| known.get(&item.target).and_then(Value::as_str)) {
+            None => choose_row_image(&mut row, choice, &request),
+            Some(None) => continue,
+            Some(Some(version)) if version == item.version && !request.same => {
+                row.set_result(RowResult::Already, None)
+            }
+            Some(Some(version)) => match choice.image_for_version(version) {
+                Some((name, _)) => choose_row_image(
+                    &mut row,
+                    choice,
+                    &SelectionOptions { to: Some(name.clone()), older: true, ..request.clone() },
+                ),
+                None => row.set_result(
+                    RowResult::NoImage,
+                    Some(&format!("no image of {version} is stored")),
+                ),
+            },
+        }
+        rows.push(row);
+    }
+    let gone = known.into_iter().flatten().filter(|(target, _)| {
+        run.param("targets").is_none() && polled.firmware.find_item_by_target(target).is_none()
+    });
+    rows.extend(gone.map(|(target, _)| declined_row(target, "the BMC lists this target no more")));
+    Ok(rows)
+}
+
+fn choose_row_image(row: &mut PlanRow, choice: ImageSelector<'_>, request: &SelectionOptions) {
+    let ((name, image), note) = match choice.select_image(request) {
+        Ok(picked) => picked,
+        Err(why) => return row.set_result(RowResult::NoImage, Some(&why)),
+    };
+    (row.component, row.image, row.to) =
+        (image.component, Some(name.clone()), Some(image.version.clone()));
+    match choice.flash_refusal_reason(image, request) {
+        _ if image.matches_version(&choice.item.version) && !request.same => {
+            row.set_result(RowResult::Already, note.as_deref())
+        }
+        Some(why) => row.set_result(RowResult::Declined, Some(&why)),
+        None => row.set_result(RowResult::Ready, note.or(choice.rollback_note(image)).as_deref()),
+    }
+}
+
+/// Declines the rows whose image file is missing. Declines the entire job if a BMC must download a
+/// file and no node serves files.
+pub async fn check_image_files(
+    run: &Run,
+    images: &Images,
+    all: &mut PlanRows,
+) -> Result<(), JobError> {
+    for (name, image) in images {
+        let rows = all
+            .values_mut()
+            .flatten()
+            .filter(|row| row.is_ready() && row.image.as_ref() == Some(name));
+        let rows = Vec::from_iter(rows);
+        if rows.is_empty() {
+            continue;
+        }
+        match image_replicas::ensure_replicated(run, &image.file).await? {
+            Ok(servers) if servers.is_empty() && rows.iter().any(|row| !row.upload) => {
+                return Err(JobError::Declined(image_replicas::NO_LISTENER.to_owned()));
+            }
+            Ok(_) => {}
+            Err(why) => {
+                rows.into_iter().for_each(|row| row.set_result(RowResult::Declined, Some(&why)))
+            }
+        }
+    }
+    Ok(())
+}
+
+fn warn_of_bmc_risks(
+    run: &Run,
+    devices: &[Device],
+    statuses: &[Result<FirmwareStatus, String>],
+    all: &PlanRows,
+) {
+    let mut clocks = Vec::new();
+    let mut keys = Vec::new();
+    for (Device { entry, target }, polled) in devices.iter().zip(statuses) {
+        if polled
+            .as_ref()
+            .is_ok_and(|seen| seen.firmware.clock_ahead_s.unsigned_abs() > CLOCK_SKEW_MAX_S)
+        {
+            clocks.push(target.name.as_str());
+        }
+        let updates_bmc = |row: &PlanRow| row.is_ready() && row.component == Component::Bmc;
+        if entry.repin.is_none() && all[&target.name].iter().any(updates_bmc) {
+            keys.push(target.name.as_str());
+        }
+    }
+    let new_key = "a BMC that makes a new key in its update needs `repin: after_update`";
+    for (names, text) in [(clocks, "the BMC's clock is more than 5 minutes off"), (keys, new_key)] {
+        if !names.is_empty() {
+            run.warn(format!("{:.300}: {text}", compress_names(names)));
+        }
+    }
+}
+
+/// Warns about images that declare no host restart, although the BMC applies them only at a
+/// restart.
+fn warn_missing_restart(
+    run: &Run,
+    images: &Images,
+    devices: &[Device],
+    statuses: &[Result<FirmwareStatus, String>],
+    all: &PlanRows,
+) {
+    let mut names = BTreeSet::new();
+    for (device, seen) in devices.iter().zip(statuses) {
+        let Ok(seen) = seen else { continue };
+        let rows = all[&device.target.name].iter().filter(|row| row.is_ready());
+        for (name, image) in rows.filter_map(|row| images.get_key_value(row.image.as_ref()?)) {
+            if !image.restarts_host() && seen.firmware.schedules.contains(&image.component) {
+                names.insert(name);
+            }
+        }
+    }
+    for name in names {
+        run.warn(format!(
+            "{name}: the BMC schedules such an image for a restart; give the image `restart: host`"
+        ));
+    }
+}
+
+/// Warns about machines with logged-in users. This does not decline them, because a plan is often
+/// created hours before it is applied.
+async fn warn_of_active_users(
+    run: &Run,
+    registry: &DeviceRegistry,
+    (devices, images): (&[Device], &Images),
+    all: &PlanRows,
+) {
+    let restarts = |row: &PlanRow| {
+        let image = row.image.as_ref().and_then(|name| images.get(name));
+        row.is_ready() && image.is_some_and(Image::restarts_host)
+    };
+    let is_affected = |Device { target, .. }: &&Device| {
+        !run.bool_param("busy", false)
+            && target.ssh.is_some()
+            && all[&target.name].iter().any(restarts)
+    };
+    let devices = Vec::from_iter(devices.iter().filter(is_affected).cloned());
+    let base =
+        DeviceSurvey { timeout_s: SurveyKind::Checks.timeout_s(), ..DeviceSurvey::default() };
+    let found =
+        probe_requests::probe_devices(run, registry, &devices, &base, &|_| vec![Check::Users])
+            .await;
+    let used =
+        found.iter().filter(|(_, report)| report.check_value(&Check::Users).as_u64() > Some(0));
+    let names = Vec::from_iter(used.map(|(name, _)| name.as_str()));
+    if !names.is_empty() {
+        let text = "users are logged in, which declines a restart unless the plan has `busy`";
+        run.warn(format!("{:.300}: {text}", compress_names(names)));
+    }
+}
+
+fn build_plan_report(run: &Run, all: &PlanRows) -> UpdateReport {
+    let mut output = UpdateReport::from_rows(all);
+    let id = run.job_id();
+    let count = |matches: fn(&PlanRow) -> bool| {
+        all.values().flatten().filter(|row| matches(row)).count() as u64
+    };
+    let mut summary = vec![output.summary];
+    if let lacking @ 1.. =
+        count(|row| row.why.as_ref().is_some_and(|why| why.contains("`no_way_back")))
+    {
+        summary.push(format!("{lacking} need `no_way_back: true`"));
+    }
+    let seconds = count(PlanRow::is_ready) * FLASH_ESTIMATE_S;
+    summary.extend(
+        (seconds > 0)
+            .then(|| format!("one machine at a time takes roughly {} h", seconds.div_ceil(3600))),
+    );
+    summary.extend(
+        (seconds > WEEK_S).then(|| format!("7 days need `batch: {}`", seconds.div_ceil(WEEK_S))),
+    );
+    output.summary = summary.join("; ");
+    output.next = Some(match seconds {
+        0 => "nothing is ready".to_owned(),
+        _ => format!("tiebeam exec firmware_update plan: {id}"),
+    });
+    output.plan = Some(id);
+    output.snapshot = run.str_param("snapshot").map(str::to_owned);
+    output
+}

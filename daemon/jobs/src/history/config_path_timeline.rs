@@ -1,0 +1,173 @@
+//! `what_happened` about a path: the authors of its value and of the previous one.
+
+use super::reader::{ChangeQuery, FoundRecord, RecordQuery, ScanCoverage};
+use super::timeline_request::{TimelineReport, TimelineRequest};
+use crate::JobError;
+use std::ops::ControlFlow;
+use tiebeam_core::Path;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::rows::shown;
+use tiebeam_proto::timeline::{Seen, answers, in_order, narrow, narrowed, rows};
+
+/// The period that is searched for manual edits if `since` is not given: one week.
+const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
+/// The separator that precedes the paths in the message of a `hand_edit` event.
+const DIFFERS_AT: &str = "; it differs at ";
+
+/// The changes of a path, newest first.
+struct PathChanges<'a> {
+    question: &'a TimelineRequest<'a>,
+    path: Path,
+    /// The last job that changed the path, with its first change there.
+    last: Option<Seen>,
+    /// The job that wrote the value which that change replaced.
+    previous: Option<Seen>,
+    listed: Vec<(u64, Seen)>,
+    /// Number of changes in the period that exceed the row limit.
+    omitted: u64,
+}
+
+pub(super) fn build_path_timeline(
+    question: &TimelineRequest<'_>,
+    path: &Path,
+) -> Result<TimelineReport, JobError> {
+    let mut query = ChangeQuery {
+        path: path.clone(),
+        last_revision: question.state.config.revision_at(path),
+        since: question.since,
+        until: question.until,
+        owner: question.owner_filter(),
+        ..ChangeQuery::default()
+    };
+    let (mut changes, mut coverage) = PathChanges::scan_history(question, &query)?;
+    // The value may have been written before the period.
+    if question.viewer.sees_all && !changes.has_found_authors() && query.since.take().is_some() {
+        (changes, coverage) = PathChanges::scan_history(question, &query)?;
+    }
+    let mut sentences = Vec::new();
+    if question.viewer.sees_all {
+        sentences = changes.summary_sentences(path, coverage)?;
+        sentences.extend(describe_manual_edits(question, path)?);
+    }
+    changes.listed.reverse();
+    let rows = rows(&in_order(changes.listed, 0), &question.names);
+    Ok(TimelineReport {
+        sentences,
+        tally: rows.iter().collect(),
+        rows,
+        left_out: changes.omitted,
+        from: question.since.unwrap_or_default(),
+        coverage,
+    })
+}
+
+impl<'a> PathChanges<'a> {
+    fn scan_history(
+        question: &'a TimelineRequest<'a>,
+        query: &ChangeQuery,
+    ) -> Result<(PathChanges<'a>, ScanCoverage), JobError> {
+        let path = query.path.clone();
+        let mut changes = PathChanges {
+            question,
+            path,
+            last: None,
+            previous: None,
+            listed: Vec::new(),
+            omitted: 0,
+        };
+        let coverage = question
+            .history
+            .scan_config_changes(query, &mut |found| changes.visit_record(found))?;
+        Ok((changes, coverage))
+    }
+
+    /// Whether the jobs that wrote the value and the previous value have been found. A newly
+    /// created value has no previous one.
+    fn has_found_authors(&self) -> bool {
+        let is_new = self.last.as_ref().is_some_and(|last| last.change[0].old.is_none());
+        is_new || self.previous.is_some()
+    }
+
+    fn visit_record(&mut self, found: FoundRecord<'_>) -> ControlFlow<()> {
+        let mut record = Seen::read(found.canonical);
+        record.change = narrowed(&record.change, self.path.as_str());
+        let is_later = self.question.until.is_some_and(|until| record.at() > until);
+        if record.change.is_empty() || is_later {
+            return ControlFlow::Continue(());
+        }
+        self.track_author(&record);
+        if Some(record.at()) < self.question.since {
+            if self.has_found_authors() {
+                return ControlFlow::Break(());
+            }
+        } else if self.listed.len() < self.question.limit {
+            record.condense(&self.question.names);
+            self.listed.push((found.index, record));
+        } else {
+            self.omitted += 1;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn track_author(&mut self, record: &Seen) {
+        let Some(last) = &self.last else {
+            self.last = Some(Seen { change: record.change[..1].to_vec(), ..record.clone() });
+            return;
+        };
+        let quoted = &last.change[0].path;
+        if self.previous.is_none() && record.change.iter().any(|one| narrow(one, quoted).is_some())
+        {
+            self.previous = Some(record.clone());
+        }
+    }
+
+    fn summary_sentences(
+        &self,
+        path: &Path,
+        coverage: ScanCoverage,
+    ) -> Result<Vec<String>, JobError> {
+        let question = self.question;
+        let Some(last) = &self.last else {
+            return Ok(vec![describe_unchanged(question, path, coverage)]);
+        };
+        let config = match last.result.result_revision.filter(|_| question.until.is_some()) {
+            Some(revision) => question.run.history().config_at_revision(revision)?,
+            None => question.state.config.clone(),
+        };
+        let value = config.redacted_value(path).map(|value| shown(&value));
+        let made = Vec::from_iter([last].into_iter().chain(&self.previous));
+        Ok(answers::of_path(path.as_str(), value.as_deref(), &made))
+    }
+}
+
+fn describe_unchanged(
+    question: &TimelineRequest<'_>,
+    path: &Path,
+    coverage: ScanCoverage,
+) -> String {
+    let value = question.state.config.redacted_value(path).map(|value| shown(&value));
+    if coverage == ScanCoverage::Complete {
+        return answers::of_path(path.as_str(), value.as_deref(), &[]).concat();
+    }
+    let value = value.as_deref().unwrap_or("nothing");
+    format!("{path} is {value} now. The records that were read do not show since when.")
+}
+
+fn describe_manual_edits(
+    question: &TimelineRequest<'_>,
+    path: &Path,
+) -> Result<Vec<String>, JobError> {
+    let since = question.since.unwrap_or(Time(question.to.0 - HAND_EDITS_US));
+    let until = question.until;
+    let query =
+        RecordQuery { since: Some(since), until, events: &["hand_edit"], ..RecordQuery::default() };
+    let is_about_path = |record: &Seen| {
+        let paths = record.text.as_deref().and_then(|text| text.split_once(DIFFERS_AT));
+        let paths = paths.into_iter().flat_map(|(_, paths)| paths.split(", "));
+        let mut paths = paths.filter_map(|edited| Path::parse(edited).ok());
+        (since..=until.unwrap_or(Time(i64::MAX))).contains(&record.at())
+            && paths.any(|edited| edited.covers(path) || path.covers(&edited))
+    };
+    let edits = in_order(question.newest_records(query, 1, is_about_path)?, 0);
+    Ok(answers::hand_edits(&edits, &question.names))
+}

@@ -1,0 +1,119 @@
+//! `what_happened` about a job: its outcome, and the changes since the same call last succeeded.
+
+use super::node_timeline::offline_event_before;
+use super::period_scan::{PeriodScan, RowInclusion};
+use super::reader::ScanCoverage;
+use super::timeline_request::{DEFAULT_PERIOD_US, TimelineReport, TimelineRequest};
+use crate::JobError;
+use std::collections::BTreeSet;
+use tiebeam_core::membership::NodeState;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::answers::{self, Compared, UNCHANGED, touches};
+use tiebeam_proto::timeline::{Placed, Seen, name_of};
+
+/// Maximum number of changes since the job's last success that the report lists.
+const CHANGED_MAX: usize = 20;
+
+pub(super) fn build_job_timeline(
+    question: &TimelineRequest<'_>,
+    id: &str,
+) -> Result<TimelineReport, JobError> {
+    let world = question.run.world();
+    let found = world.history().find_job_by_id(id)?.filter(|seen| question.can_see(seen));
+    let job = found.ok_or_else(|| JobError::failed(format!("there is no job {id}")))?;
+    let has_failed = job.outcome.is_some_and(|outcome| outcome != Outcome::Ok);
+    let last_success = if has_failed { world.history().last_success(&job)? } else { None };
+    let last_success = last_success.filter(|seen| question.can_see(seen));
+    let begun = job.stages.submitted.unwrap_or(job.at());
+    let from = last_success.as_ref().map_or(Time(begun.0 - DEFAULT_PERIOD_US), Seen::at);
+    let until = job.outcome.map(|_| job.at());
+
+    let locked = locked_paths(&job);
+    let child_suffix = format!("part of {id}");
+    let mut changed = Vec::new();
+    let listing = |record: &Seen| {
+        let is_itself = record.job.as_deref() == Some(id) || record.addendum.as_deref() == Some(id);
+        let is_compared =
+            is_itself || last_success.as_ref().is_some_and(|one| one.job == record.job);
+        let changes_locked =
+            record.change.iter().any(|change| locked.iter().any(|path| touches(change, path)));
+        if has_failed && changes_locked && !is_compared && changed.len() < CHANGED_MAX {
+            changed.push(record.clone());
+        }
+        let reason = record.reason.as_deref().unwrap_or_default();
+        let is_child = reason.trim_end_matches(')').ends_with(&child_suffix);
+        let shares_lock = record
+            .scheduling
+            .locks
+            .iter()
+            .any(|lock| lock.strip_prefix("write ").is_some_and(|path| locked.contains(&path)));
+        // For a failed job, list every record, because any of them may be the cause.
+        RowInclusion::counted_if(
+            has_failed || is_itself || is_child || changes_locked || shares_lock,
+        )
+    };
+    let PeriodScan { placed, mut answer } =
+        PeriodScan::scan_history(question, from, until, listing)?;
+
+    let compared = Compared {
+        worked: last_success.as_ref(),
+        changed: changed.iter().collect(),
+        upgraded: describe_daemon_starts(question, &job, &placed),
+    };
+    answer.sentences = answers::of_job(&job, &compared, &question.names);
+    if answer.coverage != ScanCoverage::Complete || !question.viewer.sees_all {
+        answer.sentences.retain(|sentence| sentence != UNCHANGED);
+    }
+    if job.outcome.is_none() {
+        answer.sentences.extend(describe_wait_reasons(question, &job)?);
+    }
+    Ok(answer)
+}
+
+fn locked_paths(job: &Seen) -> Vec<&str> {
+    job.scheduling.locks.iter().filter_map(|lock| Some(lock.split_once(' ')?.1)).collect()
+}
+
+/// Describes the daemon starts on the nodes where the job has commands.
+fn describe_daemon_starts(
+    question: &TimelineRequest<'_>,
+    job: &Seen,
+    placed: &[Placed],
+) -> Vec<String> {
+    let nodes: BTreeSet<u32> = job.commands.iter().map(|command| command.node).collect();
+    let starts = placed.iter().filter(|one| one.seen.is("started"));
+    let sentence = |one: &Placed| {
+        let name = name_of(&question.names, one.seen.node.filter(|node| nodes.contains(node))?);
+        let text = one.seen.text.as_deref().unwrap_or_default();
+        Some(format!("{name} started at {}: {text}", one.time))
+    };
+    starts.filter_map(sentence).collect()
+}
+
+/// Describes what a live job waits for: its start time, or commands on nodes.
+fn describe_wait_reasons(
+    question: &TimelineRequest<'_>,
+    job: &Seen,
+) -> Result<Vec<String>, JobError> {
+    let live = job.job.as_deref().and_then(|id| question.state.live_job(id));
+    let Some(live) = live else { return Ok(Vec::new()) };
+    if question.state.deferred.contains(&live.sequence) {
+        let time = job.scheduling.not_before.unwrap_or_default();
+        return Ok(vec![format!("It waits for its time, {time}.")]);
+    }
+    let open = live.commands.iter().filter(|command| !command.ended);
+    let mut sentences = Vec::new();
+    for node in open.map(|command| command.node).collect::<BTreeSet<u32>>() {
+        let name = name_of(&question.names, node);
+        if question.run.cluster().node_state(node) != NodeState::Offline {
+            sentences.push(format!("It waits for its command on {name}."));
+            continue;
+        }
+        let since = offline_event_before(question, node, None)?
+            .map(|left| left.seen.reason.as_deref().and_then(Time::parse).unwrap_or(left.time));
+        let since = since.map(|time| format!(" since {time}")).unwrap_or_default();
+        sentences.push(format!("It waits for its command on {name}, which is silent{since}."));
+    }
+    Ok(sentences)
+}

@@ -1,0 +1,113 @@
+//! `what_happened` about a node: its last outage, its problems, and the commands that failed there.
+
+use super::period_scan::{PeriodScan, RowInclusion};
+use super::reader::{RecordQuery, ScanCoverage};
+use super::timeline_request::{TimelineReport, TimelineRequest};
+use crate::JobError;
+use tiebeam_core::membership::NodeState;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::answers::{author, incidents_of_node};
+use tiebeam_proto::timeline::outages::outages;
+use tiebeam_proto::timeline::{Placed, Seen, in_order, name_of};
+
+/// The events that mark a node going offline or coming back.
+const PRESENCE_EVENTS: &[&str] = &["stopped", "silent", "started", "back", "removed"];
+/// Maximum number of jobs that are listed as running when an outage began.
+const RUNNING_MAX: usize = 10;
+
+pub(super) fn build_node_timeline(
+    question: &TimelineRequest<'_>,
+    node: u32,
+) -> Result<TimelineReport, JobError> {
+    let mut failed = 0;
+    let mut last_failed = None;
+    let listing = |record: &Seen| {
+        let count = record.commands_on(node).filter(|command| command.has_failed()).count();
+        if count > 0 {
+            failed += count;
+            last_failed.get_or_insert_with(|| format!("{} {}", record.name, author(record)));
+        }
+        RowInclusion::counted_if(involves_node(record, node))
+    };
+    let PeriodScan { mut placed, mut answer } =
+        PeriodScan::scan_history(question, question.start_time(), question.until, listing)?;
+    if !question.viewer.sees_all {
+        return Ok(answer);
+    }
+    let departure = offline_event_before(question, node, Some(question.start_time()))?;
+    placed.splice(0..0, departure.filter(|one| !one.seen.is("removed")));
+    placed.extend(jobs_at_last_outage(question, node, &placed)?);
+    answer.sentences = incidents_of_node(node, &placed, &question.names);
+    if !outages(&placed).iter().any(|outage| outage.node == node) {
+        answer.sentences.insert(0, describe_no_outage(question, node, answer.coverage));
+    }
+    if let Some(last) = last_failed {
+        let commands = if failed == 1 { "command" } else { "commands" };
+        answer.sentences.push(format!("{failed} {commands} failed there, the last in {last}."));
+    }
+    Ok(answer)
+}
+
+/// Whether a record mentions the node or has commands that ran on it.
+fn involves_node(record: &Seen, node: u32) -> bool {
+    record.node == Some(node)
+        || record.other == Some(node)
+        || record.job.is_some() && record.commands_on(node).next().is_some()
+}
+
+/// The event that took the node offline, if the node was still offline at `time`.
+pub(super) fn offline_event_before(
+    question: &TimelineRequest<'_>,
+    node: u32,
+    time: Option<Time>,
+) -> Result<Option<Placed>, JobError> {
+    let query = RecordQuery { until: time, events: PRESENCE_EVENTS, ..RecordQuery::default() };
+    let is_earlier = |record: &Seen| time.is_none_or(|time| record.at() < time);
+    // Sort by time, not by chain order, because a node reports its stop only after its next start.
+    let recent =
+        question.newest_records(query, 3, |seen| seen.node == Some(node) && is_earlier(seen))?;
+    let last = recent.into_iter().max_by_key(|(_, seen)| seen.at());
+    let left = last.filter(|(_, seen)| !seen.is("started") && !seen.is("back"));
+    Ok(in_order(left.into_iter().collect(), 0).pop())
+}
+
+fn jobs_at_last_outage(
+    question: &TimelineRequest<'_>,
+    node: u32,
+    placed: &[Placed],
+) -> Result<Vec<Placed>, JobError> {
+    let last = outages(placed).into_iter().rfind(|outage| outage.node == node);
+    let Some(begin) = last.and_then(|outage| outage.from) else { return Ok(Vec::new()) };
+    let ran_then = |record: &Seen| {
+        record.commands_on(node).any(|command| {
+            command.started.is_some_and(|started| started <= begin)
+                && command.ended.is_none_or(|ended| ended >= begin)
+        })
+    };
+    let since = Some(begin.max(question.start_time()));
+    let query =
+        RecordQuery { since, until: question.until, node: Some(node), ..RecordQuery::default() };
+    Ok(in_order(question.newest_records(query, RUNNING_MAX, ran_then)?, 0))
+}
+
+fn describe_no_outage(question: &TimelineRequest<'_>, node: u32, coverage: ScanCoverage) -> String {
+    let name = name_of(&question.names, node);
+    let entry = question.state.config.get_by_segments(&["nodes", &node.to_string()]);
+    let added = entry.and_then(|entry| entry.string_field("added")).and_then(Time::parse);
+    match added {
+        None if entry.is_none() => format!("{name} is no longer in the cluster."),
+        Some(added) if added > question.to => format!("{name} joined only later, at {added}."),
+        _ if coverage != ScanCoverage::Complete => {
+            format!("The records that were read have no outage of {name}.")
+        }
+        _ if question.until.is_none()
+            && question.run.cluster().node_state(node) == NodeState::Offline =>
+        {
+            format!("{name} does not answer now.")
+        }
+        Some(added) if added > question.start_time() => {
+            format!("{name} was there all the time. It joined at {added}.")
+        }
+        _ => format!("{name} was there all the time."),
+    }
+}

@@ -1,0 +1,129 @@
+//! The context of a `what_happened` call: the caller, the period, and access to the records.
+
+use super::reader::{HistoryReader, RecordQuery, ScanCoverage};
+use crate::{JobError, Run};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::account_identity::JobViewer;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::answers::{NO_CHANGE, NOTHING};
+use tiebeam_proto::timeline::{Names, Row, Seen, Tally};
+
+/// The length of the period if the call gives no `since`.
+pub(super) const DEFAULT_PERIOD_US: i64 = 3_600_000_000;
+/// Maximum number of rows if the call gives no `limit`.
+const DEFAULT_LIMIT: usize = 200;
+
+/// One call of `what_happened`.
+pub(super) struct TimelineRequest<'a> {
+    pub run: &'a Run,
+    pub history: &'a dyn HistoryReader,
+    pub state: Arc<State>,
+    pub viewer: JobViewer,
+    pub names: Names,
+    /// The parameter `since`, if given.
+    pub since: Option<Time>,
+    /// The parameter `until`, if given. Without it the period is open-ended, because another node's
+    /// clock may be ahead.
+    pub until: Option<Time>,
+    /// The end of the period: `until`, or the current time.
+    pub to: Time,
+    pub limit: usize,
+}
+
+pub(super) struct TimelineReport {
+    pub sentences: Vec<String>,
+    pub rows: Vec<Row>,
+    pub left_out: u64,
+    /// Totals over all rows, including omitted ones.
+    pub tally: Tally,
+    pub from: Time,
+    pub coverage: ScanCoverage,
+}
+
+impl<'a> TimelineRequest<'a> {
+    pub fn new(run: &'a Run, history: &'a dyn HistoryReader) -> TimelineRequest<'a> {
+        let time = |name: &str| run.str_param(name).and_then(Time::parse);
+        let now = Time(run.clock().now().0 - run.clock().clock_error_us());
+        let limit = run.int_param("limit").and_then(|limit| usize::try_from(limit).ok());
+        TimelineRequest {
+            run,
+            history,
+            state: run.state(),
+            viewer: run.caller_as_viewer(),
+            names: node_names(&run.state()),
+            since: time("since"),
+            until: time("until"),
+            to: time("until").unwrap_or(now),
+            limit: limit.unwrap_or(DEFAULT_LIMIT),
+        }
+    }
+
+    /// The beginning of the period.
+    pub fn start_time(&self) -> Time {
+        self.since.unwrap_or(Time(self.to.0 - DEFAULT_PERIOD_US))
+    }
+
+    /// Returns the caller if they may see only their own jobs.
+    pub fn owner_filter(&self) -> Option<JobViewer> {
+        (!self.viewer.sees_all).then(|| self.viewer.clone())
+    }
+
+    pub fn can_see(&self, record: &Seen) -> bool {
+        let job = record.user.as_deref().zip(record.job.as_deref());
+        self.viewer.sees_all || job.is_some_and(|(user, job)| self.viewer.owns_job(user, job))
+    }
+
+    /// Returns the newest `count` records that the caller may see and that satisfy `predicate`.
+    pub fn newest_records(
+        &self,
+        query: RecordQuery,
+        count: usize,
+        predicate: impl Fn(&Seen) -> bool,
+    ) -> Result<Vec<(u64, Seen)>, JobError> {
+        let mut records = Vec::new();
+        let event_types = query.events;
+        self.history.scan_records(
+            &RecordQuery { owner: self.owner_filter(), ..query },
+            &mut |found| {
+                let record = Seen::read(found.canonical);
+                // Filter by event type again, because an index in an old format does not store the
+                // types.
+                let has_type =
+                    event_types.is_empty() || event_types.iter().any(|word| record.is(word));
+                if has_type && self.can_see(&record) && predicate(&record) {
+                    records.push((found.index, record));
+                }
+                if records.len() < count {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            },
+        )?;
+        Ok(records)
+    }
+}
+
+impl TimelineReport {
+    /// Summarises the totals in one sentence. It claims that nothing happened only if the entire
+    /// period was scanned.
+    pub fn summary_sentence(&self, has_live_jobs: bool) -> String {
+        let quiet = match self.coverage {
+            ScanCoverage::Complete if !self.tally.is_empty() => NO_CHANGE,
+            ScanCoverage::Complete if has_live_jobs => "No job has ended.",
+            ScanCoverage::Complete => NOTHING,
+            _ => "The records that were read have no job that changed something or failed.",
+        };
+        self.tally.sentence().unwrap_or_else(|| quiet.to_owned())
+    }
+}
+
+fn node_names(state: &State) -> Names {
+    let nodes = state.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
+    let nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
+    nodes
+        .filter_map(|(id, node)| Some((id.parse().ok()?, node.string_field("name")?.to_owned())))
+        .collect()
+}

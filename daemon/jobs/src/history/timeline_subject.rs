@@ -1,0 +1,130 @@
+//! The parameter `about` of `what_happened`: a path, a node, a device, a user or a job.
+
+use super::reader::RecordQuery;
+use super::timeline_request::TimelineRequest;
+use super::user_timeline;
+use crate::JobError;
+use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{Job, Path};
+use tiebeam_proto::canonical;
+use tiebeam_proto::timeline::Seen;
+
+/// The jobs that can delete an account.
+const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback"];
+
+pub(super) enum HistorySubject {
+    Everything,
+    Path(Path),
+    Node(u32),
+    Device(String),
+    User(String),
+    Job(String),
+}
+
+impl HistorySubject {
+    pub fn from_params(question: &TimelineRequest<'_>) -> Result<HistorySubject, JobError> {
+        let Some(text) = question.run.str_param("about") else {
+            return Ok(HistorySubject::Everything);
+        };
+        let unknown = || JobError::failed(format!("there is no {text}"));
+        match text.split_once(':') {
+            Some(("user", name)) => Ok(HistorySubject::User(name.to_owned())),
+            Some(("device", name)) => Ok(HistorySubject::Device(name.to_owned())),
+            Some(("job", id)) => Ok(HistorySubject::Job(id.to_owned())),
+            Some(("node", name)) => {
+                resolve_node(question, name).map(HistorySubject::Node).ok_or_else(|| {
+                    JobError::failed(format!(
+                        "{text} never was a member; node_list has the members"
+                    ))
+                })
+            }
+            Some(("path", at)) => {
+                parse_non_root_path(at).map(HistorySubject::Path).ok_or_else(unknown)
+            }
+            _ if parse_job_id(text).is_some() => Ok(HistorySubject::Job(text.to_owned())),
+            _ => HistorySubject::infer_from_name(question, text),
+        }
+    }
+
+    fn infer_from_name(
+        question: &TimelineRequest<'_>,
+        text: &str,
+    ) -> Result<HistorySubject, JobError> {
+        let state = &question.state;
+        // A caller who sees only their own jobs must not learn whether another user exists.
+        let may_know = text == question.viewer.user || question.viewer.sees_all;
+        let is_user = may_know && state.credential_revision(text).is_some();
+        let known_node =
+            resolve_node(question, text).filter(|node| question.names.contains_key(node));
+        let known_path = parse_non_root_path(text)
+            .filter(|at| text.contains('/') || state.config.get(at).is_some());
+        match (is_user, known_node, known_path) {
+            (true, None, None) => Ok(HistorySubject::User(text.to_owned())),
+            (false, Some(node), None) => Ok(HistorySubject::Node(node)),
+            (false, None, Some(path)) => Ok(HistorySubject::Path(path)),
+            (false, None, None)
+                if may_know && state.config.get_by_segments(&["devices", text]).is_some() =>
+            {
+                Ok(HistorySubject::Device(text.to_owned()))
+            }
+            (false, None, None) if may_know && is_former_user(question, text)? => {
+                Ok(HistorySubject::User(text.to_owned()))
+            }
+            (false, None, None) => Err(JobError::failed(format!(
+                "{text} is no path, node, user or job. Give a path from its top, such as \
+                 app/web/port. For something deleted, write user:{text}, node:{text} or path:{text}"
+            ))),
+            _ => Err(JobError::failed(format!(
+                "{text} is several things: write user:{text}, node:{text} or path:{text}"
+            ))),
+        }
+    }
+
+    /// Whether an unfinished job is relevant to this subject. In most cases a parent job represents
+    /// its children.
+    pub fn matches_job(&self, job: &Job) -> bool {
+        let record = &job.record;
+        let aim = job.own_device_action();
+        match self {
+            HistorySubject::Everything => record.part_of().is_none(),
+            HistorySubject::User(user) => *record.user == **user && record.part_of().is_none(),
+            HistorySubject::Device(device) => {
+                Seen::read(&canonical::of_sorted(record)).is_about_device(device)
+            }
+            HistorySubject::Node(node) => {
+                aim.is_some_and(|aim| aim.member == Some(*node))
+                    || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
+            }
+            HistorySubject::Path(path) => {
+                let reader = Lock::read(path.as_str());
+                job.locks.iter().any(|lock| lock.conflicts_with(&reader))
+            }
+            HistorySubject::Job(_) => false,
+        }
+    }
+}
+
+/// Resolves a node's name or id. The id of a former node is accepted too.
+fn resolve_node(question: &TimelineRequest<'_>, name: &str) -> Option<u32> {
+    let named = question.names.iter().find(|(_, own)| *own == name).map(|(node, _)| *node);
+    let has_joined = |node: &u32| {
+        question.names.contains_key(node) || question.state.incarnations.contains_key(node)
+    };
+    named.or_else(|| name.parse().ok().filter(has_joined))
+}
+
+fn parse_non_root_path(text: &str) -> Option<Path> {
+    Path::parse(text).ok().filter(|path| !path.is_root())
+}
+
+fn is_former_user(question: &TimelineRequest<'_>, name: &str) -> Result<bool, JobError> {
+    for job in DELETING_JOBS {
+        let query = RecordQuery { name: Some(job), ..RecordQuery::default() };
+        let changes_it = |record: &Seen| !user_timeline::account_changes(record, name).is_empty();
+        if !question.newest_records(query, 1, changes_it)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,73 @@
+//! `what_happened` about a user: their jobs, logins and cancellations, and changes to their
+//! account.
+
+use super::period_scan::{PeriodScan, RowInclusion};
+use super::timeline_request::{TimelineReport, TimelineRequest};
+use crate::JobError;
+use tiebeam_proto::record::{Change, ChangeOp};
+use tiebeam_proto::timeline::answers::author;
+use tiebeam_proto::timeline::{Seen, narrowed, rows};
+
+/// Maximum number of sentences each for cancellations, account changes and deletions.
+const NAMED_MAX: usize = 3;
+
+/// Returns a job's changes to a user's entry.
+pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
+    narrowed(&record.change, &format!("users/{user}"))
+}
+
+pub(super) fn build_user_timeline(
+    question: &TimelineRequest<'_>,
+    user: &str,
+) -> Result<TimelineReport, JobError> {
+    let mut changed = Vec::new();
+    let mut deleted = Vec::new();
+    let mut cancelled = Vec::new();
+    let listing = |record: &Seen| {
+        let changes = account_changes(record, user);
+        let is_cancelled = record.cancelled_by() == Some(user);
+        let attribution = || format!("at {} ({})", record.at(), author(record));
+        if changes.iter().any(|change| is_account_deletion(change, user)) {
+            let earlier = "Earlier rows are about that account.";
+            push_sentence_if_room(
+                &mut deleted,
+                format!("The account {user} was deleted {}. {earlier}", attribution()),
+            );
+        } else if !changes.is_empty() {
+            let what = rows::changes(&changes);
+            push_sentence_if_room(
+                &mut changed,
+                format!("The account was changed {}: {what}.", attribution()),
+            );
+        }
+        if is_cancelled {
+            let job = record.job.as_deref().unwrap_or_default();
+            push_sentence_if_room(
+                &mut cancelled,
+                format!("{user} cancelled {job} ({}).", record.name),
+            );
+        }
+        if record.user.as_deref() == Some(user) {
+            RowInclusion::Counted
+        } else if is_cancelled || !changes.is_empty() {
+            RowInclusion::Shown
+        } else {
+            RowInclusion::Omitted
+        }
+    };
+    let mut answer =
+        PeriodScan::scan_history(question, question.start_time(), question.until, listing)?.answer;
+    answer.sentences.push(answer.tally.sentence_about(user));
+    answer.sentences.extend(deleted.into_iter().chain(changed).chain(cancelled));
+    Ok(answer)
+}
+
+fn is_account_deletion(change: &Change, user: &str) -> bool {
+    change.op == ChangeOp::Remove && change.path.strip_prefix("users/") == Some(user)
+}
+
+fn push_sentence_if_room(sentences: &mut Vec<String>, sentence: String) {
+    if sentences.len() < NAMED_MAX {
+        sentences.push(sentence);
+    }
+}

@@ -1,0 +1,399 @@
+//! The context of a job function: its parameters, a transaction on the configuration, and the
+//! [`World`].
+
+use crate::error::JobError;
+use crate::reader::HistoryReader;
+use crate::world_traits::{ChildJob, CommandRequest, World};
+use crate::world_traits::{Clock, Cluster, Devices, History, Secrets};
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tiebeam_core::account_identity::JobViewer;
+use tiebeam_core::config_transaction::ConfigDraft;
+use tiebeam_core::job_declaration::{Params, Principal};
+use tiebeam_core::membership::MemberChange;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::raft_proposal::{DerivedSecretRef, Plan, Write};
+use tiebeam_core::{Path, State, Tree, config_tree};
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::{Change, CommandRecord};
+
+/// One run of a job function. Cloning it gives another handle of the same run.
+#[derive(Clone)]
+pub struct Run {
+    shared: Arc<RunInner>,
+}
+
+struct RunInner {
+    caller: String,
+    params: Params,
+    draft: Mutex<ConfigDraft>,
+    /// The keys of the commands that this run has requested.
+    requested: Mutex<BTreeSet<String>>,
+    world: Arc<dyn World>,
+}
+
+impl Run {
+    /// Creates a run for `caller` on the State `base`.
+    pub fn new(caller: String, params: Params, base: Arc<State>, world: Arc<dyn World>) -> Run {
+        let draft = Mutex::new(ConfigDraft::new(base));
+        let requested = Mutex::default();
+        Run { shared: Arc::new(RunInner { caller, params, draft, requested, world }) }
+    }
+
+    fn lock_draft(&self) -> MutexGuard<'_, ConfigDraft> {
+        self.shared.draft.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock_requested_keys(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.shared.requested.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The user who started the job.
+    pub fn caller(&self) -> &str {
+        &self.shared.caller
+    }
+
+    /// The caller together with the current time, for permission checks.
+    pub fn principal(&self) -> Principal<'_> {
+        Principal { user: self.caller(), now: self.world().clock().expiry_clock() }
+    }
+
+    /// The caller as a viewer, which determines the jobs that they may see.
+    pub fn caller_as_viewer(&self) -> JobViewer {
+        JobViewer::new(
+            &self.state(),
+            self.caller(),
+            self.world().history().first_job_of(self.caller()),
+        )
+    }
+
+    /// Runs a job function that scans the history, on a thread where it may block.
+    pub fn read_history(
+        self,
+        function: fn(&Run, &dyn HistoryReader) -> Result<Value, JobError>,
+    ) -> BoxFuture<'static, Result<Value, JobError>> {
+        let world = self.shared.world.clone();
+        world.history().read_history(Box::new(move |history| function(&self, history)))
+    }
+
+    /// Whether this is the dry run of an act.
+    pub fn is_action_dry_run(&self) -> bool {
+        self.world().own_job().is_some_and(|job| job.record.is_preview())
+    }
+
+    /// The job's id. It is empty for a job that completes in a single log entry.
+    pub fn job_id(&self) -> String {
+        self.world().own_job().map(|job| job.record.job.to_string()).unwrap_or_default()
+    }
+
+    /// The error with which the job ends, if it is cancelled or past its deadline.
+    pub fn stop_reason(&self) -> Option<JobError> {
+        JobError::if_job_stopped(&*self.world().own_job()?, self.world().clock().cluster_time_us())
+    }
+
+    /// Reports that `done` of `count` items are finished.
+    pub fn report_progress(&self, done: usize, count: usize, text: &str) {
+        self.world().report_progress(u8::try_from(done * 100 / count.max(1)).unwrap_or(100), text);
+    }
+
+    /// Waits for one more lock, which the job then holds until its end.
+    pub async fn acquire_lock(&self, lock: Lock) -> Result<(), JobError> {
+        while self.world().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
+            self.ensure_not_stopped()?;
+            match self
+                .world()
+                .latest_state()
+                .locks_held
+                .conflicts_with_any(std::slice::from_ref(&lock))
+            {
+                true => self.world().clock().sleep(50).await,
+                false => self.world().try_acquire_lock(lock.clone()).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a child job. If it fails, this job is declined.
+    pub async fn run_required_child(&self, child: ChildJob) -> Result<(), JobError> {
+        let record = self.world().run_child(child).await?;
+        let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
+        (record.outcome == Some(Outcome::Ok)).then_some(()).ok_or_else(why)
+    }
+
+    /// The parameters, checked against the declaration.
+    pub fn params(&self) -> &Params {
+        &self.shared.params
+    }
+
+    /// A parameter of any type.
+    pub fn param(&self, name: &str) -> Option<&Value> {
+        self.shared.params.get(name)
+    }
+
+    /// A string parameter.
+    pub fn str_param(&self, name: &str) -> Option<&str> {
+        self.param(name).and_then(Value::as_str)
+    }
+
+    /// An integer parameter.
+    pub fn int_param(&self, name: &str) -> Option<i64> {
+        self.param(name).and_then(Value::as_i64)
+    }
+
+    /// A boolean parameter, or `default` if it was not given.
+    pub fn bool_param(&self, name: &str, default: bool) -> bool {
+        self.param(name).and_then(Value::as_bool).unwrap_or(default)
+    }
+
+    /// The strings of a list parameter. Empty if it was not given.
+    pub fn list_param(&self, name: &str) -> Vec<String> {
+        let list = self.param(name).and_then(Value::as_array).into_iter().flatten();
+        list.filter_map(|value| value.as_str().map(str::to_owned)).collect()
+    }
+
+    /// A path parameter; the root if it was not given.
+    pub fn path_param(&self, name: &str) -> Path {
+        self.str_param(name).and_then(|text| Path::parse(text).ok()).unwrap_or_default()
+    }
+
+    /// The interface to everything outside the job.
+    pub fn world(&self) -> &dyn World {
+        &*self.shared.world
+    }
+
+    /// Wall clock and cluster time.
+    pub fn clock(&self) -> &dyn Clock {
+        self.world().clock()
+    }
+
+    /// Hashing, encryption and certificates.
+    pub fn secrets(&self) -> &dyn Secrets {
+        self.world().secrets()
+    }
+
+    /// Archived jobs and old revisions.
+    pub fn history(&self) -> &dyn History {
+        self.world().history()
+    }
+
+    /// The members, as the master sees them.
+    pub fn cluster(&self) -> &dyn Cluster {
+        self.world().cluster()
+    }
+
+    /// Requests to probes and image stores.
+    pub fn devices(&self) -> &dyn Devices {
+        self.world().devices()
+    }
+
+    /// The node on which this function runs.
+    pub fn master_node_id(&self) -> u32 {
+        let (node, _) = self.cluster().master_and_term();
+        node
+    }
+
+    /// The current raft term. A run must stop acting once its term has ended.
+    pub fn raft_term(&self) -> u64 {
+        let (_, term) = self.cluster().master_and_term();
+        term
+    }
+
+    /// Returns the error with which the job ends, if it is cancelled or past its deadline.
+    pub(crate) fn ensure_not_stopped(&self) -> Result<(), JobError> {
+        match self.stop_reason() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
+    }
+
+    /// The State on which the run is based. Reads through it are not recorded, so a job that writes
+    /// must read through [`Run::get_config`].
+    pub fn state(&self) -> Arc<State> {
+        self.lock_draft().base_state().clone()
+    }
+
+    /// Returns the value at a path, with secrets as commitments. Adds the path to the read set.
+    pub fn get_config(&self, path: &Path) -> Option<Value> {
+        self.lock_draft().get(path)
+    }
+
+    /// Whether a path exists. Adds the path to the read set.
+    pub fn has_config_path(&self, path: &Path) -> bool {
+        self.lock_draft().has_path(path)
+    }
+
+    /// Returns the revision of the last change at or below a path. Adds the path to the read set.
+    pub fn revision_at(&self, path: &Path) -> Option<u64> {
+        self.lock_draft().revision_at(path)
+    }
+
+    /// The configuration including this run's changes, with secrets sealed. Does not add to the
+    /// read set.
+    pub fn config(&self) -> Tree {
+        self.lock_draft().config().clone()
+    }
+
+    /// Puts a value into the configuration.
+    pub fn set_config(&self, path: &Path, value: Value) -> Result<(), JobError> {
+        Ok(self.lock_draft().set(path, value)?)
+    }
+
+    /// Seals a secret and stores it in the configuration. An unchanged secret is not sealed again,
+    /// because every seal differs and would create a revision.
+    pub fn set_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
+        let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
+        let is_same = |stored: &Value| {
+            config_tree::sealed_ciphertext(stored)
+                .is_some_and(|text| self.world().secrets().is_sealed_value(text, value))
+        };
+        if let Some(stored) = stored.filter(is_same) {
+            self.revision_at(path);
+            return self.set_config(path, stored);
+        }
+        self.replace_secret(path, value)
+    }
+
+    /// Like [`Run::set_secret`], but creates a revision even if the value is unchanged.
+    pub fn replace_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
+        let sealed = self.world().secrets().seal(path, value)?;
+        self.set_config(path, config_tree::encode_sealed_secret(&sealed.text, &sealed.digest))
+    }
+
+    /// Removes a path from the configuration.
+    pub fn remove_config(&self, path: &Path) -> Result<(), JobError> {
+        Ok(self.lock_draft().remove(path)?)
+    }
+
+    /// Adds a write to State outside the configuration tree.
+    pub fn add_state_write(&self, write: Write) {
+        self.lock_draft().add_state_write(write);
+    }
+
+    /// Adds a membership change, which is committed together with the writes. A run can have only
+    /// one.
+    pub fn change_member(&self, change: MemberChange) {
+        self.lock_draft().change_member(change);
+    }
+
+    /// Adds a warning to the result.
+    pub fn warn(&self, text: impl Into<String>) {
+        self.lock_draft().add_warning(text);
+    }
+
+    /// The diff of this run's changes so far.
+    pub fn config_changes(&self) -> Vec<Change> {
+        self.lock_draft().changes()
+    }
+
+    /// Derives a secret for `subject` and returns its hash for storage. The output gets a marker
+    /// under `field`, in whose place only the caller sees the secret.
+    pub fn derive_output_secret(&self, field: &str, purpose: &str, subject: &str) -> String {
+        self.register_derived_secret(field, purpose, subject, None)
+    }
+
+    /// Derives a secret that is embedded in a string. `form` contains `{}` in place of the secret.
+    pub fn derive_templated_secret(
+        &self,
+        field: &str,
+        purpose: &str,
+        subject: &str,
+        form: &str,
+    ) -> String {
+        self.register_derived_secret(field, purpose, subject, Some(form.to_owned()))
+    }
+
+    fn register_derived_secret(
+        &self,
+        field: &str,
+        purpose: &str,
+        subject: &str,
+        form: Option<String>,
+    ) -> String {
+        let derived = self.world().secrets().derive(purpose, subject);
+        self.lock_draft().add_derived_secret(DerivedSecretRef {
+            field: field.to_owned(),
+            purpose: purpose.to_owned(),
+            subject: subject.to_owned(),
+            nonce: derived.nonce,
+            form,
+        });
+        derived.hash
+    }
+
+    /// Runs a command on a node and waits until it finishes.
+    pub fn run_command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        self.lock_requested_keys().insert(request.key.clone());
+        self.shared.world.run_command(request)
+    }
+
+    /// Returns the value that an earlier run recorded under this key. Otherwise runs `decide` and
+    /// records its result.
+    pub async fn memoize<T: serde::Serialize + serde::de::DeserializeOwned>(
+        &self,
+        key: &str,
+        decide: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
+        let value = match self.world().recorded_value(key) {
+            Some(value) => value,
+            None => {
+                let value = json!(decide.await?);
+                self.world().record_value(key, value).await?
+            }
+        };
+        let unreadable = |_| JobError::Failed(format!("what is recorded as {key} cannot be read"));
+        serde_json::from_value(value).map_err(unreadable)
+    }
+
+    /// Checks that a function which ended by itself requested every command that earlier runs
+    /// recorded. If not, its code has changed, and its result does not describe what was done.
+    fn check_commands_replayed(&self) -> Result<(), JobError> {
+        match self.shared.world.unrequested_recorded_command(&self.lock_requested_keys()) {
+            None => Ok(()),
+            Some(key) => Err(JobError::Indeterminate(format!(
+                "the job's code changed: it does not ask any more for {key}, which was recorded"
+            ))),
+        }
+    }
+
+    /// Converts the run and its result into a plan. With `dry_run`, the plan has the diff but no
+    /// writes.
+    pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> Plan {
+        let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
+        let result = match ended {
+            Outcome::Ok | Outcome::Failed => self.check_commands_replayed().and(result),
+            _ => result,
+        };
+        let draft = self.lock_draft().take();
+        let validated = result.and_then(|output| {
+            draft.validate_writes()?;
+            Ok(output)
+        });
+        match validated {
+            Err(error) => {
+                let output = error.partial_output().cloned().map(Arc::new);
+                Plan { output, ..draft.into_failed_plan(error.outcome(), error.to_string()) }
+            }
+            Ok(output) if dry_run && self.is_action_dry_run() => {
+                Plan { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
+            }
+            Ok(_) if dry_run => dry_run_plan(&draft),
+            Ok(output) => draft.into_ok_plan((!output.is_null()).then_some(output)),
+        }
+    }
+}
+
+fn dry_run_plan(draft: &ConfigDraft) -> Plan {
+    let plan = json!({
+        "base_revision": draft.base_state().revision,
+        "diff": draft.changes(),
+        "commands": [],
+        "locks": [],
+    });
+    let done = draft.clone().into_ok_plan(None);
+    Plan { writes: Vec::new(), member: None, derived: Vec::new(), dry_run: Some(plan), ..done }
+}

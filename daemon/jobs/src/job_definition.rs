@@ -1,0 +1,17 @@
+//! The type of a job: a declaration and a function.
+
+use crate::error::JobError;
+use crate::job_context::Run;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use tiebeam_core::job_declaration::Declaration;
+
+/// A job's function. It returns the output (null for none) or an error.
+pub type JobFn = fn(Run) -> BoxFuture<'static, Result<Value, JobError>>;
+
+/// A built-in job: its declaration and its function.
+#[derive(Clone, Copy)]
+pub struct Job {
+    pub declaration: Declaration,
+    pub run: JobFn,
+}

@@ -1,0 +1,203 @@
+//! Runs a command on many nodes in batches, and merges the results.
+//!
+//! If any node fails, the job fails, and the output has each node's result. If any node's result is
+//! unknown, the job is indeterminate.
+
+use crate::error::{check_param_range, invalid_param};
+use crate::node_selector;
+use crate::{JobError, Run};
+use futures_util::future::{BoxFuture, join_all};
+use serde_json::{Map, Value, json};
+use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::membership::NodeState;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::{Outcome, RpcError};
+
+/// The parameter `batch` of every job that runs something on nodes.
+pub(crate) const BATCH: Param = Param::optional(
+    "batch",
+    ParamType::IntOrLine,
+    "how many nodes to run on at once, one group after another: a number or \"20%\" (default: \
+        all)",
+);
+/// The parameter that skips the remaining batches after a number of failures.
+pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
+    "stop_after_failures",
+    ParamType::Int,
+    "start no more groups after this many nodes have failed; the remaining nodes are `not_run`",
+);
+
+/// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
+pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
+    let batch = params.get("batch").and_then(Value::as_str);
+    if batch.is_some_and(|text| BatchPolicy::parse_size(text, 1).is_none()) {
+        return Err(invalid_param(
+            "batch",
+            "`batch` must be a number of nodes or a share: 3 or \"20%\"",
+        ));
+    }
+    check_param_range(params, "stop_after_failures", 1..=i64::MAX)
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct NodeResult {
+    /// This node's entry in the job's output.
+    pub output: Value,
+    pub outcome: Outcome,
+    /// The error, if the outcome is not ok.
+    pub error: String,
+    /// Whether the job must stop, because it was cancelled, its deadline passed, or it has stopped
+    /// waiting for the command.
+    pub stops_job: bool,
+}
+
+impl NodeResult {
+    /// Summarises a command's record.
+    pub fn from_result(result: &Result<CommandRecord, JobError>) -> NodeResult {
+        match result {
+            Ok(record) => NodeResult::from_record(record),
+            Err(error) => NodeResult {
+                output: json!({"result": error_result_name(error), "error": error.to_string()}),
+                outcome: error.outcome(),
+                error: error.to_string(),
+                stops_job: matches!(
+                    error,
+                    JobError::Cancelled(_) | JobError::Timeout(_) | JobError::Indeterminate(_)
+                ),
+            },
+        }
+    }
+
+    fn from_record(record: &CommandRecord) -> NodeResult {
+        let mut output = json!({
+            "result": record.result,
+            "status": record.status,
+            "output": record.output,
+            "output_bytes": record.output_bytes,
+            "truncated": record.truncated,
+        });
+        if let Some(evidence) = &record.evidence {
+            output["evidence"] = json!(evidence);
+        }
+        let ended = record.status.map(|status| match status {
+            0.. => format!("exit status {status}"),
+            _ => format!("ended by signal {}", status.unsigned_abs()),
+        });
+        let detail = record.evidence.clone().or(ended).unwrap_or_else(|| "no more is known".into());
+        let (outcome, why) = match record.result.as_str() {
+            "ok" => (Outcome::Ok, String::new()),
+            "timeout" => (Outcome::Failed, "did not end in time".to_owned()),
+            "cancelled" => (Outcome::Cancelled, "cancelled".to_owned()),
+            "refused" => (Outcome::Failed, format!("refused: {detail}")),
+            "indeterminate" | "open" => (Outcome::Indeterminate, format!("unknown: {detail}")),
+            _ => (Outcome::Failed, detail),
+        };
+        NodeResult { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
+    }
+
+    /// Turns this result into a failure with the given reason.
+    pub fn into_failure(self, why: impl Into<String>) -> NodeResult {
+        NodeResult { outcome: Outcome::Failed, error: why.into(), ..self }
+    }
+}
+
+/// The `result` value for a command that has no record.
+fn error_result_name(error: &JobError) -> &'static str {
+    match error {
+        JobError::NotRun(_) => "not_run",
+        other => other.outcome().name(),
+    }
+}
+
+/// The batch size, and the number of failures after which to stop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BatchPolicy {
+    /// The number of nodes per batch.
+    pub size: usize,
+    /// The number of failed nodes at which no further batch is started.
+    pub failures_max: usize,
+}
+
+impl BatchPolicy {
+    /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
+    pub fn from_params(run: &Run, nodes: usize) -> BatchPolicy {
+        let size = run.str_param("batch").and_then(|text| BatchPolicy::parse_size(text, nodes));
+        let failures =
+            run.int_param("stop_after_failures").and_then(|most| usize::try_from(most).ok());
+        BatchPolicy {
+            size: size.unwrap_or(usize::MAX),
+            failures_max: failures.unwrap_or(usize::MAX),
+        }
+    }
+
+    /// Reads `3` or `20%` of `nodes`; `None` if it is neither.
+    pub fn parse_size(text: &str, nodes: usize) -> Option<usize> {
+        let size = match text.strip_suffix('%') {
+            None => text.parse().ok()?,
+            Some(percent) => {
+                let percent = percent.parse::<usize>().ok().filter(|p| (1..=100).contains(p))?;
+                (nodes * percent).div_ceil(100).max(1)
+            }
+        };
+        (size > 0).then_some(size)
+    }
+}
+
+/// Runs `each` on every node, batch by batch, and merges the results.
+pub(crate) async fn run_in_batches(
+    run: &Run,
+    nodes: &[u32],
+    batches: BatchPolicy,
+    each: impl Fn(u32) -> BoxFuture<'static, NodeResult>,
+) -> Result<Value, JobError> {
+    let mut ends: Vec<(u32, NodeResult)> = Vec::new();
+    for batch in nodes.chunks(batches.size.max(1)) {
+        let failures = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).count();
+        if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.stops_job) {
+            break;
+        }
+        let percent = ends.len() * 100 / nodes.len().max(1);
+        run.world().report_progress(
+            u8::try_from(percent).unwrap_or(100),
+            &batch_progress_text(run, batch),
+        );
+        let results = join_all(batch.iter().map(|node| each(*node))).await;
+        ends.extend(batch.iter().copied().zip(results));
+    }
+    let not_run: Vec<u32> = nodes.iter().skip(ends.len()).copied().collect();
+    merge_node_results(&ends, &not_run)
+}
+
+/// The progress text for a batch. An offline node is awaited, because it may return, and may have
+/// started the command.
+fn batch_progress_text(run: &Run, batch: &[u32]) -> String {
+    let is_offline = |node: &u32| run.cluster().node_state(*node) == NodeState::Offline;
+    let offline: Vec<u32> = batch.iter().copied().filter(is_offline).collect();
+    let named = node_selector::format_nodes(batch);
+    if offline.is_empty() {
+        return named;
+    }
+    format!("{named}; {} offline and waited for", node_selector::format_nodes_with_verb(&offline))
+}
+
+fn merge_node_results(ends: &[(u32, NodeResult)], not_run: &[u32]) -> Result<Value, JobError> {
+    let mut output: Map<String, Value> =
+        ends.iter().map(|(node, end)| (node.to_string(), end.output.clone())).collect();
+    output.extend(not_run.iter().map(|node| (node.to_string(), json!({"result": "not_run"}))));
+    let bad: Vec<&(u32, NodeResult)> =
+        ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).collect();
+    let output = Value::Object(output);
+    if bad.is_empty() {
+        return Ok(output);
+    }
+    let total = ends.len() + not_run.len();
+    let named: Vec<String> =
+        bad.iter().map(|(node, end)| format!("node {node}: {}", end.error)).collect();
+    let mut text = format!("{} of {total} nodes did not succeed: {}", bad.len(), named.join("; "));
+    if !not_run.is_empty() {
+        text.push_str(&format!("; not run on {}", node_selector::format_nodes(not_run)));
+    }
+    let worst = [Outcome::Indeterminate, Outcome::Cancelled, Outcome::Timeout];
+    let worst = worst.into_iter().find(|worst| bad.iter().any(|(_, end)| end.outcome == *worst));
+    Err(JobError::Partly { outcome: worst.unwrap_or(Outcome::Failed), text, output })
+}

@@ -1,0 +1,382 @@
+//! The interfaces through which a job function reaches everything outside itself.
+//!
+//! A job touches no file, clock or network, so tests and the simulation can run it twice and
+//! compare the plans. The daemon implements these traits. Tests override parts of `stub`.
+
+#[cfg(any(test, feature = "stub"))]
+pub mod stub;
+
+use crate::error::JobError;
+use crate::reader::HistoryReadFn;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::device_action::RequestPolicy;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::{Path, State, Tree};
+use tiebeam_devices::action_request::DeviceAction;
+use tiebeam_devices::firmware::image_store_protocol::ImageRequest;
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
+use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+
+/// A request to run a command on a node.
+#[derive(Clone, Debug, PartialEq, Default, serde::Serialize, serde::Deserialize)]
+pub struct CommandRequest {
+    /// The command's key, such as `run-n12` or `restart-n11`. It must be unique within the job, and
+    /// must not be a counter.
+    pub key: String,
+    /// The node that runs the command.
+    pub node: u32,
+    /// The program and its arguments. No shell is involved.
+    pub argv: Vec<String>,
+    /// The OS user that runs the command. `None` means the first of the node's `exec.users`.
+    #[serde(default)]
+    pub user: Option<String>,
+    /// The working directory.
+    #[serde(default)]
+    pub cwd: Option<String>,
+    /// Variables that are added to the otherwise clean environment.
+    #[serde(default)]
+    pub env: std::collections::BTreeMap<String, String>,
+    /// The names of the variables whose values are not secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub env_public: Vec<String>,
+    #[serde(default)]
+    pub stdin: String,
+    /// The command's timeout in seconds.
+    pub timeout_s: u64,
+    /// Maximum number of output bytes to store. `None` means the node's own limit.
+    #[serde(default)]
+    pub output_bytes_max: Option<u64>,
+    /// Whether this is a built-in command (systemctl, journalctl). It runs as the daemon's user,
+    /// and is exempt from `exec.allow`, which restricts only programs that callers name.
+    #[serde(default)]
+    pub own: bool,
+    /// Whether leftover processes keep running after the command exits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leave: bool,
+    /// An act on a device, which replaces `argv` and `stdin`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub act: Option<Box<DeviceAction>>,
+    /// The policy that is stored with the command's intent. It is not part of the digest.
+    #[serde(skip)]
+    pub terms: RequestPolicy,
+}
+
+/// A variable whose name contains one of these strings is secret, regardless of its value.
+const SECRET_NAMES: [&str; 5] = ["PASS", "PIN", "SECRET", "TOKEN", "KEY"];
+/// Values that are too common in output to reveal a secret.
+const COMMON_VALUES: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
+/// A number with up to this many digits, such as a port, is not treated as a secret.
+const NUMBER_DIGITS_MAX: usize = 5;
+
+impl CommandRequest {
+    /// The values of the variables that are redacted from the command's output.
+    pub fn secret_env_values(&self) -> impl Iterator<Item = &str> {
+        let others = self.env.iter().filter(|(name, _)| !self.env_public.contains(name));
+        others
+            .filter(|(name, value)| is_secret_variable(name, value))
+            .map(|(_, value)| value.as_str())
+    }
+}
+
+fn is_secret_variable(name: &str, value: &str) -> bool {
+    let name = name.to_ascii_uppercase();
+    let is_number = value.len() <= NUMBER_DIGITS_MAX && value.bytes().all(|b| b.is_ascii_digit());
+    let is_word = COMMON_VALUES.contains(&value.to_ascii_lowercase().as_str());
+    SECRET_NAMES.iter().any(|part| name.contains(part)) || !is_number && !is_word
+}
+
+/// A secret after sealing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SealedSecret {
+    /// The encrypted value.
+    pub text: String,
+    /// The commitment that users see, `sha256:…`.
+    pub digest: String,
+}
+
+/// A secret that is derived, not stored.
+#[derive(Clone, Debug)]
+pub struct DerivedSecret {
+    /// Hex SHA-256 of the secret's bytes. State stores it, and `user_init` compares it.
+    pub hash: String,
+    /// The nonce, which must be stored.
+    pub nonce: String,
+}
+
+/// A certificate that has passed validation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CheckedCertificate {
+    /// The subject, names, validity, fingerprint and issuer.
+    pub facts: Value,
+    /// The certificate with its chain up to the CA, in PEM, as it is presented to clients.
+    pub chain: String,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct CertificateInput {
+    /// The private key, PEM.
+    pub key: String,
+    /// The certificate or chain, PEM.
+    pub cert: String,
+    /// The CA certificate, PEM.
+    pub ca: Option<String>,
+    /// The hosts of the members' advertised addresses. The certificate must cover all of them.
+    pub names: Vec<String>,
+    /// Whether to verify the chain against `ca` or the cluster's CA. `None` verifies it, but only
+    /// warns if the issuer's certificate is missing.
+    pub verify: Option<bool>,
+    /// Whether to accept a certificate that does not cover all `names`.
+    pub force: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct DebugRequest {
+    /// The nodes to collect from.
+    pub nodes: Vec<u32>,
+    /// The start of the period. The default is one day ago.
+    pub from: Option<Time>,
+    /// The end of the period. The default is the current time.
+    pub to: Option<Time>,
+    /// Timeout for each node's response, in seconds.
+    pub timeout_s: u64,
+}
+
+/// A job that another job starts. A job makes at most one revision, so several changes need child
+/// jobs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ChildJob {
+    /// The name of the job to run.
+    pub job: &'static str,
+    pub params: Params,
+    /// The child's key. It must be unique within the parent job, and must not be a counter.
+    pub key: String,
+    /// The child's deadline in seconds.
+    pub deadline_s: u64,
+    pub child_options: ChildOptions,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ChildOptions {
+    /// Whether the child keeps running when its parent is stopped. The parent then receives the
+    /// child's unfinished record.
+    pub outlives_parent: bool,
+    /// The permits that the child job inherits.
+    pub permits: Vec<u64>,
+    /// The permit that an earlier child job has already charged for this device.
+    pub charged_permit: Option<u64>,
+}
+
+impl ChildJob {
+    /// Creates a child job that only writes a revision. Its key is the job's name.
+    pub fn for_config_write(
+        job: &'static str,
+        params: Value,
+        child_options: &ChildOptions,
+    ) -> ChildJob {
+        let (params, child_options) = (
+            params.as_object().cloned().unwrap_or_default(),
+            ChildOptions { outlives_parent: false, ..child_options.clone() },
+        );
+        ChildJob { job, params, key: job.to_owned(), deadline_s: 600, child_options }
+    }
+}
+
+/// One daemon process on a node, from its start to its exit.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct DaemonInstance {
+    /// An id that distinguishes this process from every other one.
+    pub run: String,
+    /// The daemon's version.
+    pub version: String,
+    /// Whether a supervisor restarts the daemon when it exits.
+    pub is_supervised: bool,
+    /// Whether the member has caught up, and is not about to stop.
+    pub is_ready: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct DebugArchive {
+    /// The path of the archive on the master.
+    pub file: String,
+    /// The size of the archive.
+    pub bytes: u64,
+    /// The nodes that are missing from the archive, each with the reason.
+    pub failed: Vec<(u32, String)>,
+}
+
+/// A running job's interface to the outside: its own commands, recorded values and child jobs, and
+/// the other services.
+pub trait World: Send + Sync {
+    /// Wall clock and cluster time.
+    fn clock(&self) -> &dyn Clock;
+    /// Hashing, encryption and certificates.
+    fn secrets(&self) -> &dyn Secrets;
+    /// Archived jobs and old revisions.
+    fn history(&self) -> &dyn History;
+    /// The members, as the master sees them.
+    fn cluster(&self) -> &dyn Cluster;
+    /// Requests to probes and image stores.
+    fn devices(&self) -> &dyn Devices;
+    /// Runs a command. Its intent, start and result are each stored durably. If a result is already
+    /// recorded, returns it immediately. Jobs call [`Run::run_command`](crate::Run::command) instead,
+    /// which tracks the requested keys.
+    fn run_command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
+    /// This job in the latest State. `None` for a job that completes in a single log entry.
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
+    /// Tries once to take another lock. Check [`World::own_job`] to see whether it succeeded.
+    fn try_acquire_lock(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>>;
+    /// Returns the key of a command that an earlier run recorded but this run has not requested, if
+    /// any.
+    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String>;
+    /// The value that an earlier run of this job recorded under this key, on any master.
+    fn recorded_value(&self, key: &str) -> Option<Value>;
+    /// Records a value that does not follow from the job's inputs, so that every rerun sees it too.
+    /// Returns the recorded value. The first write wins.
+    ///
+    /// # Errors
+    /// The value cannot be recorded any more, and the result of this run will be discarded.
+    fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>>;
+    /// Runs a child job for the same caller, waits until it finishes, and returns its record. Each
+    /// key starts only one child, however often this job is rerun. If this job is cancelled or
+    /// passes its deadline, the child is cancelled and no further child starts.
+    ///
+    /// # Errors
+    /// The child job could not be created.
+    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
+    /// The latest State, for jobs that wait for something. A job must base its decisions on the
+    /// State that it was started with.
+    fn latest_state(&self) -> Arc<State>;
+    /// The node that was the master when the job was submitted.
+    fn master_at_submission(&self) -> u32;
+    /// Reports the job's progress, as a best effort.
+    fn report_progress(&self, percent: u8, text: &str);
+}
+
+/// Wall clock and cluster time.
+pub trait Clock: Send + Sync {
+    /// The wall-clock time. A long-running job always gets its start time, so that a rerun sees the
+    /// same value.
+    fn now(&self) -> Time;
+    /// The offset of this node's wall clock in microseconds, if the clock is suspect.
+    fn suspect_offset_us(&self) -> Option<i64>;
+    /// The wall clock's offset in microseconds, even if it is too small to be suspect.
+    fn clock_error_us(&self) -> i64;
+    /// Cluster time. A decision that depends on it must be recorded.
+    fn cluster_time_us(&self) -> u64;
+    /// The current time, for checking whether permits and tokens have expired.
+    fn expiry_clock(&self) -> Now;
+    /// Sleeps, but returns early once the job is cancelled or past its deadline.
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
+}
+
+/// Hashing, encryption and certificates. A job never sees a key.
+pub trait Secrets: Send + Sync {
+    /// Hashes a password (argon2id), off the async threads.
+    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
+    /// Validates a precomputed password hash, such as one from a migration. The error lists the
+    /// accepted formats.
+    fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError>;
+    /// Seals a secret value that will be stored at the given path.
+    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError>;
+    /// Whether `sealed` contains this value and was sealed with the newest key.
+    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool;
+    /// Derives a secret for `subject`. The job's caller receives it, and it is never stored.
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
+    /// Checks a certificate before it is used.
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
+    /// The certificates in use: those of the client port, of this node and of the cluster's CA.
+    fn certificates(&self) -> Value;
+    /// Hex SHA-256 of the cluster's CA certificate, as a join token carries it.
+    fn ca_fingerprint(&self) -> Result<String, JobError>;
+}
+
+/// Archived jobs and old revisions.
+pub trait History: Send + Sync {
+    /// The record of the job that made `revision`; `None` for the first revision of a cluster.
+    fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
+    /// Runs `reading` on a thread where it may block. The number of concurrent readers is limited.
+    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>>;
+    /// The first job sequence number that belongs to the current account with this user name.
+    fn first_job_of(&self, user: &str) -> u64;
+    /// A job, live or archived; `None` if there is none of this id.
+    fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError>;
+    /// The last successful job before this one that had the same name and parameters.
+    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
+    /// The configuration at a revision that is still retained.
+    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError>;
+    /// Verifies the entire stored history against the hash chain.
+    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
+    /// The record of a job, live or archived.
+    fn job_record(&self, job: &str) -> Option<Arc<JobRecord>>;
+    /// The last progress text of a running job.
+    fn job_progress_text(&self, job: &str) -> Option<String>;
+}
+
+/// The members, as the master sees them.
+pub trait Cluster: Send + Sync {
+    /// The node that runs this job, and its term as master.
+    fn master_and_term(&self) -> (u32, u64);
+    /// The facts of a live node: version, applied index, uptime, load, disk, …
+    fn node_facts(&self, node: u32) -> Value;
+    /// Liveness only. The configuration says whether a node is suspended.
+    fn node_state(&self, node: u32) -> NodeState;
+    /// Whether the master has heard from a node after this cluster time. A dead node still counts
+    /// as `online` for a moment.
+    fn seen_since(&self, node: u32, since_us: u64) -> bool;
+    /// When a node booted, if known, as RFC 3339.
+    fn node_boot_time(&self, node: u32) -> Option<String>;
+    /// Health of the cluster as this node sees it: `{"ok": bool, …}`.
+    fn health(&self) -> Value;
+    /// Waits until `node` has published at least `revision`; false after `timeout_s`.
+    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
+    /// Describes the daemon on a node. The daemon restarts if its run id equals `ending`.
+    fn daemon_instance(
+        &self,
+        node: u32,
+        ending: String,
+    ) -> BoxFuture<'static, Option<DaemonInstance>>;
+    /// Sends a test message through a feed.
+    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
+    /// The error of the master's last attempt to return a `held` device, or to deliver a `feed`.
+    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String>;
+    /// Whether a member has applied nearly everything, so that its promotion will not slow the
+    /// others.
+    fn is_caught_up(&self, node: u32) -> bool;
+    /// Transfers leadership to the first of these members that accepts, or to the most advanced
+    /// voter if none is named. After a success the job starts again on the new master, and this
+    /// run's result is discarded.
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>>;
+    /// Collects diagnostic data into one archive, without secrets.
+    fn collect_debug(
+        &self,
+        request: DebugRequest,
+    ) -> BoxFuture<'static, Result<DebugArchive, JobError>>;
+}
+
+/// Requests to probes and image stores. They write nothing to the raft log.
+pub trait Devices: Send + Sync {
+    /// Asks a node to probe devices.
+    fn send_probe_request(
+        &self,
+        node: u32,
+        survey: DeviceSurvey,
+    ) -> BoxFuture<'static, SurveyResult>;
+    /// Sends a request to a member's image store.
+    fn image_request(
+        &self,
+        node: u32,
+        request: ImageRequest,
+    ) -> BoxFuture<'static, Result<Value, String>>;
+}

@@ -1,0 +1,166 @@
+//! Default implementations of the [`World`] traits, for tests and the simulation.
+//!
+//! A test implements a trait such as `StubClock` and overrides only the methods that its jobs need.
+//! Every other method returns an error or an empty value, or panics if its return type allows
+//! neither.
+
+use super::*;
+use tiebeam_devices::check_result::CheckFailureKind;
+
+type StubFuture<T> = BoxFuture<'static, T>;
+
+/// A stub that uses the default of every method.
+pub struct DefaultStub;
+
+impl StubClock for DefaultStub {}
+impl StubSecrets for DefaultStub {}
+impl StubHistory for DefaultStub {}
+impl StubCluster for DefaultStub {}
+impl StubDevices for DefaultStub {}
+
+fn not_provided_error(method: &str) -> JobError {
+    JobError::Failed(format!("this test does not provide `{method}`"))
+}
+
+#[allow(clippy::panic, reason = "only tests call this")]
+fn panic_not_provided<T>(method: &str) -> T {
+    panic!("{}", not_provided_error(method))
+}
+
+/// Declares a stub trait with default methods, and implements the real trait for every type that
+/// implements the stub.
+macro_rules! stub {
+    ($stub:ident for $real:ident; $(
+        fn $name:ident(&$this:ident $(, $param:ident: $kind:ty)*) -> $result:ty $default:block
+    )*) => {
+        #[doc = concat!("[`", stringify!($real), "`] with a default for every method.")]
+        #[allow(unused_variables, clippy::unused_unit)]
+        pub trait $stub: Send + Sync {
+            $(fn $name(&$this $(, $param: $kind)*) -> $result $default)*
+        }
+
+        #[allow(clippy::unused_unit)]
+        impl<T: $stub> $real for T {
+            $(fn $name(&$this $(, $param: $kind)*) -> $result {
+                $stub::$name($this $(, $param)*)
+            })*
+        }
+    };
+}
+
+stub! {
+    StubWorld for World;
+    fn clock(&self) -> &dyn Clock { &DefaultStub }
+    fn secrets(&self) -> &dyn Secrets { &DefaultStub }
+    fn history(&self) -> &dyn History { &DefaultStub }
+    fn cluster(&self) -> &dyn Cluster { &DefaultStub }
+    fn devices(&self) -> &dyn Devices { &DefaultStub }
+    fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
+        Box::pin(async { Err(not_provided_error("run_command")) })
+    }
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
+    fn try_acquire_lock(&self, lock: Lock) -> StubFuture<Result<(), JobError>> {
+        Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
+    }
+    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> { None }
+    fn recorded_value(&self, key: &str) -> Option<Value> { None }
+    fn record_value(&self, key: &str, value: Value) -> StubFuture<Result<Value, JobError>> {
+        Box::pin(async { Err(not_provided_error("record_value")) })
+    }
+    fn run_child(&self, part: ChildJob) -> StubFuture<Result<Arc<JobRecord>, JobError>> {
+        Box::pin(async { Err(not_provided_error("run_child")) })
+    }
+    fn latest_state(&self) -> Arc<State> { panic_not_provided("latest_state") }
+    fn master_at_submission(&self) -> u32 { panic_not_provided("master_at_submission") }
+    fn report_progress(&self, percent: u8, text: &str) -> () {}
+}
+
+stub! {
+    StubClock for Clock;
+    fn now(&self) -> Time { Time::default() }
+    fn suspect_offset_us(&self) -> Option<i64> { None }
+    fn clock_error_us(&self) -> i64 { StubClock::suspect_offset_us(self).unwrap_or(0) }
+    fn cluster_time_us(&self) -> u64 { 0 }
+    fn expiry_clock(&self) -> Now {
+        Now { clock_us: StubClock::cluster_time_us(self), wall: StubClock::now(self) }
+    }
+    fn sleep(&self, milliseconds: u64) -> StubFuture<()> { panic_not_provided("sleep") }
+}
+
+stub! {
+    StubSecrets for Secrets;
+    fn hash_password(&self, password: String) -> StubFuture<Result<String, JobError>> {
+        Box::pin(async { Err(not_provided_error("hash_password")) })
+    }
+    fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
+        Err(not_provided_error("check_precomputed_hash"))
+    }
+    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+        Err(not_provided_error("seal"))
+    }
+    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool { false }
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret { panic_not_provided("derive") }
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+        Err(not_provided_error("check_certificate"))
+    }
+    fn certificates(&self) -> Value { panic_not_provided("certificates") }
+    fn ca_fingerprint(&self) -> Result<String, JobError> { Err(not_provided_error("ca_fingerprint")) }
+}
+
+stub! {
+    StubHistory for History;
+    fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+        Err(not_provided_error("record_of_revision"))
+    }
+    fn read_history(&self, reading: HistoryReadFn) -> StubFuture<Result<Value, JobError>> {
+        Box::pin(async { Err(not_provided_error("read_history")) })
+    }
+    fn first_job_of(&self, user: &str) -> u64 { 0 }
+    fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> { Err(not_provided_error("find_job_by_id")) }
+    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
+        Err(not_provided_error("last_success"))
+    }
+    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> { Err(not_provided_error("config_at_revision")) }
+    fn verify_history(&self) -> StubFuture<Result<Value, JobError>> {
+        Box::pin(async { Err(not_provided_error("verify_history")) })
+    }
+    fn job_record(&self, job: &str) -> Option<Arc<JobRecord>> { None }
+    fn job_progress_text(&self, job: &str) -> Option<String> { None }
+}
+
+stub! {
+    StubCluster for Cluster;
+    fn master_and_term(&self) -> (u32, u64) { panic_not_provided("master_and_term") }
+    fn node_facts(&self, node: u32) -> Value { panic_not_provided("node_facts") }
+    fn node_state(&self, node: u32) -> NodeState { panic_not_provided("node_state") }
+    fn seen_since(&self, node: u32, since_us: u64) -> bool { true }
+    fn node_boot_time(&self, node: u32) -> Option<String> { None }
+    fn health(&self) -> Value { panic_not_provided("health") }
+    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> StubFuture<bool> {
+        panic_not_provided("wait_published")
+    }
+    fn daemon_instance(&self, node: u32, ending: String) -> StubFuture<Option<DaemonInstance>> {
+        Box::pin(async { None })
+    }
+    fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
+        Box::pin(async { Err(not_provided_error("test_feed").to_string()) })
+    }
+    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> { None }
+    fn is_caught_up(&self, node: u32) -> bool { panic_not_provided("is_caught_up") }
+    fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {
+        Box::pin(async { Err(not_provided_error("transfer_leadership")) })
+    }
+    fn collect_debug(&self, request: DebugRequest) -> StubFuture<Result<DebugArchive, JobError>> {
+        Box::pin(async { Err(not_provided_error("collect_debug")) })
+    }
+}
+
+stub! {
+    StubDevices for Devices;
+    fn send_probe_request(&self, node: u32, survey: DeviceSurvey) -> StubFuture<SurveyResult> {
+        Box::pin(async { Err(CheckFailureKind::Failed.into_failure("the test has no devices")) })
+    }
+    fn image_request(&self, node: u32, request: ImageRequest) -> StubFuture<Result<Value, String>> {
+        Box::pin(async { Err(not_provided_error("image_request").to_string()) })
+    }
+}

@@ -1,0 +1,24 @@
+//! The deadline of an action. The master relies on it, because it may start another action once the
+//! deadline has passed.
+
+use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+
+/// The environment variable that holds the deadline, in milliseconds of [`uptime`].
+pub const DEADLINE_VAR: &str = "TIEBEAM_ACT_UNTIL_MS";
+
+/// A clock that all processes of a machine share, and that also runs while the machine sleeps.
+pub fn uptime() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
+}
+
+/// Fails unless more than `needed_s` seconds remain. Call it immediately before each request.
+pub(crate) fn ensure_time_left(needed_s: u64) -> Result<(), CheckFailure> {
+    let Ok(end) = std::env::var(DEADLINE_VAR) else { return Ok(()) };
+    match uptime() + Duration::from_secs(needed_s) < Duration::from_millis(end.parse().unwrap_or(0))
+    {
+        true => Ok(()),
+        false => Err(CheckFailureKind::Late.into_failure("the request's time is over")),
+    }
+}

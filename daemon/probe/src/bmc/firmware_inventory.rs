@@ -1,0 +1,165 @@
+//! Reads a BMC's firmware inventory, its update tasks, and the conditions that block an update.
+
+use super::redfish::{
+    allowed_parameter_values, collection_member_paths, get_linked_resource, read_collection,
+};
+use super::redfish_client::RedfishClient;
+use super::update_service::UpdateService;
+use super::{image_upload, redfish_tasks};
+use serde_json::{Value, json};
+use std::time::{SystemTime, UNIX_EPOCH};
+use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
+use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, Inventory, PollDepth, resource_id};
+use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_proto::time::Time;
+
+/// Reads the firmware inventory of the system at `path`. The vendor's profile adds details to
+/// `described`.
+pub async fn read_inventory(
+    client: &mut RedfishClient<'_>,
+    (path, system): (&str, &Value),
+    described: &mut BmcSystem,
+    depth: &PollDepth,
+) -> Result<Inventory, CheckFailure> {
+    let mut found = Inventory::default();
+    let mut bmc = UpdateService::fetch_from_bmc(client, system).await?;
+    if let PollDepth::Watch(Some(own)) = depth {
+        found.tasks.extend(redfish_tasks::read_task(client, &bmc, own).await?);
+    }
+    if found.tasks.iter().all(|own| own.phase != TaskPhase::Running) {
+        bmc.read_manager(client).await?;
+        if *depth == PollDepth::Full {
+            read_update_conditions(client, &mut bmc, &mut found).await?;
+            bmc.vendor_profile().add_oem_system_details(bmc.resources(), described);
+        }
+        let profile = bmc.vendor_profile();
+        found.tasks.extend(
+            redfish_tasks::list_update_tasks(client, &bmc).await?.into_iter().map(|(task, _)| task),
+        );
+        found.tasks.extend(profile.update_service_status(&bmc.service));
+        let systems = collection_member_paths(client, &bmc.root["Systems"]).await?;
+        let mut resources = read_installed_firmware(client, &bmc).await?;
+        let spare = profile.inactive_item_paths(&bmc.manager, &resources);
+        resources.retain(|(path, _)| !spare.contains(path));
+        found.items = FirmwareItem::from_resources(profile, &resources, path, &systems);
+    }
+    found
+        .tasks
+        .iter_mut()
+        .for_each(|task| task.said = client.conversation.login.mask_secret(&task.said));
+    Ok(found)
+}
+
+/// Reads the conditions that decide whether and how the BMC can receive an image.
+async fn read_update_conditions(
+    client: &mut RedfishClient<'_>,
+    bmc: &mut UpdateService<'_>,
+    found: &mut Inventory,
+) -> Result<(), CheckFailure> {
+    let all_chassis = bmc.read_enclosure(client).await?;
+    let profile = bmc.vendor_profile();
+    let protocols =
+        allowed_parameter_values(client, bmc.simple_update_action(), "TransferProtocol").await?;
+    found.obstacle = download_blocker(bmc, &protocols);
+    if bmc.service["ServiceEnabled"] != false && image_upload::supports_upload(&bmc.service) {
+        found.needs_upload = found.obstacle.take().is_some();
+    }
+    found.obstacle =
+        profile.update_obstacle(&protocols).map(str::to_owned).or(found.obstacle.take());
+    let times =
+        &bmc.simple_update_action()["@Redfish.OperationApplyTimeSupport"]["SupportedValues"];
+    let can_apply_at_once =
+        found.needs_upload || json_array_strings(times).any(|time| time == "Immediate");
+    found.restarts_host_itself = profile.restarts_host_itself() && can_apply_at_once;
+    found.schedules = profile.staged_components().to_vec();
+    found.can_clear_queue = profile.clear_queue_request(bmc.resources(), false).is_some();
+    found.clock_ahead_s = clock_ahead_s(&bmc.manager).unwrap_or(0);
+    let own_chassis = sanitized_string(&bmc.system["Links"]["Chassis"][0]["@odata.id"]);
+    match failed_power_supply(client, own_chassis.as_ref().or(all_chassis.first())).await {
+        Ok(failed) => found.defect = failed,
+        Err(failure) => {
+            found.warning = Some(format!("the power supplies cannot be read: {}", failure.why))
+        }
+    }
+    if found.defect.is_none() && has_critical_health(bmc.system) {
+        found.defect = Some("its health is critical".to_owned());
+    }
+    Ok(())
+}
+
+/// Reads the firmware items with their paths. Tries a single `$expand` request first, because a BMC
+/// needs about a second for each request.
+async fn read_installed_firmware(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+) -> Result<Vec<(String, Value)>, CheckFailure> {
+    let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
+    let mut listed = Vec::new();
+    if let Some(path) = list["@odata.id"].as_str()
+        && bmc.root["ProtocolFeaturesSupported"]["ExpandQuery"]["NoLinks"] == true
+    {
+        let expanded = json!({"@odata.id": format!("{path}?$expand=.")});
+        match read_collection(client, &expanded).await {
+            Err(failure) if failure.is_login_denied() => return Err(failure),
+            // Ignore other errors. The plain listing below shows whether the BMC works at all.
+            entries => listed = entries.unwrap_or_default(),
+        }
+    }
+    if listed.is_empty() {
+        let paths = collection_member_paths(client, list).await?;
+        listed = paths.into_iter().map(|path| json!({"@odata.id": path})).collect();
+    }
+    let paths = Vec::from_iter(
+        listed.iter().map(|one| sanitized_string(&one["@odata.id"]).unwrap_or_default()),
+    );
+    let ids = Vec::from_iter(paths.iter().map(|path| resource_id(path)));
+    let mut resources = Vec::new();
+    for (path, mut resource) in paths.iter().zip(listed) {
+        if path.is_empty() || !bmc.vendor_profile().should_read_item(resource_id(path), &ids) {
+            continue;
+        }
+        if resource.get("Version").is_none() {
+            resource = client.get(path).await?;
+        }
+        resources.extend(resource.is_object().then_some((path.clone(), resource)));
+    }
+    Ok(resources)
+}
+
+/// The reason why the BMC cannot download an image from a node.
+fn download_blocker(bmc: &UpdateService<'_>, protocols: &[String]) -> Option<String> {
+    if bmc.service["ServiceEnabled"] == false {
+        Some("its update service is switched off".to_owned())
+    } else if bmc.simple_update_path().is_none() {
+        Some("it offers no updates".to_owned())
+    } else if protocols.is_empty() || protocols.iter().any(|one| one == "HTTP") {
+        None
+    } else {
+        Some(format!("its BMC fetches only by {}", protocols.join(", ")))
+    }
+}
+
+fn has_critical_health(part: &Value) -> bool {
+    let status = &part["Status"];
+    status["State"] != "Absent"
+        && [&status["Health"], &status["HealthRollup"]].iter().any(|word| *word == "Critical")
+}
+
+async fn failed_power_supply(
+    client: &mut RedfishClient<'_>,
+    chassis: Option<&String>,
+) -> Result<Option<String>, CheckFailure> {
+    let Some(path) = chassis else { return Ok(None) };
+    let chassis = client.get(path).await?;
+    let power = get_linked_resource(client, &chassis["Power"]).await?;
+    let failed =
+        power["PowerSupplies"].as_array().into_iter().flatten().position(has_critical_health);
+    Ok(failed.map(|at| format!("power supply {} has failed", at + 1)))
+}
+
+fn clock_ahead_s(manager: &Value) -> Option<i64> {
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_secs();
+    (Time::parse(manager["DateTime"].as_str()?)?.0 / 1_000_000).checked_sub_unsigned(now_s)
+}

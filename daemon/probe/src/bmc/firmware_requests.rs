@@ -1,0 +1,163 @@
+//! Sends the requests of a firmware update: the image or its URL, a restart of the BMC, and the
+//! deletion of a task.
+
+use super::redfish::allowed_parameter_values;
+use super::redfish_client::{RedfishClient, RequestPayload, header_value, location_path};
+use super::update_service::UpdateService;
+use super::{image_upload, redfish_tasks};
+use crate::action_deadline;
+use http::{Method, Response};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tiebeam_devices::action_request::{UpdateRequest, UpdateResponse};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::firmware::bmc_inventory::resource_id;
+use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_devices::firmware::vendor_profiles::ImageTransfer;
+
+/// A request that is ready to be sent.
+pub enum PreparedRequest {
+    /// A POST of JSON, to a path.
+    Action(String, Value),
+    /// A POST of a file, to a path.
+    Upload(String, RequestPayload),
+    Delete(String),
+}
+
+pub fn action_not_offered_error() -> CheckFailure {
+    CheckFailureKind::Refused.into_failure("the BMC offers no such action")
+}
+
+/// Sends one request. An error means that nothing was sent.
+pub async fn send_update_request(
+    client: &mut RedfishClient<'_>,
+    system: &Value,
+    update: &UpdateRequest,
+) -> Result<UpdateResponse, CheckFailure> {
+    let mut bmc = UpdateService::fetch_from_bmc(client, system).await?;
+    bmc.read_manager(client).await?;
+    let request = match update {
+        UpdateRequest::Fetch { url, item, at_once } => {
+            simple_update_request(client, &bmc, url, item, *at_once).await?
+        }
+        UpdateRequest::Upload(upload) => {
+            image_upload::build_upload_request(client, &bmc, upload).await?
+        }
+        UpdateRequest::RestartBmc => bmc_restart_request(client, &bmc).await?,
+        UpdateRequest::Withdraw { task } => {
+            let phase = redfish_tasks::read_task(client, &bmc, task).await?.map(|task| task.phase);
+            if phase != Some(TaskPhase::Staged) {
+                return Err(CheckFailureKind::Refused
+                    .into_failure("the task does not wait for a restart any more"));
+            }
+            PreparedRequest::Delete(task.clone())
+        }
+        UpdateRequest::ClearQueue { force } => {
+            let action = bmc.vendor_profile().clear_queue_request(bmc.resources(), *force);
+            let (path, body) = action.ok_or_else(action_not_offered_error)?;
+            PreparedRequest::Action(path, body)
+        }
+    };
+    client.reconnect().await?;
+    action_deadline::ensure_time_left(update.response_timeout_s())?;
+    client.extend_timeout(Duration::from_secs(update.response_timeout_s()));
+    let answer = match request {
+        PreparedRequest::Action(path, body) => client.post(&path, &body, None).await,
+        PreparedRequest::Upload(path, payload) => client.send(Method::POST, &path, payload).await,
+        PreparedRequest::Delete(path) => {
+            client.send(Method::DELETE, &path, RequestPayload::default()).await
+        }
+    };
+    Ok(match answer {
+        Ok(answer) => UpdateResponse {
+            status: Some(answer.status().as_u16()),
+            said: client.describe_response(&answer),
+            task: task_path_from_response(&answer),
+            retry_after_s: header_value(&answer, "retry-after")
+                .and_then(|text| text.trim().parse().ok()),
+        },
+        // The request may have arrived.
+        Err(failure) => UpdateResponse { said: failure.why, ..UpdateResponse::default() },
+    })
+}
+
+/// The parameters that name an image's target, in the vendor's format.
+pub async fn update_target_parameters(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+    item_path: &str,
+    is_upload: bool,
+) -> Result<Value, CheckFailure> {
+    let transfer = ImageTransfer {
+        resources: bmc.resources(),
+        item_path,
+        item: &client.get(item_path).await?,
+        allowed_targets: &allowed_parameter_values(client, bmc.simple_update_action(), "Targets")
+            .await?,
+        is_upload,
+    };
+    bmc.vendor_profile()
+        .update_target_parameters(transfer)
+        .map_err(|why| CheckFailureKind::Refused.into_failure(why))
+}
+
+/// Extracts the task's path from a response. Prefers the task itself to its monitor, because the
+/// task outlives the monitor.
+fn task_path_from_response(answer: &Response<Value>) -> Option<String> {
+    let own = sanitized_string(&answer.body()["@odata.id"]);
+    let is_task = answer.body()["TaskState"].is_string();
+    own.clone()
+        .filter(|_| is_task)
+        .or(location_path(answer))
+        .or(own)
+        .filter(|_| answer.status().is_success())
+}
+
+/// Builds a SimpleUpdate request. It contains only parameters that the action lists, because BMCs
+/// reject unknown ones.
+async fn simple_update_request(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+    url: &str,
+    item: &str,
+    at_once: bool,
+) -> Result<PreparedRequest, CheckFailure> {
+    let action = bmc.simple_update_action();
+    let components = allowed_parameter_values(client, action, "UpdateComponent").await?;
+    let mut body = if components.is_empty() {
+        update_target_parameters(client, bmc, item, false).await?
+    } else {
+        let fitting = components.iter().filter(|one| resource_id(item).starts_with(*one)).max();
+        let none = || {
+            CheckFailureKind::Refused
+                .into_failure(format!("the BMC updates only {}", components.join(", ")))
+        };
+        json!({"UpdateComponent": fitting.ok_or_else(none)?})
+    };
+    body["ImageURI"] = json!(url);
+    if !allowed_parameter_values(client, action, "TransferProtocol").await?.is_empty() {
+        body["TransferProtocol"] = json!("HTTP");
+    }
+    let time = if at_once { "Immediate" } else { "OnReset" };
+    let times = &action["@Redfish.OperationApplyTimeSupport"]["SupportedValues"];
+    if json_array_strings(times).any(|one| one == time) {
+        body["@Redfish.OperationApplyTime"] = json!(time);
+    }
+    Ok(PreparedRequest::Action(
+        bmc.simple_update_path().ok_or_else(action_not_offered_error)?,
+        body,
+    ))
+}
+
+async fn bmc_restart_request(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+) -> Result<PreparedRequest, CheckFailure> {
+    let action = &bmc.manager["Actions"]["#Manager.Reset"];
+    let listed = allowed_parameter_values(client, action, "ResetType").await?;
+    let is_graceful = listed.is_empty() || listed.iter().any(|kind| kind == "GracefulRestart");
+    let kind = if is_graceful { "GracefulRestart" } else { "ForceRestart" };
+    let path = sanitized_string(&action["target"]).ok_or_else(action_not_offered_error)?;
+    Ok(PreparedRequest::Action(path, json!({"ResetType": kind})))
+}

@@ -1,0 +1,94 @@
+//! Uploads an image as a request body, for BMCs that cannot download it. The file is streamed and
+//! never fully in memory.
+
+use super::firmware_requests::{
+    PreparedRequest, action_not_offered_error, update_target_parameters,
+};
+use super::redfish_client::{RedfishClient, RequestPayload};
+use super::update_service::UpdateService;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use serde_json::{Value, json};
+use tiebeam_devices::action_request::ImageUpload;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::device_selector::json_array_strings;
+use tokio::io::AsyncReadExt;
+
+const MULTIPART: &str = "MultipartHttpPushUri";
+/// The older upload method. The body is only the file, from which the BMC determines the target.
+const PLAIN: &str = "HttpPushUri";
+const CHUNK_BYTES: usize = 1 << 16;
+
+/// Whether an update service takes uploads.
+pub fn supports_upload(service: &Value) -> bool {
+    service[MULTIPART].is_string() || service[PLAIN].is_string()
+}
+
+/// Builds the path and the body of an upload request.
+pub async fn build_upload_request(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+    upload: &ImageUpload,
+) -> Result<PreparedRequest, CheckFailure> {
+    let service = &bmc.service;
+    let max_bytes = service["MaxImageSizeBytes"].as_u64();
+    if let Some(max_bytes) = max_bytes.filter(|max_bytes| upload.file.bytes > *max_bytes) {
+        return Err(CheckFailureKind::Refused
+            .into_failure(format!("the BMC takes {max_bytes} bytes at most")));
+    }
+    let Some(path) = sanitized_string(&service[MULTIPART]) else {
+        let path = sanitized_string(&service[PLAIN]).ok_or_else(action_not_offered_error)?;
+        let kind = "application/octet-stream".to_owned();
+        return Ok(PreparedRequest::Upload(
+            path,
+            streamed_file_payload(upload, kind, Default::default()).await?,
+        ));
+    };
+    let mut parameters = update_target_parameters(client, bmc, &upload.item, true).await?;
+    let offered = &service[format!("{MULTIPART}@Redfish.OperationApplyTimeSupport")];
+    let time = if upload.at_once { "Immediate" } else { "OnReset" };
+    if upload.at_once || json_array_strings(&offered["SupportedValues"]).any(|one| one == time) {
+        parameters["@Redfish.OperationApplyTime"] = json!(time);
+    }
+    // Derive the boundary from the file's hash, so that the file cannot contain it.
+    let boundary = format!("tiebeam-{:.40}", upload.file.sha256);
+    let start = |name: &str, kind: &str| {
+        format!(
+            "--{boundary}\r\nContent-Disposition: form-data; name={name}\r\n\
+             Content-Type: {kind}\r\n\r\n"
+        )
+    };
+    let file = format!("\"UpdateFile\"; filename=\"{}\"", upload.file.url_safe_name());
+    let before = start("\"UpdateParameters\"", "application/json")
+        + &format!("{parameters}\r\n")
+        + &start(&file, "application/octet-stream");
+    let around = (before, format!("\r\n--{boundary}--\r\n"));
+    let kind = format!("multipart/form-data; boundary={boundary}");
+    Ok(PreparedRequest::Upload(path, streamed_file_payload(upload, kind, around).await?))
+}
+
+/// Streams the node's copy of the file, between the strings `before` and `after`.
+async fn streamed_file_payload(
+    upload: &ImageUpload,
+    kind: String,
+    (before, after): (String, String),
+) -> Result<RequestPayload, CheckFailure> {
+    let lacking =
+        || CheckFailureKind::Failed.into_failure("the node has no complete copy of the file");
+    let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;
+    let pieces = stream::try_unfold(file.map_err(|_| lacking())?, |mut file| async {
+        let mut piece = Vec::with_capacity(CHUNK_BYTES);
+        let is_more = file.read_buf(&mut piece).await? > 0;
+        Ok(is_more.then(|| (Bytes::from(piece), file)))
+    });
+    let bytes = upload.file.bytes + (before.len() + after.len()) as u64;
+    let as_stream = |text: String| stream::iter((!text.is_empty()).then(|| Ok(Bytes::from(text))));
+    let frames = as_stream(before).chain(pieces).chain(as_stream(after)).map_ok(Frame::data);
+    Ok(RequestPayload {
+        type_and_length: Some((kind, bytes)),
+        body: StreamBody::new(frames).boxed_unsync(),
+        if_match: None,
+    })
+}

@@ -1,0 +1,441 @@
+//! The HTTPS client for one BMC. It talks only to the trusted key, limits the size of responses,
+//! and opens a session if needed.
+
+use super::redfish::ROOT;
+use super::{BmcContext, BmcOperation, tls};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::header::{
+    ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HOST, IF_MATCH, LOCATION, WWW_AUTHENTICATE,
+};
+use http::{Method, Request, Response, StatusCode, Uri};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::time::Duration;
+use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::device_config::BmcConnection;
+
+/// Maximum size of a response. The largest system resource of the recorded BMCs is a fiftieth of
+/// this.
+const BODY_BYTES_MAX: usize = 1 << 20;
+/// BMCs redirect to add or drop a slash.
+const REDIRECTS_MAX: usize = 3;
+/// Minimum timeout of a POST. Real BMCs need this long for a power request.
+const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The default path of the session collection, used if the service root has no link to it.
+const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
+/// The header with a session's token.
+const TOKEN_HEADER: &str = "x-auth-token";
+
+type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+
+/// The body of a request. The default is an empty body.
+#[derive(Default)]
+pub struct RequestPayload {
+    /// The media type and the length. BMCs do not accept chunked bodies.
+    pub type_and_length: Option<(String, u64)>,
+    pub body: Body,
+    /// The value of `If-Match`.
+    pub if_match: Option<String>,
+}
+
+impl From<&Value> for RequestPayload {
+    fn from(value: &Value) -> RequestPayload {
+        let text = Bytes::from(value.to_string());
+        let type_and_length = Some(("application/json".to_owned(), text.len() as u64));
+        let body = Full::new(text).map_err(|never| match never {}).boxed_unsync();
+        RequestPayload { type_and_length, body, if_match: None }
+    }
+}
+
+/// A reconnecting HTTPS connection that accepts only one server key.
+struct PinnedConnection {
+    bmc: BmcConnection,
+    address: SocketAddr,
+    key: String,
+    timeout: Duration,
+    open: Option<SendRequest<Body>>,
+    /// The authentication header.
+    login: Option<(&'static str, String)>,
+    /// The URL at which the session is deleted.
+    session: Option<String>,
+}
+
+/// A Redfish client for a BMC whose key is trusted.
+pub struct RedfishClient<'a> {
+    pub conversation: BmcContext<'a>,
+    link: PinnedConnection,
+}
+
+fn http_failure(error: impl std::fmt::Display) -> CheckFailure {
+    CheckFailureKind::Failed.into_failure(format!("HTTP to the BMC failed: {error}"))
+}
+
+fn certificate_changed() -> CheckFailure {
+    CheckFailureKind::Changed.into_failure("the BMC's certificate has changed; see device_trust")
+}
+
+/// The path of a link. Any host in the link is dropped, so that requests only go to the trusted
+/// BMC.
+fn url_path(link: &str) -> Option<String> {
+    Some(link.parse::<Uri>().ok()?.path_and_query()?.to_string())
+}
+
+/// The value of a header.
+pub fn header_value<'a>(answer: &'a Response<Value>, name: &str) -> Option<&'a str> {
+    answer.headers().get(name)?.to_str().ok()
+}
+
+/// The path in the `Location` header of a response.
+pub fn location_path(answer: &Response<Value>) -> Option<String> {
+    url_path(header_value(answer, LOCATION.as_str())?)
+}
+
+impl PinnedConnection {
+    async fn handshake(&mut self, peer: tls::UntrustedPeer) -> Result<(), CheckFailure> {
+        if peer.key != self.key {
+            return Err(certificate_changed());
+        }
+        // Some firmware treats header names as case-sensitive.
+        let handshake =
+            http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(peer.stream));
+        let (sender, connection) = handshake.await.map_err(http_failure)?;
+        tokio::spawn(connection);
+        self.open = Some(sender);
+        Ok(())
+    }
+
+    async fn connected_sender(&mut self) -> Result<SendRequest<Body>, CheckFailure> {
+        if let Some(mut sender) = self.open.take()
+            && sender.ready().await.is_ok()
+        {
+            return Ok(sender);
+        }
+        let peer = tls::connect(&self.bmc, self.address, self.timeout).await?;
+        self.handshake(peer).await?;
+        self.open.take().ok_or_else(|| http_failure("no connection"))
+    }
+
+    /// Sends one request without retrying. A response body that is not JSON is returned as null.
+    async fn send(
+        &mut self,
+        method: Method,
+        link: &str,
+        RequestPayload { type_and_length: about, body, if_match }: RequestPayload,
+    ) -> Result<Response<Value>, CheckFailure> {
+        let limit =
+            if method == Method::POST { self.timeout.max(ACTION_TIMEOUT) } else { self.timeout };
+        let path = url_path(link).ok_or_else(|| http_failure("a link is no path"))?;
+        let host = self.bmc.address.to_string();
+        let mut request =
+            Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
+        request = request.header(HOST, host.strip_suffix(":443").unwrap_or(&host));
+        if let Some((name, value)) = &self.login {
+            request = request.header(*name, value);
+        }
+        if let Some((kind, bytes)) = about {
+            request = request.header(CONTENT_TYPE, kind).header(CONTENT_LENGTH, bytes);
+        }
+        if let Some(tag) = if_match {
+            request = request.header(IF_MATCH, tag);
+        }
+        let (request, mut sender) =
+            (request.body(body).map_err(http_failure)?, self.connected_sender().await?);
+        let exchange = async {
+            let (head, body) =
+                sender.send_request(request).await.map_err(http_failure)?.into_parts();
+            let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
+                Ok(body) => body.to_bytes(),
+                Err(error) if error.is::<LengthLimitError>() => {
+                    return Err(CheckFailureKind::Failed
+                        .into_failure("the BMC's answer is larger than 1 MiB"));
+                }
+                Err(error) => return Err(http_failure(error)),
+            };
+            let mut body: Value =
+                serde_json::from_str(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
+            let tag = head.headers.get(http::header::ETAG).and_then(|tag| tag.to_str().ok());
+            if let Some((tag, resource)) = tag.zip(body.as_object_mut()) {
+                resource.insert("@odata.etag".to_owned(), json!(tag));
+            }
+            Ok(Response::from_parts(head, body))
+        };
+        let silent = |_| {
+            CheckFailureKind::Silent
+                .into_failure(format!("the BMC did not answer within {limit:?}; see bmc.answer_s"))
+        };
+        let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
+        self.open = Some(sender);
+        Ok(answer)
+    }
+
+    async fn get_with_redirects(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
+        let mut link = path.to_owned();
+        for _ in 0..=REDIRECTS_MAX {
+            let answer = self.send(Method::GET, &link, RequestPayload::default()).await?;
+            match header_value(&answer, LOCATION.as_str())
+                .filter(|_| answer.status().is_redirection())
+            {
+                Some(next) => link = next.to_owned(),
+                None => return Ok(answer),
+            }
+        }
+        Err(CheckFailureKind::Failed
+            .into_failure(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
+    }
+
+    async fn log_out(&mut self) {
+        if let Some(session) = self.session.take() {
+            // Ignore errors, because the BMC expires the session by itself.
+            let _ = self.send(Method::DELETE, &session, RequestPayload::default()).await;
+        }
+    }
+}
+
+impl Drop for RedfishClient<'_> {
+    /// Deletes the session even if the survey has timed out, because BMCs allow only a few
+    /// sessions.
+    fn drop(&mut self) {
+        let link = &mut self.link;
+        if link.session.is_some() {
+            let (bmc, key) = (link.bmc.clone(), link.key.clone());
+            let (login, session) = (link.login.take(), link.session.take());
+            let mut link = PinnedConnection { bmc, key, login, session, open: None, ..*link };
+            tokio::spawn(async move { link.log_out().await });
+        }
+    }
+}
+
+impl<'a> RedfishClient<'a> {
+    /// Connects, and fails unless the BMC's key is trusted to receive a password.
+    pub async fn connect(conversation: BmcContext<'a>) -> Result<RedfishClient<'a>, CheckFailure> {
+        let BmcContext { bmc, address, target, operation: purpose, .. } = conversation;
+        let limit = conversation.response_timeout();
+        let peer = tls::connect(bmc, address, limit).await?;
+        let key = match (&target.pins.bmc, purpose) {
+            _ if peer.is_ca_signed => peer.key.clone(),
+            (Some(pin), _) => pin.clone(),
+            (None, BmcOperation::Trust | BmcOperation::Discover) => peer.key.clone(),
+            (None, _) => {
+                let why = "the BMC's certificate is not pinned; run device_trust";
+                return Err(CheckFailureKind::Refused.into_failure(why));
+            }
+        };
+        let bmc = bmc.clone();
+        let mut link = PinnedConnection {
+            bmc,
+            address,
+            key,
+            timeout: limit,
+            open: None,
+            login: None,
+            session: None,
+        };
+        link.handshake(peer).await?;
+        Ok(RedfishClient { conversation, link })
+    }
+
+    /// The pin of the BMC's key.
+    pub fn key_pin(&self) -> String {
+        self.link.key.clone()
+    }
+
+    /// Reads a resource without logging in first.
+    pub async fn get_unauthenticated(
+        &mut self,
+        path: &str,
+    ) -> Result<Response<Value>, CheckFailure> {
+        self.link.get_with_redirects(path).await
+    }
+
+    /// Formats the status of a response, with the BMC's own message if there is one.
+    pub fn describe_response(&self, answer: &Response<Value>) -> String {
+        let error = answer.body().get("error").unwrap_or(answer.body());
+        let detail = &error["@Message.ExtendedInfo"][0];
+        let message = sanitized_string(&detail["Message"])
+            .or(sanitized_string(&error["message"]))
+            .unwrap_or_default();
+        let id =
+            sanitized_string(&detail["MessageId"]).map(|id| format!("({id})")).unwrap_or_default();
+        check_result::sanitize_line(&format!(
+            "{} {} {id}",
+            answer.status(),
+            self.conversation.login.mask_secret(&message)
+        ))
+    }
+
+    /// Reads a resource; null if there is none.
+    pub async fn get(&mut self, path: &str) -> Result<Value, CheckFailure> {
+        if self.link.login.is_none() {
+            self.log_in().await?;
+        }
+        let mut answer = self.link.get_with_redirects(path).await?;
+        let challenges = answer.headers().get_all(WWW_AUTHENTICATE);
+        let offers_basic = challenges
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .any(|text| text.to_ascii_lowercase().contains("basic"));
+        let may_need_session = !offers_basic && !self.conversation.state.needs_session;
+        if answer.status() == StatusCode::UNAUTHORIZED && may_need_session {
+            self.open_session().await?;
+            answer = self.link.get_with_redirects(path).await?;
+        }
+        match answer.status() {
+            StatusCode::UNAUTHORIZED => Err(self.record_denial("")),
+            StatusCode::FORBIDDEN => {
+                let why = format!(
+                    "the BMC's user may not read {path}: {}",
+                    self.describe_response(&answer)
+                );
+                Err(CheckFailureKind::Refused.into_failure(why))
+            }
+            StatusCode::NOT_FOUND => Ok(Value::Null),
+            StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
+                // The service root needs no login, so reading it does not prove that the credential
+                // is valid.
+                if path != ROOT {
+                    let BmcContext { state: memory, login, .. } = &mut self.conversation;
+                    memory.logins.record_accepted(login, &self.link.key);
+                }
+                Ok(answer.into_body())
+            }
+            _ => {
+                let why = format!(
+                    "the BMC answers {}, no resource, at {path}",
+                    self.describe_response(&answer)
+                );
+                Err(CheckFailureKind::Failed.into_failure(why))
+            }
+        }
+    }
+
+    /// Posts an action. Call `get` first, which logs in. The request is repeated only if the
+    /// response says that it was not executed and how to retry. `etag` is the ETag of the action's
+    /// resource.
+    pub async fn post(
+        &mut self,
+        path: &str,
+        body: &Value,
+        etag: Option<&str>,
+    ) -> Result<Response<Value>, CheckFailure> {
+        let mut path = path.to_owned();
+        let mut if_match = None;
+        let mut repeats = 0;
+        loop {
+            let payload = RequestPayload { if_match: if_match.clone(), ..body.into() };
+            let answer = self.link.send(Method::POST, &path, payload).await?;
+            match (answer.status().as_u16(), location_path(&answer)) {
+                _ if repeats > REDIRECTS_MAX => return Ok(answer),
+                (307 | 308, Some(next)) => path = next,
+                (428, _) if if_match.is_none() => if_match = Some(etag.unwrap_or("*").to_owned()),
+                // Some BMCs compare against a different ETag than the one that the resource shows.
+                (412, _) if if_match.as_deref().is_some_and(|tag| tag != "*") => {
+                    if_match = Some("*".to_owned());
+                }
+                _ => return Ok(answer),
+            }
+            repeats += 1;
+        }
+    }
+
+    /// Raises the timeout of later requests to at least `limit`.
+    pub fn extend_timeout(&mut self, limit: Duration) {
+        self.link.timeout = self.link.timeout.max(limit);
+    }
+
+    /// Reconnects if the BMC has closed the connection. A failure here is known to have sent
+    /// nothing.
+    pub async fn reconnect(&mut self) -> Result<(), CheckFailure> {
+        self.link.open = Some(self.link.connected_sender().await?);
+        Ok(())
+    }
+
+    /// Sends an arbitrary request without retrying.
+    pub async fn send(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: RequestPayload,
+    ) -> Result<Response<Value>, CheckFailure> {
+        self.link.send(method, path, body).await
+    }
+
+    /// Reads a task. Call `get` first, which logs in. A task monitor may signal a running task by
+    /// its HTTP status alone, and BMCs return all kinds of errors for an expired task.
+    pub async fn get_task(&mut self, path: &str) -> Result<Value, CheckFailure> {
+        let answer = self.link.get_with_redirects(path).await?;
+        match answer.status() {
+            StatusCode::UNAUTHORIZED => Err(self.record_denial("")),
+            StatusCode::SERVICE_UNAVAILABLE => {
+                Err(CheckFailureKind::Failed.into_failure("the BMC is busy"))
+            }
+            StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
+                Ok(json!({"TaskState": "Running"}))
+            }
+            _ => Ok(answer.into_body()),
+        }
+    }
+
+    /// Deletes the session, if there is one.
+    pub async fn close(mut self) {
+        self.link.log_out().await;
+    }
+
+    /// Records that the BMC has denied the login, and returns the failure.
+    pub fn record_denial(&mut self, detail: &str) -> CheckFailure {
+        self.conversation.state.logins.record_denied(
+            self.conversation.login,
+            &self.link.key,
+            detail,
+        )
+    }
+
+    /// Sets up authentication. HTTP Basic is preferred, because it leaves no session on the BMC.
+    async fn log_in(&mut self) -> Result<(), CheckFailure> {
+        let login = self.conversation.login;
+        self.conversation.check_login_allowed(&self.link.key)?;
+        if self.conversation.state.needs_session {
+            return self.open_session().await;
+        }
+        let pair = STANDARD.encode(format!("{}:{}", login.user, login.secret));
+        self.link.login = Some(("authorization", format!("Basic {pair}")));
+        Ok(())
+    }
+
+    async fn open_session(&mut self) -> Result<(), CheckFailure> {
+        let login = self.conversation.login;
+        self.link.login = None;
+        let root = self.get_unauthenticated(ROOT).await?.into_body();
+        let sessions = root["Links"]["Sessions"]["@odata.id"].as_str().unwrap_or(SESSIONS);
+        let body = json!({"UserName": login.user, "Password": login.secret});
+        let answer = self.post(sessions, &body, None).await?;
+        let is_full = answer.body().to_string().contains("LimitExceeded");
+        let Some(token) = header_value(&answer, TOKEN_HEADER) else {
+            if is_full || matches!(answer.status().as_u16(), 429 | 500..) {
+                let why =
+                    format!("the BMC has no session free: {}", self.describe_response(&answer));
+                return Err(CheckFailureKind::Failed.into_failure(why));
+            }
+            // HTTP Basic has already been denied, so the password may be wrong regardless of this
+            // status.
+            return Err(match answer.status() {
+                StatusCode::UNAUTHORIZED => self.record_denial(""),
+                _ => self.record_denial(&format!(
+                    "{sessions} answers {}",
+                    self.describe_response(&answer)
+                )),
+            });
+        };
+        let session_url =
+            header_value(&answer, LOCATION.as_str()).or(answer.body()["@odata.id"].as_str());
+        self.link.session = session_url.map(str::to_owned);
+        self.link.login = Some((TOKEN_HEADER, token.to_owned()));
+        self.conversation.state.needs_session = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,89 @@
+//! Reads a BMC's tasks. A Redfish task may continue as a Redfish job, and the job may outlive the
+//! task.
+
+use super::redfish::{get_linked_resource, read_collection};
+use super::redfish_client::RedfishClient;
+use super::update_service::UpdateService;
+use serde_json::{Value, json};
+use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
+use tiebeam_devices::firmware::bmc_inventory::resource_id;
+use tiebeam_devices::firmware::bmc_task::{BmcTask, TaskPhase};
+
+/// Number of the newest tasks or jobs that are read from one list. Each costs a request.
+const TASKS_MAX: usize = 12;
+
+/// Reads the task at a path, or otherwise the Redfish job with the same id.
+pub async fn read_task(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+    path: &str,
+) -> Result<Option<BmcTask>, CheckFailure> {
+    let lists = bmc.vendor_profile().job_collection_paths(bmc.resources());
+    let jobs = lists.iter().map(|list| format!("{list}/{}", resource_id(path)));
+    for candidate in [path.to_owned()].into_iter().chain(jobs) {
+        let resource = client.get_task(&candidate).await?;
+        if let Some(task) = parse_task_or_job(client, bmc, path, &resource).await? {
+            return Ok(Some(task));
+        }
+    }
+    Ok(None)
+}
+
+/// Parses a task. If it has handed over to a Redfish job, returns that job's state under the task's
+/// path.
+async fn parse_task_or_job(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+    path: &str,
+    resource: &Value,
+) -> Result<Option<BmcTask>, CheckFailure> {
+    let task = bmc.vendor_profile().parse_task(path, resource);
+    let Some(job) = BmcTask::successor_job_path(resource) else { return Ok(task) };
+    let job = bmc.vendor_profile().parse_task(path, &client.get_task(job).await?);
+    // If the job is missing, the outcome of the write is unknown.
+    Ok(job.or(task.map(|task| BmcTask { phase: TaskPhase::Failed, is_unclear: true, ..task })))
+}
+
+/// The newest tasks that write firmware, the newest first, each with its resource.
+pub async fn list_update_tasks(
+    client: &mut RedfishClient<'_>,
+    bmc: &UpdateService<'_>,
+) -> Result<Vec<(BmcTask, Value)>, CheckFailure> {
+    // The root's link to the task service and the service's link to its collection are both named
+    // `Tasks`.
+    let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
+    let mut paths = newest_task_paths(client, &service["Tasks"]).await?;
+    for list in bmc.vendor_profile().job_collection_paths(bmc.resources()) {
+        let mut jobs = newest_task_paths(client, &json!({"@odata.id": list})).await?;
+        if !jobs.is_empty() {
+            jobs.retain(|job| paths.iter().all(|task| resource_id(task) != resource_id(job)));
+            paths.extend(jobs);
+            break;
+        }
+    }
+    let mut tasks = Vec::new();
+    for path in paths {
+        let resource = client.get_task(&path).await?;
+        if BmcTask::is_firmware_update(&resource) {
+            let task = parse_task_or_job(client, bmc, &path, &resource).await?;
+            tasks.extend(task.map(|task| (task, resource)));
+        }
+    }
+    Ok(tasks)
+}
+
+async fn newest_task_paths(
+    client: &mut RedfishClient<'_>,
+    list: &Value,
+) -> Result<Vec<String>, CheckFailure> {
+    let links = read_collection(client, list).await?;
+    let mut paths =
+        Vec::from_iter(links.iter().filter_map(|link| sanitized_string(&link["@odata.id"])));
+    // Some BMCs list numbered tasks in arbitrary order. For other ids, the list order is the only
+    // sign of age.
+    let number = |path: &String| resource_id(path).parse::<u64>().ok();
+    if paths.iter().all(|path| number(path).is_some()) {
+        paths.sort_by_key(number);
+    }
+    Ok(paths.into_iter().rev().take(TASKS_MAX).collect())
+}

@@ -1,0 +1,34 @@
+//! Concurrency limits that all surveys of a node share.
+
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Limits open sockets. It allows polling a thousand BMCs that take a second each within three
+/// seconds.
+static SOCKETS: Semaphore = Semaphore::const_new(512);
+/// Limits child processes. An idle ssh needs about 1 MB of private memory.
+static CHILDREN: Semaphore = Semaphore::const_new(256);
+/// Limits children that have just started and are CPU-bound. With more, they would make each other
+/// time out.
+static STARTING: Semaphore = Semaphore::const_new(32);
+/// After this time a child is assumed to be waiting for its device, and releases its `STARTING`
+/// permit.
+const STARTUP_TIME: Duration = Duration::from_secs(1);
+
+/// Runs `work` while holding a socket permit.
+pub async fn with_socket_permit<T>(work: impl Future<Output = T>) -> T {
+    let _socket = SOCKETS.acquire().await;
+    work.await
+}
+
+/// Runs `work` while holding a permit for a child process.
+pub async fn with_process_permit<T>(work: impl Future<Output = T>) -> T {
+    let _child = CHILDREN.acquire().await;
+    let starting = STARTING.acquire().await;
+    tokio::pin!(work);
+    if let Ok(done) = tokio::time::timeout(STARTUP_TIME, &mut work).await {
+        return done;
+    }
+    drop(starting);
+    work.await
+}

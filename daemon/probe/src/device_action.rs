@@ -1,0 +1,101 @@
+//! The probe process for one action. It reads the request from standard input, and its output is
+//! the job's evidence.
+
+use crate::action_output::{ActCompletion, print_progress};
+use crate::bmc::{self, BmcOperation};
+use crate::power_cycle::PowerSwitch;
+use crate::subprocess::SubprocessOutput;
+use crate::{action_deadline, site_program, slurm, ssh, vcenter};
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use tiebeam_devices::action_request::{
+    BMC_RESPONSE_S, DeviceAction, DeviceRequest, INCOMPLETE, NOT_SENT,
+};
+use tiebeam_devices::check_result::{self, CheckFailureKind};
+use tiebeam_devices::site_program::SiteProgram;
+
+/// Executes the request from standard input once.
+pub async fn main() -> ExitCode {
+    match execute_request().await {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::from(INCOMPLETE),
+        Err(failure) => {
+            print_progress(failure);
+            ExitCode::from(NOT_SENT)
+        }
+    }
+}
+
+async fn execute_request() -> ActCompletion {
+    let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
+    // Discard the parse error, because it might quote a secret.
+    let unreadable =
+        |_| CheckFailureKind::Failed.into_failure("this version cannot read the action");
+    let act: DeviceAction = serde_json::from_str(&input).map_err(unreadable)?;
+    match &act.to {
+        DeviceRequest::Power(to) => {
+            let purpose = BmcOperation::Switch { to: *to, needed_s: BMC_RESPONSE_S };
+            print_progress(format!(
+                "sent {}",
+                bmc::run_operation(&act.target, &act.logins, purpose).await?.sent
+            ));
+            Ok(true)
+        }
+        DeviceRequest::Cycle { down_s, feeds } => {
+            PowerSwitch { act: &act, feeds }.power_cycle(*down_s).await
+        }
+        DeviceRequest::Feed(feeds) => Ok(PowerSwitch { act: &act, feeds }.power_on().await),
+        DeviceRequest::Update(update) => {
+            let receipt =
+                bmc::run_operation(&act.target, &act.logins, BmcOperation::Update(update))
+                    .await?
+                    .receipt;
+            print_progress(serde_json::json!(receipt));
+            Ok(receipt.is_accepted() == Some(true))
+        }
+        DeviceRequest::Maintenance { host, enters } => {
+            vcenter::set_maintenance_mode(&act.target, &act.logins, host, *enters).await
+        }
+        DeviceRequest::Ssh => reboot_via_ssh(&act).await,
+        DeviceRequest::Program { program, words } => run_site_program(&act, program, words).await,
+        DeviceRequest::Slurm { change, node, reason } => {
+            slurm::drain_or_resume(*change, node, reason).await
+        }
+    }
+}
+
+async fn reboot_via_ssh(DeviceAction { target, logins, .. }: &DeviceAction) -> ActCompletion {
+    let custom = target.ssh.as_ref().filter(|config| !config.reboot.is_empty());
+    let line = custom
+        .map_or("systemctl reboot".to_owned(), |config| ssh::quote_command_line(&config.reboot));
+    action_deadline::ensure_time_left(ssh::LOGIN_TIMEOUT.as_secs())?;
+    match ssh::run_script(target, logins, &format!("exec {line}"), ssh::LOGIN_TIMEOUT).await {
+        Ok(SubprocessOutput { errors, .. }) => {
+            print_progress(check_result::sanitize_line(&format!("sent {line} {errors}")))
+        }
+        // A machine that shuts down quickly can close the connection before the login is confirmed.
+        Err(failure) => print_progress(format!("perhaps sent {line}: {failure}")),
+    }
+    Ok(true)
+}
+
+async fn run_site_program(
+    act: &DeviceAction,
+    program: &SiteProgram,
+    words: &BTreeMap<String, String>,
+) -> ActCompletion {
+    let grant =
+        act.grant.clone().unwrap_or(Err("the node does not allow any program to run".to_owned()));
+    let grant = grant.map_err(|why| CheckFailureKind::Refused.into_failure(why))?;
+    action_deadline::ensure_time_left(program.effective_timeout_s())?;
+    let ended =
+        site_program::run_site_program((program, &grant), &act.target, &act.logins, words).await?;
+    ended.output.lines().chain(ended.errors.lines()).for_each(print_progress);
+    match ended.status {
+        Some(0) => return Ok(true),
+        Some(status) => print_progress(format!("exit status {status}")),
+        None if ended.timed_out => print_progress(site_program::timeout_failure(program).why),
+        None => print_progress("a signal ended the program"),
+    }
+    Ok(false)
+}

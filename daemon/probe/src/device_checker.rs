@@ -1,0 +1,194 @@
+//! Runs the checks of one device, and derives its state.
+
+use crate::bmc::{self, BmcOperation, BmcReport};
+use crate::result_cache::{ResultCache, lock_ignoring_poison};
+use crate::ssh::facts::{self, SshFacts};
+use crate::subprocess::SubprocessOutput;
+use crate::survey_context::SurveyContext;
+use crate::{net, ping, site_program};
+use futures_util::future::{FutureExt, join_all};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Instant;
+use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::device_state::{self, DeviceState};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport};
+use tiebeam_devices::site_program::ProgramResult;
+
+static CELLS: ResultCache<Cell> = ResultCache::new();
+static LOGINS: ResultCache<SshFacts> = ResultCache::new();
+static BMCS: ResultCache<Result<BmcReport, CheckFailure>> = ResultCache::new();
+static READINGS: ResultCache<ProgramResult> = ResultCache::new();
+/// The last state of each device, for surveys that run out of time.
+static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
+
+/// When the device's state was last known.
+pub fn last_state_time(device: &str) -> Option<Instant> {
+    lock_ignoring_poison(&STATES).get(device).map(|(when, _)| *when)
+}
+
+/// Runs one survey's checks on one device.
+pub struct DeviceChecker<'a> {
+    /// The survey that the checks belong to.
+    pub context: &'a SurveyContext,
+    /// The device to check.
+    pub target: &'a ProbeTarget,
+    /// The checks that were asked for.
+    pub checks: &'a [Check],
+}
+
+impl DeviceChecker<'_> {
+    /// Runs all checks concurrently.
+    pub async fn run_checks(&self) -> DeviceReport {
+        let readings = join_all(self.checks.iter().map(|check| self.run_check_with_details(check)));
+        let state = async {
+            if self.checks.contains(&Check::State) {
+                Some(self.determine_state().await)
+            } else {
+                None
+            }
+        };
+        let (readings, state) = tokio::join!(readings, state);
+        let mut report = DeviceReport::default();
+        for (check, (cell, details)) in self.checks.iter().zip(readings) {
+            report.cells.insert(check.clone(), cell);
+            report
+                .details
+                .extend(details.into_iter().map(|(key, v)| (format!("{check}.{key}"), v)));
+        }
+        let mut states = lock_ignoring_poison(&STATES);
+        match state {
+            Some(Some(state)) => {
+                states.insert(self.target.name.clone(), (Instant::now(), state));
+                report.state = Some(state);
+            }
+            Some(None) => {
+                let last = states.get(&self.target.name);
+                let age = last.map(|(when, _)| json!(when.elapsed().as_secs()));
+                report.details.extend(age.map(|age| ("state_age_s".to_owned(), age)));
+                report.state = Some(last.map_or(DeviceState::Unknown, |(_, state)| *state));
+                report.cells.insert(Check::State, Err(crate::survey_context::deadline_failure()));
+            }
+            None => {}
+        }
+        report
+    }
+
+    /// Determines the device's state. The remaining checks are skipped once one proves that it is
+    /// up.
+    async fn determine_state(&self) -> Option<DeviceState> {
+        let ports: Vec<Check> = self.target.ports.iter().copied().map(Check::Port).collect();
+        let (proofs, hints) = match self.target.ssh {
+            Some(_) => (vec![Check::Ssh], [ports, vec![Check::Echo]].concat()),
+            None => (ports, vec![Check::Echo]),
+        };
+        let proofs = join_all(proofs.iter().map(|check| self.run_check(check))).await;
+        if proofs.iter().any(Result::is_ok) {
+            return Some(DeviceState::Up);
+        }
+        let hints = join_all(hints.iter().map(|check| self.run_check(check)));
+        let (hints, power) = tokio::join!(hints, self.run_check(&Check::Power));
+        device_state::derive_state(&[proofs, hints].concat(), &power)
+    }
+
+    async fn run_check_with_details(&self, check: &Check) -> ProgramResult {
+        let Check::Program(name) = check else { return (self.run_check(check).await, Map::new()) };
+        let reading = self.context.with_deadline(self.run_check_program(name).boxed()).await;
+        reading.unwrap_or_else(|failure| (Err(failure), Map::new()))
+    }
+
+    async fn run_check(&self, check: &Check) -> Cell {
+        let ProbeTarget { address, bmc, ssh, .. } = self.target;
+        // Box the futures, so that thousands of queued polls use little memory.
+        let probe = match (check, bmc) {
+            (Check::Echo, _) => {
+                self.run_cached(&CELLS, json!(check), ping::ping(&address.host)).boxed()
+            }
+            (Check::Port(port), _) => {
+                self.run_cached(&CELLS, json!(check), net::check_port(&address.host, *port)).boxed()
+            }
+            (Check::Bmc, Some(bmc)) => {
+                self.run_cached(&CELLS, json!(check), bmc::check_reachable(bmc)).boxed()
+            }
+            (Check::Power | Check::Health, Some(_)) => self.check_via_bmc(check).boxed(),
+            _ if check.uses_ssh() && ssh.is_some() => self.check_via_ssh(check).boxed(),
+            _ => return Ok(Value::Null),
+        };
+        self.context.with_deadline(probe).await
+    }
+
+    /// Runs `compute` through the cache. A result is reused only while the device's entry and
+    /// credentials are unchanged.
+    fn run_cached<'a, T: Clone + Send + Sync>(
+        &'a self,
+        cache: &'a ResultCache<T>,
+        check_key: Value,
+        compute: impl Future<Output = T> + Send + 'a,
+    ) -> impl Future<Output = T> + Send + 'a {
+        let revisions =
+            self.target.credential_names().map(|name| self.context.credential_revision(name));
+        let key = json!([check_key, self.target, Vec::from_iter(revisions)]).to_string();
+        let compute = compute.boxed();
+        async move { cache.get_or_compute(&key, self.context.fresh, compute).await }
+    }
+
+    async fn check_via_bmc(&self, check: &Check) -> Cell {
+        let status =
+            bmc::run_operation(self.target, &self.context.survey.logins, BmcOperation::ReadStatus);
+        let report = self.run_cached(&BMCS, Value::Null, status).await?;
+        let BmcSystem { power, health, .. } = report.systems.into_iter().next().unwrap_or_default();
+        match (check, health.as_deref()) {
+            (Check::Power, _) => power.map(Value::from).ok_or_else(|| {
+                CheckFailureKind::Failed.into_failure("the BMC names no power state")
+            }),
+            (_, None) => Ok(Value::Null),
+            (_, Some("OK")) => check_result::ok_cell(),
+            (_, Some(word)) => {
+                Err(CheckFailureKind::Bad.into_failure(format!("the BMC says {word}")))
+            }
+        }
+    }
+
+    async fn check_via_ssh(&self, check: &Check) -> Cell {
+        let mut wanted = vec![&Check::Ssh];
+        wanted.extend(self.checks.iter().filter(|check| check.uses_ssh() && **check != Check::Ssh));
+        let login = facts::collect_facts(self.target, &self.context.survey.logins, &wanted);
+        match self.run_cached(&LOGINS, json!(wanted), login).await {
+            Ok(mut cells) => cells.remove(check).unwrap_or(Ok(Value::Null)),
+            Err(failure) if *check == Check::Ssh => Err(failure),
+            Err(failure) => Err(CheckFailure { fault: CheckFailureKind::Skipped, ..failure }),
+        }
+    }
+
+    async fn run_check_program(&self, name: &str) -> Result<ProgramResult, CheckFailure> {
+        let SurveyContext { survey, grants, .. } = self.context;
+        let known = survey.programs.get(name).zip(grants.get(name));
+        let (program, grant) =
+            known.ok_or_else(|| CheckFailureKind::Failed.into_failure("no such check here"))?;
+        let grant = grant.as_ref().map_err(|why| CheckFailureKind::Failed.into_failure(why))?;
+        let run = async {
+            match site_program::run_site_program(
+                (program, grant),
+                self.target,
+                &survey.logins,
+                &BTreeMap::new(),
+            )
+            .await
+            {
+                Ok(SubprocessOutput { timed_out: true, .. }) => {
+                    (Err(site_program::timeout_failure(program)), Map::new())
+                }
+                Ok(SubprocessOutput { status, output, errors, .. }) => {
+                    program.reads.parse_output(status, &output, &errors)
+                }
+                Err(failure) => (Err(failure), Map::new()),
+            }
+        };
+        let revision =
+            program.credential.as_ref().map(|name| self.context.credential_revision(name));
+        Ok(self.run_cached(&READINGS, json!([program, revision]), run).await)
+    }
+}

@@ -1,0 +1,211 @@
+//! Imports the packages that a Dell catalog lists. Each file is verified against the catalog. A
+//! file that fails is rejected without affecting the others.
+
+use super::image_source::ImageSource;
+use super::{add_image, catalog_xml, split_path, unpack_archive};
+use md5::{Digest, Md5};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::path::Path;
+use tiebeam_devices::firmware::dell_catalog::{self, Checksum, DellPackage};
+use tiebeam_devices::firmware::image::{Image, ImageFile};
+use tiebeam_devices::firmware::image_store_protocol::{
+    CatalogSelection, ImportResult, ListedPackage,
+};
+use tiebeam_proto::canonical::hex;
+
+/// Maximum number of images in one import. Their fields go through the raft log and must fit into
+/// the configuration.
+const PACKAGES_MAX: usize = 500;
+
+/// Whether a file in a folder or a zip is a catalog, by its name.
+pub fn is_catalog_name(name: &str) -> bool {
+    let name = split_path(name).1.to_lowercase();
+    !name.starts_with('.') && name.trim_end_matches(".gz").ends_with("catalog.xml")
+}
+
+/// Whether a file that the caller has named is meant as a catalog.
+pub fn has_xml_extension(name: &str) -> bool {
+    name.to_lowercase().trim_end_matches(".gz").ends_with(".xml")
+}
+
+/// A Dell catalog whose file is available locally.
+pub struct DellCatalog<'a> {
+    /// The source of the catalog and of its packages.
+    pub source: &'a ImageSource,
+    /// The catalog's name in that source.
+    pub name: &'a str,
+    /// The catalog's file on this machine.
+    pub path: &'a Path,
+    /// The name by which a later load finds the catalog again.
+    pub origin: &'a str,
+}
+
+fn is_package_selected(package: &DellPackage, selection: &CatalogSelection) -> bool {
+    let Ok(Image { fits, .. }) = Image::parse(&package.fields) else { return false };
+    let mut machines = selection.machines.iter().filter(|(system, _)| fits.matches_model(system));
+    (selection.tools || !package.is_tool)
+        && (selection.all
+            || fits.has_model_like(&selection.models)
+            || machines.any(|(system, items)| {
+                items.iter().any(|i| fits.find_mismatch(system, i).is_none())
+            }))
+}
+
+/// Drops duplicate entries, and 32-bit packages whose release also has a 64-bit package.
+fn drop_duplicate_packages(packages: &mut Vec<DellPackage>) {
+    let release =
+        |one: &DellPackage| json!([one.fields["version"], one.fields["fits"]]).to_string();
+    let wide: BTreeSet<String> =
+        packages.iter().filter(|one| !one.is_32_bit).map(release).collect();
+    let mut names = BTreeSet::new();
+    packages.retain(|one| {
+        !(one.is_32_bit && wide.contains(&release(one))) && names.insert(one.name.clone())
+    });
+}
+
+impl DellCatalog<'_> {
+    /// Calls `each` for every software component, and returns the catalog's `baseLocation`.
+    fn for_each_component(
+        &self,
+        mut each: impl FnMut(Option<DellPackage>),
+    ) -> Result<String, String> {
+        let root = catalog_xml::for_each_root_child(self.path, "Manifest", |element| {
+            if element.name == "SoftwareComponent" {
+                each(dell_catalog::parse_package(&element));
+            }
+        })?;
+        Ok(root.attribute("baseLocation").to_owned())
+    }
+
+    pub async fn import_selected_packages(
+        &self,
+        selection: &CatalogSelection,
+        loaded: &mut ImportResult,
+    ) -> Result<(), String> {
+        let mut count = 0;
+        let mut packages = Vec::new();
+        let base = self.for_each_component(|package| {
+            count += 1;
+            // Collect up to twice the limit, because 32-bit duplicates are dropped afterwards.
+            if packages.len() <= 2 * PACKAGES_MAX {
+                packages.extend(package.filter(|package| is_package_selected(package, selection)));
+            }
+        })?;
+        drop_duplicate_packages(&mut packages);
+        if packages.len() > PACKAGES_MAX {
+            return Err(format!(
+                "a load takes {PACKAGES_MAX} packages at most; name fewer `models`"
+            ));
+        }
+        *loaded.skipped.get_or_insert(0) += count - packages.len() as u64;
+        for package in packages {
+            let file = split_path(&package.path).1.to_owned();
+            if selection.is_dry_run {
+                let bytes = package.bytes.unwrap_or(0);
+                loaded.listed.push(ListedPackage { image: package.name, file, bytes });
+                continue;
+            }
+            let fetched = self.fetch_package(&package, selection.download.then_some(&base)).await;
+            let added =
+                fetched.and_then(|fetched| self.verify_and_add_image(package, &fetched, loaded));
+            loaded.refused.extend(added.err().map(|why| (file, why)));
+        }
+        Ok(())
+    }
+
+    /// Adds a standalone file if the catalog lists its checksum or its name. Returns whether it
+    /// does.
+    pub fn import_file_if_listed(
+        &self,
+        file: &ImageFile,
+        loaded: &mut ImportResult,
+    ) -> Result<bool, String> {
+        let checksums = [Checksum::Sha256(file.sha256.clone()), md5_of(file)?];
+        let mut by_checksum = None;
+        let mut by_name = None;
+        self.for_each_component(|package| match package {
+            Some(package) if package.checksums.iter().any(|sum| checksums.contains(sum)) => {
+                by_checksum = Some(package);
+            }
+            Some(package) if split_path(&package.path).1.eq_ignore_ascii_case(&file.name) => {
+                by_name = Some(package);
+            }
+            _ => {}
+        })?;
+        let Some(package) = by_checksum.or(by_name) else { return Ok(false) };
+        Image::parse(&package.fields).map_err(|error| error.message)?;
+        self.verify_and_add_image(package, file, loaded).map(|()| true)
+    }
+
+    /// Fetches a package from its path relative to the catalog. Falls back to the file name alone,
+    /// because some exports have no directories, and then to a download from `base`.
+    async fn fetch_package(
+        &self,
+        package: &DellPackage,
+        base: Option<&String>,
+    ) -> Result<ImageFile, String> {
+        unpack_archive::check_relative_path(&package.path)?;
+        if package.checksums.is_empty() && self.origin.starts_with("http://") {
+            return Err("the catalog has no checksum for it, which http:// needs".to_owned());
+        }
+        let folder = split_path(self.name).0;
+        let why = match self.source.fetch_file(&format!("{folder}{}", package.path)).await {
+            Ok(file) => return Ok(file),
+            Err(why) => why,
+        };
+        if let Ok(file) =
+            self.source.fetch_file(&format!("{folder}{}", split_path(&package.path).1)).await
+        {
+            return Ok(file);
+        }
+        match base.map(|base| base.trim_end_matches('/')) {
+            None => Err(format!("{why}; `download: true` fetches what is missing")),
+            Some("") => Err(format!("{why}, and the catalog has no baseLocation")),
+            Some(base) => {
+                let url =
+                    format!("https://{}/{}", base.trim_start_matches("https://"), package.path);
+                ImageSource::for_web_server(&url)?.fetch_file(&url).await
+            }
+        }
+    }
+
+    fn verify_and_add_image(
+        &self,
+        mut package: DellPackage,
+        file: &ImageFile,
+        loaded: &mut ImportResult,
+    ) -> Result<(), String> {
+        if let Some(bytes) = package.bytes.filter(|bytes| *bytes != file.bytes) {
+            return Err(format!("its size is {} bytes, and the catalog says {bytes}", file.bytes));
+        }
+        let is_intact = match package.checksums.first() {
+            Some(Checksum::Sha256(sum)) => *sum == file.sha256,
+            Some(md5 @ Checksum::Md5(_)) => *md5 == md5_of(file)?,
+            None => true,
+        };
+        if !is_intact {
+            return Err(
+                "its checksum is not the one in the catalog; fetch the file again".to_owned()
+            );
+        }
+        package.fields["catalog"] = json!(self.origin);
+        add_image(loaded, package.name, package.fields, file)
+    }
+}
+
+fn md5_of(file: &ImageFile) -> Result<Checksum, String> {
+    let hash = || -> std::io::Result<Checksum> {
+        let mut spooled = std::fs::File::open(&file.sha256)?;
+        let mut hash = Md5::new();
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            match spooled.read(&mut buffer)? {
+                0 => return Ok(Checksum::Md5(hex(&hash.finalize()))),
+                count => hash.update(&buffer[..count]),
+            }
+        }
+    };
+    hash().map_err(|error| error.to_string())
+}

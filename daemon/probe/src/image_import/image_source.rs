@@ -1,0 +1,224 @@
+//! The sources of image files: a local directory, a web server or an S3 bucket.
+
+use super::spool_writer::SpoolWriter;
+use crate::{credential_lookup, http_client};
+use reqwest::{Client, Response, Url};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
+use std::cell::RefCell;
+use std::io::{BufReader, Write};
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_devices::firmware::image_store_protocol::{ImportRequest, RemoteVolume};
+use zip::ZipArchive;
+
+/// The lifetime of a signed URL. It equals the clock skew that S3 tolerates.
+const SIGNATURE_TTL: Duration = Duration::from_secs(900);
+/// Maximum number of keys listed from one directory of a bucket.
+const KEYS_MAX: usize = 100_000;
+const PAGES_MAX: usize = 1000;
+
+/// A location from which image files are fetched by name.
+pub enum ImageSource {
+    /// The directory `images.folder`, with symlinks resolved.
+    Folder(PathBuf),
+    /// A source without files. It replaces a web server that is not trusted.
+    Empty,
+    /// A web server. File names are URLs.
+    Web(Client),
+    /// An S3 bucket. File names are object keys.
+    Bucket(Client, Box<(Bucket, Option<Credentials>)>),
+    /// A zip archive. File names are member names, and only requested members are unpacked.
+    Zip(RefCell<ZipArchive<BufReader<std::fs::File>>>),
+}
+
+impl ImageSource {
+    /// The source that an import request names.
+    pub fn from_request(request: &ImportRequest) -> Result<ImageSource, String> {
+        let client = |url, authority| {
+            http_client::client_builder(url, authority)?
+                .build()
+                .map_err(http_client::error_without_url)
+        };
+        if let Some(volume) = &request.bucket {
+            let login = volume
+                .credential
+                .as_ref()
+                .map(|name| credential_lookup::find_credential(&request.logins, Some(name)));
+            let login = login.transpose().map_err(|failure| failure.why)?;
+            let keys = login.map(|login| Credentials::new(&login.user, &login.secret));
+            let bucket = s3_bucket(volume).ok_or("the volume's `url` names no bucket")?;
+            return Ok(ImageSource::Bucket(
+                client(&volume.url, volume.authority.as_deref())?,
+                Box::new((bucket, keys)),
+            ));
+        }
+        if request.from.contains("://") {
+            return ImageSource::for_web_server(&request.from);
+        }
+        let folder = request.folder.as_ref().ok_or("the setting images.folder is not set")?;
+        folder
+            .canonicalize()
+            .map(ImageSource::Folder)
+            .map_err(|error| format!("images.folder: {error}"))
+    }
+
+    /// Creates a web source for URLs with the same scheme as `url`.
+    pub fn for_web_server(url: &str) -> Result<ImageSource, String> {
+        http_client::client_builder(url, None)?
+            .build()
+            .map(ImageSource::Web)
+            .map_err(http_client::error_without_url)
+    }
+
+    /// The path of a file on this machine, at which it can be read without a copy.
+    pub fn local_path(&self, name: &str) -> Option<PathBuf> {
+        let ImageSource::Folder(folder) = self else { return None };
+        resolve_within_directory(folder, name).ok().filter(|path| path.is_file())
+    }
+
+    /// A zip as a source, with the names of its members; `None` if the file is no zip.
+    pub fn open_zip(path: &Path) -> Option<(ImageSource, Vec<String>)> {
+        let archive = ZipArchive::new(BufReader::new(std::fs::File::open(path).ok()?)).ok()?;
+        let names = archive.file_names().flatten().map(String::from).collect();
+        Some((ImageSource::Zip(RefCell::new(archive)), names))
+    }
+
+    /// Spools one file.
+    pub async fn fetch_file(&self, name: &str) -> Result<ImageFile, String> {
+        let failed = |error: std::io::Error| format!("{name}: {error}");
+        let mut answer = match self {
+            ImageSource::Folder(folder) => {
+                let path =
+                    Some(resolve_within_directory(folder, name)?).filter(|path| path.is_file());
+                let path =
+                    path.ok_or_else(|| format!("{name} is not a file; end a directory with `/`"))?;
+                return SpoolWriter::spool_from_reader(
+                    name,
+                    &mut std::fs::File::open(path).map_err(failed)?,
+                )
+                .map_err(failed);
+            }
+            ImageSource::Empty => {
+                return Err(format!("{name} has no known checksum; use https://"));
+            }
+            ImageSource::Zip(archive) => {
+                let mut archive = archive.borrow_mut();
+                let at = archive.index_for_name(name);
+                let at = at.or_else(|| archive.index_for_name(&name.replace('/', "\\")));
+                let at = at.ok_or_else(|| format!("the zip lacks {name}"))?;
+                let mut member = archive.by_index(at).map_err(|error| failed(error.into()))?;
+                return SpoolWriter::spool_from_reader(name, &mut member).map_err(failed);
+            }
+            ImageSource::Web(client) => http_get(client, name, name).await?,
+            ImageSource::Bucket(client, at) => {
+                http_get(
+                    client,
+                    name,
+                    at.0.get_object(at.1.as_ref(), name).sign(SIGNATURE_TTL).as_str(),
+                )
+                .await?
+            }
+        };
+        let mut spool = SpoolWriter::new().map_err(failed)?;
+        while let Some(piece) = answer.chunk().await.map_err(http_client::error_without_url)? {
+            spool.write_all(&piece).map_err(failed)?;
+        }
+        spool.finish(name).map_err(failed)
+    }
+
+    /// The names of the files directly in a folder.
+    pub async fn list_directory(&self, prefix: &str) -> Result<Vec<String>, String> {
+        match self {
+            ImageSource::Empty | ImageSource::Web(_) | ImageSource::Zip(_) => {
+                Err("a directory on a web server cannot be listed; name a file".to_owned())
+            }
+            ImageSource::Folder(folder) => {
+                let entries = resolve_within_directory(folder, prefix)?
+                    .read_dir()
+                    .map_err(|error| format!("{prefix}: {error}"))?;
+                Ok(entries
+                    .flatten()
+                    .map(|one| format!("{prefix}{}", one.file_name().display()))
+                    .collect())
+            }
+            ImageSource::Bucket(client, at) => {
+                list_bucket_keys(client, &at.0, at.1.as_ref(), prefix).await
+            }
+        }
+    }
+}
+
+async fn list_bucket_keys(
+    client: &Client,
+    bucket: &Bucket,
+    credentials: Option<&Credentials>,
+    prefix: &str,
+) -> Result<Vec<String>, String> {
+    let mut keys = Vec::new();
+    let mut token: Option<String> = None;
+    for _ in 0..PAGES_MAX {
+        let mut action = bucket.list_objects_v2(credentials);
+        action.with_prefix(prefix);
+        action.with_delimiter("/");
+        if let Some(token) = token.take() {
+            action.with_continuation_token(token);
+        }
+        // Do not request URL-encoded keys, because not all servers honour that.
+        action.query_mut().remove("encoding-type");
+        let answer = http_get(client, prefix, action.sign(SIGNATURE_TTL).as_str()).await?;
+        let page = ListObjectsV2::parse_response(
+            &answer.text().await.map_err(http_client::error_without_url)?,
+        );
+        let page = page.map_err(|error| format!("the bucket's list cannot be read: {error}"))?;
+        keys.extend(page.contents.into_iter().map(|object| object.key));
+        token = page.next_continuation_token;
+        if token.is_none() {
+            return Ok(keys);
+        }
+        if keys.len() > KEYS_MAX {
+            break;
+        }
+    }
+    Err("the directory has more than 100,000 files; name a smaller one".to_owned())
+}
+
+/// Resolves `name` inside `folder`. A path outside it gets the same error as a missing file, so
+/// callers cannot probe for other files.
+fn resolve_within_directory(folder: &Path, name: &str) -> Result<PathBuf, String> {
+    let climbs = Path::new(name).components().any(|part| part == Component::ParentDir);
+    let path =
+        folder.join(name).canonicalize().ok().filter(|path| !climbs && path.starts_with(folder));
+    path.ok_or_else(|| format!("there is no {name} below images.folder ({})", folder.display()))
+}
+
+fn s3_bucket(volume: &RemoteVolume) -> Option<Bucket> {
+    let url = Url::parse(&volume.url).ok()?;
+    let mut endpoint = url.join("/").ok()?;
+    let (style, name) = match url.path().trim_matches('/') {
+        "" => {
+            let (name, host) = url.domain()?.split_once('.')?;
+            endpoint.set_host(Some(host)).ok()?;
+            (UrlStyle::VirtualHost, name)
+        }
+        name => (UrlStyle::Path, name),
+    };
+    let region = volume.region.clone().unwrap_or_else(|| "us-east-1".to_owned());
+    Bucket::new(endpoint, style, name.to_owned(), region).ok()
+}
+
+async fn http_get(client: &Client, name: &str, url: &str) -> Result<Response, String> {
+    let answer = client.get(url).send().await.map_err(http_client::error_without_url)?;
+    match answer.status() {
+        reqwest::StatusCode::OK => Ok(answer),
+        status => {
+            let region = answer.headers().get("x-amz-bucket-region").and_then(|r| r.to_str().ok());
+            let is_misdirected = matches!(status.as_u16(), 301 | 400);
+            let advice = region.filter(|_| is_misdirected).map(|region| {
+                format!("; the bucket is in {region:.40}: give that `region`, with its `url`")
+            });
+            Err(format!("{name}: the server answers {status}{}", advice.unwrap_or_default()))
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Caches the results of checks, so that ten dashboards cost a device one poll.
+
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+/// Maximum number of entries in one cache. A full cache is cleared, which only causes extra polls.
+const ENTRIES_MAX: usize = 100_000;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Freshness {
+    /// When the survey began.
+    pub began: Instant,
+    /// The maximum age of a cached result. With zero, even a check that is already running is not
+    /// reused.
+    pub max_age: Duration,
+}
+
+struct CacheSlot<T> {
+    began: Instant,
+    result: OnceCell<(Instant, T)>,
+}
+
+/// Caches results by the hash of their key.
+pub struct ResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<CacheSlot<T>>>>);
+
+/// Locks a mutex and ignores poisoning, so that a panic in another task does not make the table
+/// unusable.
+pub fn lock_ignoring_poison<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
+    table.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<T: Clone> ResultCache<T> {
+    /// Creates an empty cache.
+    pub const fn new() -> ResultCache<T> {
+        ResultCache(Mutex::new(BTreeMap::new()))
+    }
+
+    /// Returns a fresh cached result for `key`, or otherwise runs `compute`. If the survey that is
+    /// computing it times out, the next waiting survey takes over.
+    pub async fn get_or_compute(
+        &self,
+        key: &str,
+        fresh: Freshness,
+        compute: impl Future<Output = T>,
+    ) -> T {
+        let slot = self.fresh_or_new_slot(Sha256::digest(key).into(), fresh);
+        let stamped = async || {
+            let result = compute.await;
+            (Instant::now(), result)
+        };
+        slot.result.get_or_init(stamped).await.1.clone()
+    }
+
+    fn fresh_or_new_slot(
+        &self,
+        key: [u8; 32],
+        Freshness { began, max_age }: Freshness,
+    ) -> Arc<CacheSlot<T>> {
+        let mut slots = lock_ignoring_poison(&self.0);
+        let is_fresh = |slot: &&Arc<CacheSlot<T>>| match max_age.is_zero() {
+            true => slot.began >= began,
+            false => slot.result.get().is_none_or(|(ended, _)| *ended + max_age >= began),
+        };
+        if let Some(slot) = slots.get(&key).filter(is_fresh) {
+            return slot.clone();
+        }
+        if slots.len() >= ENTRIES_MAX {
+            slots.clear();
+        }
+        let slot = Arc::new(CacheSlot { began: Instant::now(), result: OnceCell::new() });
+        slots.insert(key, slot.clone());
+        slot
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_result_is_reused_while_it_is_fresh() {
+        let (memo, hour) = (ResultCache::new(), Duration::from_secs(3600));
+        let later = |max_age| Freshness { began: Instant::now() + hour, max_age };
+        assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 1 }).await, 1);
+        assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 2 }).await, 1);
+        assert_eq!(memo.get_or_compute("b", later(2 * hour), async { 3 }).await, 3);
+        assert_eq!(memo.get_or_compute("a", later(hour / 2), async { 4 }).await, 4);
+        assert_eq!(memo.get_or_compute("a", later(Duration::ZERO), async { 5 }).await, 5);
+    }
+}

@@ -1,0 +1,83 @@
+//! Runs a site-defined program, on the node or on the device.
+
+use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
+use crate::{credential_lookup, ssh};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::probe_protocol::{DeviceCredentials, ExecGrant};
+use tiebeam_devices::site_program::{ProgramLocation, SiteProgram};
+
+/// The failure for a program that timed out.
+pub fn timeout_failure(program: &SiteProgram) -> CheckFailure {
+    CheckFailureKind::Silent
+        .into_failure(format!("the program did not end within {} s", program.effective_timeout_s()))
+}
+
+/// Runs a program for one device. An error means that the program did not start.
+pub async fn run_site_program(
+    (program, grant): (&SiteProgram, &ExecGrant),
+    target: &ProbeTarget,
+    logins: &DeviceCredentials,
+    placeholders: &BTreeMap<String, String>,
+) -> Result<SubprocessOutput, CheckFailure> {
+    let argv: Result<Vec<_>, _> =
+        program.argv.iter().map(|word| target.expand_template(word, placeholders)).collect();
+    let argv = argv.map_err(|why| CheckFailureKind::Failed.into_failure(why))?;
+    // Placeholders such as the reason are caller input, so they must not inject options.
+    if argv
+        .iter()
+        .zip(&program.argv)
+        .any(|(word, own)| word.starts_with('-') && own.starts_with('{'))
+    {
+        return Err(CheckFailureKind::Refused
+            .into_failure("a placeholder would begin an argument with `-`"));
+    }
+    let limit = Duration::from_secs(program.effective_timeout_s());
+    match program.on {
+        ProgramLocation::Device => {
+            let ended = ssh::run_script(
+                target,
+                logins,
+                &format!("exec {}", ssh::quote_command_line(&argv)),
+                limit,
+            )
+            .await;
+            ended.map_err(|failure| CheckFailure { fault: CheckFailureKind::Skipped, ..failure })
+        }
+        ProgramLocation::Member => {
+            run_locally((program, grant), &argv, target, logins, limit).await
+        }
+    }
+}
+
+async fn run_locally(
+    (program, grant): (&SiteProgram, &ExecGrant),
+    argv: &[String],
+    target: &ProbeTarget,
+    logins: &DeviceCredentials,
+    limit: Duration,
+) -> Result<SubprocessOutput, CheckFailure> {
+    let mut command = subprocess::new_command(&grant.program);
+    command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
+    if let Some((uid, gid)) = grant.account {
+        command.uid(uid).gid(gid);
+    }
+    if program.credential.is_none() {
+        return subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await;
+    }
+    let login = credential_lookup::find_credential(logins, program.credential.as_ref())?;
+    let input = json!({
+        "device": target.name, "address": target.address.host, "labels": target.labels,
+        "user": login.user, "secret": login.secret,
+    });
+    command.stdin(subprocess::create_memory_file(&format!("{input}\n"))?);
+    let ended = subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await?;
+    Ok(SubprocessOutput {
+        output: login.mask_secret(&ended.output),
+        errors: login.mask_secret(&ended.errors),
+        ..ended
+    })
+}

@@ -1,0 +1,86 @@
+//! Reading and switching one outlet by SNMP v2c.
+
+use crate::{credential_lookup, net};
+use snmp2::{AsyncSession, Oid, Value};
+use std::time::Duration;
+use tiebeam_devices::action_request::PowerRequest;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::pdu::{PowerFeed, SnmpSwitch};
+use tiebeam_devices::probe_protocol::DeviceCredentials;
+
+/// The timeout for one response.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of attempts. Packets can get lost, and setting a value twice is harmless.
+const TRIES: usize = 2;
+
+fn power_to_snmp_value(switch: &SnmpSwitch, power: PowerRequest) -> i64 {
+    if power == PowerRequest::On { switch.on } else { switch.off }
+}
+
+/// Reads the outlet's power state. A value that is neither on nor off is an error, because it could
+/// not confirm a switch.
+pub async fn read_outlet(
+    feed: &PowerFeed,
+    logins: &DeviceCredentials,
+) -> Result<PowerRequest, CheckFailure> {
+    let SnmpSwitch { oid, on, off, .. } = &feed.status;
+    let value = get_or_set_oid(feed, logins, oid, None).await?;
+    let power = [PowerRequest::On, PowerRequest::Off]
+        .into_iter()
+        .find(|one| power_to_snmp_value(&feed.status, *one) == value);
+    power.ok_or_else(|| {
+        CheckFailureKind::Failed.into_failure(format!(
+            "{} reads {value}, which is neither on ({on}) nor off ({off}); see `pdu.status`",
+            feed.name
+        ))
+    })
+}
+
+/// Switches the outlet.
+pub async fn switch_outlet(
+    feed: &PowerFeed,
+    logins: &DeviceCredentials,
+    to: PowerRequest,
+) -> Result<(), CheckFailure> {
+    let off_oid = feed.control.off_oid.as_ref().filter(|_| to == PowerRequest::Off);
+    let oid = off_oid.unwrap_or(&feed.control.oid);
+    get_or_set_oid(feed, logins, oid, Some(power_to_snmp_value(&feed.control, to))).await.map(drop)
+}
+
+async fn get_or_set_oid(
+    feed: &PowerFeed,
+    logins: &DeviceCredentials,
+    object: &[u64],
+    new: Option<i64>,
+) -> Result<i64, CheckFailure> {
+    let failed = |why: &dyn std::fmt::Display| {
+        CheckFailureKind::Failed.into_failure(format!("{}: {why}", feed.name))
+    };
+    let community =
+        credential_lookup::find_credential(logins, Some(&feed.credential))?.secret.as_bytes();
+    let address =
+        net::resolve_first_address(&feed.address.host, feed.address.port.unwrap_or_default())
+            .await?;
+    let oid = Oid::from(object).map_err(|_| failed(&"its `oid` is malformed"))?;
+    let exchange = async || {
+        let mut session =
+            AsyncSession::new_v2c(address, community, 1).await.map_err(|e| failed(&e))?;
+        let answer = match new {
+            Some(value) => session.set(&[(&oid, Value::Integer(value))]).await,
+            None => session.get(&oid).await,
+        };
+        let mut answer = answer.map_err(|error| failed(&error))?;
+        match (answer.error_status, answer.varbinds.next()) {
+            (0, Some((_, Value::Integer(value)))) => Ok(value),
+            (0, _) => Err(failed(&"the unit has no such outlet")),
+            (status, _) => Err(failed(&format!("the unit answers with SNMP error {status}"))),
+        }
+    };
+    for _ in 0..TRIES {
+        if let Ok(answer) = tokio::time::timeout(TIMEOUT, exchange()).await {
+            return answer;
+        }
+    }
+    Err(CheckFailureKind::Silent
+        .into_failure(format!("{}: no answer to SNMP, or a wrong community", feed.name)))
+}

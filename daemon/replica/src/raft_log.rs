@@ -1,0 +1,535 @@
+//! The on-disk raft log: segments of checksummed records, with one write and one sync per batch.
+//!
+//! This module owns the format and its recovery, and panics rather than guess when an invariant
+//! breaks. All I/O goes through [`Disk`]. The only raft rule that it knows is that an entry at an
+//! existing index replaces the log from that index on. The daemon's log-writer thread owns a
+//! [`Log`], and `tiebeamd check` calls [`verify`].
+//!
+//! **Guarantees.** A `must_sync` batch for which [`Log::append`] returned `Ok` is never lost or
+//! changed. The first failed write or sync poisons the log until the process exits, because the
+//! state of the dirty pages is unknown even if a second sync succeeds. Corruption below the durable
+//! watermark is reported, and the log is then not opened for writing.
+//!
+//! **Known limit.** Bit rot in the last batch, combined with a power cut before the next sync,
+//! looks like a torn tail. The reason is that a batch's watermark only becomes durable with the
+//! next sync.
+
+mod error;
+mod replay;
+mod segment_allocator;
+mod segment_format;
+mod segment_scan;
+#[cfg(test)]
+mod tests;
+
+use crate::io_traits::{Disk, DiskError, FileId, OpenMode, Rng};
+use crate::log_types::{Entry, HardState, LogPosition, WriteBatch};
+pub use error::{CorruptionReason, Finding, FindingKind, LogCorruption, LogError};
+use segment_allocator::{PreparedSegment, SegmentAllocator};
+use segment_format::{
+    HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RecordEncoder,
+    RecordKind, SegmentHead, SegmentLink,
+};
+use segment_scan::{LogScan, ScannedSegment};
+use std::collections::VecDeque;
+
+/// Sizes of the log.
+#[derive(Debug, Clone)]
+pub struct LogSettings {
+    /// Size of a segment. The default of 64 MiB is large enough that rolls are rare, and small
+    /// enough that compaction frees space soon.
+    pub segment_bytes: u64,
+    /// Size of the first segment. The default of 4 MiB is zero-filled in milliseconds, so a new
+    /// node starts quickly.
+    pub first_segment_bytes: u64,
+    /// Number of syncs between updates of the durable watermark in the segment head. With 1, every
+    /// sync updates it.
+    pub syncs_per_watermark: u32,
+}
+
+impl Default for LogSettings {
+    fn default() -> Self {
+        LogSettings {
+            segment_bytes: 64 << 20,
+            first_segment_bytes: 4 << 20,
+            syncs_per_watermark: 1,
+        }
+    }
+}
+
+/// The contents of the log as recovered at startup.
+#[derive(Debug, Clone, Default)]
+pub struct RecoveredLog {
+    /// The last hard state. Its commit index never exceeds the index of the last entry.
+    pub hard_state: HardState,
+    /// Position before the first entry.
+    pub floor: LogPosition,
+    /// All entries in order.
+    pub entries: Vec<Entry>,
+    /// Number of bytes discarded after the last valid record. Recycled segments are not counted,
+    /// because their old content cannot be distinguished from a torn write.
+    pub torn_bytes: u64,
+}
+
+impl RecoveredLog {
+    /// Position of the last entry.
+    pub fn last_position(&self) -> LogPosition {
+        self.entries.last().map_or(self.floor, Entry::position)
+    }
+}
+
+/// The result of [`Log::open`]: a writable log, or a report of corruption.
+#[derive(Debug)]
+// The value is created once at startup and destructured immediately, so boxing would gain nothing.
+#[allow(clippy::large_enum_variant)]
+pub enum LogOpenResult<D> {
+    /// All acknowledged data is present.
+    Intact(Log<D>, RecoveredLog),
+    /// Acknowledged data is lost. The intact prefix may be read, but nothing may be written and the
+    /// node must not vote.
+    Damaged(LogCorruption, RecoveredLog),
+}
+
+/// Counters for metrics.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LogCounters {
+    /// Number of batches appended.
+    pub groups: u64,
+    /// Number of syncs on the append path.
+    pub syncs: u64,
+    /// Bytes of records written.
+    pub bytes: u64,
+    /// Number of switches to a new segment.
+    pub rolls: u64,
+}
+
+#[derive(Debug)]
+struct SealedSegment {
+    path: String,
+    sequence: u64,
+    file_len: u64,
+    max_index: u64,
+}
+
+#[derive(Debug)]
+struct ActiveSegment {
+    file: FileId,
+    path: String,
+    sequence: u64,
+    head: SegmentHead,
+    head_slot: usize,
+    /// The offset at which the log rolls to a new segment. Only a batch that is larger than a
+    /// segment exceeds it.
+    capacity: u64,
+    file_len: u64,
+    offset: u64,
+    chain: u32,
+    max_index: u64,
+    linked: bool,
+    unsynced: bool,
+}
+
+/// The log, open for writing.
+pub struct Log<D> {
+    disk: D,
+    rng: Box<dyn Rng>,
+    settings: LogSettings,
+    sealed: VecDeque<SealedSegment>,
+    current: ActiveSegment,
+    /// End and last checksum of the segment before the current one.
+    previous: (u64, u32),
+    allocator: SegmentAllocator,
+    last: LogPosition,
+    hard_state: HardState,
+    wrote_open_record: bool,
+    poisoned: bool,
+    syncs_since_watermark: u32,
+    buffer: Vec<u8>,
+    counters: LogCounters,
+}
+
+impl<D> std::fmt::Debug for Log<D> {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Log")
+            .field("current", &self.current)
+            .field("last", &self.last)
+            .field("poisoned", &self.poisoned)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Opens the log in `folder`, or creates a new one. Discards a torn tail, and reports
+    /// corruption without repairing it. All returned data is durable.
+    pub fn open(
+        mut disk: D,
+        folder: &str,
+        settings: LogSettings,
+        rng: Box<dyn Rng>,
+    ) -> Result<LogOpenResult<D>, LogError> {
+        let failed = |source| LogError::Open { folder: folder.to_owned(), source };
+        disk.create_folder(folder).map_err(failed)?;
+        let mut found = segment_scan::scan_segments(&mut disk, folder).map_err(failed)?;
+        let recovered = take_recovered_log(&mut found);
+        if let Some(damage) = found.damage.take() {
+            return Ok(LogOpenResult::Damaged(damage, recovered));
+        }
+        let log = Self::resume_from_scan(disk, folder, settings, rng, found, &recovered)
+            .map_err(failed)?;
+        Ok(LogOpenResult::Intact(log, recovered))
+    }
+
+    fn resume_from_scan(
+        mut disk: D,
+        folder: &str,
+        settings: LogSettings,
+        mut rng: Box<dyn Rng>,
+        mut found: LogScan,
+        recovered: &RecoveredLog,
+    ) -> Result<Self, DiskError> {
+        // Names and records that survived a process kill may not be durable yet.
+        disk.sync_folder(folder)?;
+        let next_sequence = found.segments.last().map_or(1, |last| last.sequence + 1);
+        let mut allocator = SegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
+        allocator.adopt_spares(&mut disk, std::mem::take(&mut found.spares))?;
+        let open_at = found.segments.iter().rposition(|one| one.linked).unwrap_or(0);
+        let after = found.segments.split_off(open_at.min(found.segments.len()));
+        let mut after = after.into_iter();
+        let current = match after.next() {
+            Some(open) => ActiveSegment::reopen(&mut disk, open, &settings)?,
+            None => {
+                let first = allocator.create_first_segment(
+                    &mut disk,
+                    rng.as_mut(),
+                    settings.first_segment_bytes,
+                )?;
+                ActiveSegment::from_prepared(first, settings.first_segment_bytes)
+            }
+        };
+        for empty in after {
+            allocator.adopt_prepared_segment(open_scanned_segment(&mut disk, empty)?);
+        }
+        let mut previous = (0, 0);
+        let mut sealed = VecDeque::new();
+        for one in found.segments {
+            previous = (one.end, one.chain);
+            let ScannedSegment { path, sequence, file_len, max_index, .. } = one;
+            sealed.push_back(SealedSegment { path, sequence, file_len, max_index });
+        }
+        let mut log = Log {
+            disk,
+            rng,
+            settings,
+            sealed,
+            current,
+            previous,
+            allocator,
+            last: recovered.last_position(),
+            hard_state: recovered.hard_state,
+            wrote_open_record: false,
+            poisoned: false,
+            syncs_since_watermark: 0,
+            buffer: Vec::new(),
+            counters: LogCounters::default(),
+        };
+        if log.current.linked {
+            log.rewrite_tail()?;
+            log.disk.sync(log.current.file)?;
+            log.write_durable_watermark()?;
+        }
+        Ok(log)
+    }
+
+    /// Rewrites the records after the durable watermark. After a failed sync in an earlier run, the
+    /// page cache may hold records that are not on disk. The kernel treats those pages as clean, so
+    /// another sync alone would not write them.
+    fn rewrite_tail(&mut self) -> Result<(), DiskError> {
+        let current = &self.current;
+        let from = current.head.durable_to.clamp(RECORDS_START, current.offset);
+        let mut bytes = vec![0; (current.offset - from) as usize];
+        self.disk.read_at(current.file, from, &mut bytes)?;
+        self.disk.write_at(current.file, from, &bytes)
+    }
+
+    /// Appends a batch with one write and, if it must be durable, one sync. After an error the log
+    /// is poisoned and the node must stop acknowledging.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the entries do not continue the log. That is a bug in the node, and must not be
+    /// persisted.
+    pub fn append(&mut self, batch: &WriteBatch) -> Result<(), LogError> {
+        if self.poisoned {
+            return Err(LogError::Poisoned);
+        }
+        self.assert_continues_log(batch);
+        // Set the flag first, so that any early return or panic leaves the log poisoned.
+        self.poisoned = true;
+        self.write_batch(batch).map_err(|source| {
+            let path = self.current.path.clone();
+            LogError::Append { path, source }
+        })?;
+        if batch.must_sync {
+            self.sync_active_segment().map_err(|source| {
+                let path = self.current.path.clone();
+                LogError::Persist { path, source }
+            })?;
+        }
+        self.counters.groups += 1;
+        self.poisoned = false;
+        Ok(())
+    }
+
+    /// Drops segments that hold only entries up to `index` (which a durable snapshot covers).
+    /// Returns how many were dropped.
+    pub fn compact_to(&mut self, index: u64) -> Result<usize, LogError> {
+        if self.poisoned {
+            return Err(LogError::Poisoned);
+        }
+        let droppable = self.sealed.front().is_some_and(|oldest| oldest.max_index <= index);
+        if droppable && self.current.unsynced {
+            // The link record of the current segment holds the log's start position and the hard
+            // state. It must be durable before older segments are dropped.
+            self.poisoned = true;
+            self.sync_active_segment().map_err(|source| {
+                let path = self.current.path.clone();
+                LogError::Persist { path, source }
+            })?;
+            self.poisoned = false;
+        }
+        let mut dropped = 0;
+        while let Some(oldest) = self.sealed.front() {
+            if oldest.max_index > index {
+                break;
+            }
+            self.disk.crash_point("log.compact.before").map_err(LogError::Compact)?;
+            self.allocator
+                .recycle_or_remove(&mut self.disk, &oldest.path, oldest.sequence, oldest.file_len)
+                .map_err(LogError::Compact)?;
+            self.sealed.pop_front();
+            self.disk.crash_point("log.compact.after").map_err(LogError::Compact)?;
+            dropped += 1;
+        }
+        Ok(dropped)
+    }
+
+    /// Does one bounded step of preallocating the next segment (at most 1 MiB of zeros, or one
+    /// sync). Call it while no batch is waiting, until it returns false. An error loses no data.
+    pub fn preallocate_step(&mut self) -> Result<bool, LogError> {
+        if self.poisoned {
+            return Err(LogError::Poisoned);
+        }
+        self.allocator
+            .preallocate_step(&mut self.disk, self.rng.as_mut())
+            .map_err(LogError::Prepare)
+    }
+
+    /// Position of the last entry written.
+    pub fn last_position(&self) -> LogPosition {
+        self.last
+    }
+
+    /// Counters since the log was opened.
+    pub fn counters(&self) -> LogCounters {
+        self.counters
+    }
+
+    /// Whether an earlier failure stopped all writing.
+    pub fn is_poisoned(&self) -> bool {
+        self.poisoned
+    }
+
+    fn assert_continues_log(&self, batch: &WriteBatch) {
+        let mut last = batch.reset.map_or(self.last.index, |reset| reset.index);
+        for (nth, entry) in batch.entries.iter().enumerate() {
+            let follows = entry.index == last + 1 || (nth == 0 && entry.index <= last);
+            assert!(follows, "entry {} cannot follow index {last} in the log", entry.index);
+            last = entry.index;
+        }
+    }
+
+    fn write_batch(&mut self, batch: &WriteBatch) -> Result<(), DiskError> {
+        let payloads: usize = batch.entries.iter().map(|entry| entry.payload.len()).sum();
+        let headers = (batch.entries.len() + 5) * RECORD_HEADER;
+        let bytes = payloads + headers + LINK_BYTES + 2 * HARD_STATE_BYTES;
+        if self.current.linked && self.current.offset + bytes as u64 > self.current.capacity {
+            self.roll_segment()?;
+        }
+        self.encode_batch(batch, bytes);
+        self.disk.crash_point("log.write.before")?;
+        let current = &mut self.current;
+        self.disk.write_at(current.file, current.offset, &self.buffer)?;
+        current.offset += self.buffer.len() as u64;
+        current.file_len = current.file_len.max(current.offset);
+        current.unsynced = true;
+        self.counters.bytes += self.buffer.len() as u64;
+        self.disk.crash_point("log.write.after")
+    }
+
+    fn encode_batch(&mut self, batch: &WriteBatch, bytes: usize) {
+        self.buffer.clear();
+        self.buffer.reserve(bytes);
+        let current = &mut self.current;
+        let (generation, chain) = (current.head.generation, current.chain);
+        let mut encoder = RecordEncoder { buffer: &mut self.buffer, generation, chain };
+        if !current.linked {
+            let (previous_end, previous_chain) = self.previous;
+            let nonce = self.rng.next_u64();
+            let link =
+                SegmentLink { previous_end, previous_chain, nonce, hard_state: self.hard_state };
+            encoder.push_record(RecordKind::Link, self.last.index, self.last.term, &link.encode());
+            current.linked = true;
+        }
+        if !self.wrote_open_record {
+            let nonce = self.rng.next_u64().to_le_bytes();
+            encoder.push_record(RecordKind::Opened, self.last.index, self.last.term, &nonce);
+            self.wrote_open_record = true;
+        }
+        if let Some(mark) = batch.reset {
+            encoder.push_record(RecordKind::Reset, mark.index, mark.term, &[]);
+            current.max_index = current.max_index.max(mark.index);
+            self.last = mark;
+        }
+        // Write the hard state first, because a torn batch with a new term but no entries is
+        // harmless. A new commit index without its entries would commit the old tail that they
+        // replace. So cap the commit index here, and write the full one after the entries.
+        let before = batch.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
+        let final_hard_state = batch.hard_state.filter(|hard_state| hard_state.commit > before);
+        if let Some(hard_state) = &batch.hard_state {
+            encoder.push_hard_state(&HardState {
+                commit: hard_state.commit.min(before),
+                ..*hard_state
+            });
+            self.hard_state = *hard_state;
+        }
+        for entry in &batch.entries {
+            let kind = RecordKind::Entry(entry.kind);
+            encoder.push_record(kind, entry.index, entry.term, &entry.payload);
+            current.max_index = current.max_index.max(entry.index);
+        }
+        if let Some(hard_state) = &final_hard_state {
+            encoder.push_hard_state(hard_state);
+        }
+        self.last = batch.entries.last().map_or(self.last, Entry::position);
+        current.chain = encoder.chain;
+    }
+
+    fn sync_active_segment(&mut self) -> Result<(), DiskError> {
+        self.disk.crash_point("log.sync.before")?;
+        self.disk.sync(self.current.file)?;
+        self.current.unsynced = false;
+        self.counters.syncs += 1;
+        self.disk.crash_point("log.sync.after")?;
+        self.syncs_since_watermark += 1;
+        if self.syncs_since_watermark >= self.settings.syncs_per_watermark {
+            self.write_durable_watermark()?;
+        }
+        Ok(())
+    }
+
+    /// Writes the durable watermark to the older head sector. The next sync persists that sector.
+    fn write_durable_watermark(&mut self) -> Result<(), DiskError> {
+        let current = &mut self.current;
+        current.head.stamp += 1;
+        current.head.durable_to = current.offset;
+        current.head_slot = 1 - current.head_slot;
+        self.syncs_since_watermark = 0;
+        let offset = HEAD_OFFSETS[current.head_slot];
+        self.disk.write_at(current.file, offset, &current.head.encode())
+    }
+
+    fn roll_segment(&mut self) -> Result<(), DiskError> {
+        if self.current.unsynced {
+            self.disk.sync(self.current.file)?;
+            self.counters.syncs += 1;
+        }
+        let next = self.allocator.take_next_segment(&mut self.disk, self.rng.as_mut())?;
+        self.previous = (self.current.offset, self.current.chain);
+        let next = ActiveSegment::from_prepared(next, self.settings.segment_bytes);
+        let full = std::mem::replace(&mut self.current, next);
+        self.disk.close(full.file);
+        let ActiveSegment { path, sequence, file_len, max_index, .. } = full;
+        self.sealed.push_back(SealedSegment { path, sequence, file_len, max_index });
+        self.counters.rolls += 1;
+        Ok(())
+    }
+}
+
+impl ActiveSegment {
+    fn from_prepared(segment: PreparedSegment, capacity: u64) -> ActiveSegment {
+        let PreparedSegment { file, path, sequence, file_len, head, head_slot } = segment;
+        ActiveSegment {
+            file,
+            path,
+            sequence,
+            head,
+            head_slot,
+            capacity: capacity.max(file_len),
+            file_len,
+            offset: RECORDS_START,
+            chain: 0,
+            max_index: 0,
+            linked: false,
+            unsynced: false,
+        }
+    }
+
+    fn reopen<D: Disk>(
+        disk: &mut D,
+        found: ScannedSegment,
+        settings: &LogSettings,
+    ) -> Result<ActiveSegment, DiskError> {
+        let (end, chain, max_index, linked) =
+            (found.end, found.chain, found.max_index, found.linked);
+        let filled = found.file_len >= settings.first_segment_bytes;
+        let capacity = if filled { found.file_len } else { settings.segment_bytes };
+        let mut current =
+            ActiveSegment::from_prepared(open_scanned_segment(disk, found)?, capacity);
+        (current.offset, current.chain) = (end, chain);
+        (current.max_index, current.linked) = (max_index, linked);
+        Ok(current)
+    }
+}
+
+fn open_scanned_segment<D: Disk>(
+    disk: &mut D,
+    found: ScannedSegment,
+) -> Result<PreparedSegment, DiskError> {
+    let file = disk.open(&found.path, OpenMode::Write)?;
+    let ScannedSegment { path, sequence, file_len, head, head_slot, .. } = found;
+    Ok(PreparedSegment { file, path, sequence, file_len, head, head_slot })
+}
+
+fn take_recovered_log(found: &mut LogScan) -> RecoveredLog {
+    let replay = std::mem::take(&mut found.replay);
+    let last = replay.last_position().index;
+    let mut hard_state = replay.hard_state;
+    // A torn batch may have persisted its hard state but not its entries.
+    hard_state.commit = hard_state.commit.min(last);
+    RecoveredLog {
+        hard_state,
+        floor: replay.floor,
+        entries: replay.entries,
+        torn_bytes: found.torn_bytes,
+    }
+}
+
+/// Reads the log in `folder` without modifying it. Returns the intact prefix and the start of the
+/// corruption, if any. If a node is running, segments that it removes concurrently may appear as
+/// corruption, so the caller should then retry.
+pub fn read_intact_prefix<D: Disk>(
+    disk: &mut D,
+    folder: &str,
+) -> Result<(RecoveredLog, Option<LogCorruption>), LogError> {
+    let mut found = segment_scan::scan_segments(disk, folder)
+        .map_err(|source| LogError::Open { folder: folder.to_owned(), source })?;
+    let damage = found.damage.take();
+    Ok((take_recovered_log(&mut found), damage))
+}
+
+/// Checks the log in `folder` without changing anything.
+pub fn verify<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<Finding>, LogError> {
+    let found = segment_scan::scan_segments(disk, folder)
+        .map_err(|source| LogError::Open { folder: folder.to_owned(), source })?;
+    Ok(found.findings)
+}

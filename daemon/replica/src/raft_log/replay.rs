@@ -1,0 +1,92 @@
+//! Replays valid records into the log's entries and hard state.
+//!
+//! `scan` supplies the records, and this module does no I/O. An entry at an existing index replaces
+//! the log from that index on, as when a new raft leader overwrites entries. The replaced entries
+//! are never erased on disk.
+
+use super::segment_format::{RecordKind, SegmentLink, decode_hard_state};
+use crate::log_types::{Entry, HardState, LogPosition};
+use bytes::Bytes;
+
+/// The log being rebuilt.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReplayedLog {
+    /// Position before the first entry.
+    pub floor: LogPosition,
+    pub entries: Vec<Entry>,
+    pub hard_state: HardState,
+    /// Whether a link record has been replayed. The first one determines where the log begins.
+    started: bool,
+}
+
+impl ReplayedLog {
+    /// Position of the last entry.
+    pub(crate) fn last_position(&self) -> LogPosition {
+        self.entries.last().map_or(self.floor, Entry::position)
+    }
+
+    /// Applies one valid record. Returns false if it cannot follow the previous records.
+    pub(crate) fn apply_record(
+        &mut self,
+        kind: RecordKind,
+        position: LogPosition,
+        payload: &[u8],
+    ) -> bool {
+        match kind {
+            RecordKind::Opened => true,
+            RecordKind::HardState => match decode_hard_state(payload) {
+                Some(hard_state) => {
+                    self.hard_state = hard_state;
+                    true
+                }
+                None => false,
+            },
+            RecordKind::Link => match SegmentLink::decode(payload) {
+                Some(link) => {
+                    self.apply_link(&link, position);
+                    true
+                }
+                None => false,
+            },
+            RecordKind::Reset => {
+                self.floor = position;
+                self.entries.clear();
+                true
+            }
+            RecordKind::Entry(kind) => {
+                let payload = Bytes::copy_from_slice(payload);
+                self.apply_entry(Entry {
+                    index: position.index,
+                    term: position.term,
+                    kind,
+                    payload,
+                })
+            }
+        }
+    }
+
+    fn apply_link(&mut self, link: &SegmentLink, position: LogPosition) {
+        self.hard_state = link.hard_state;
+        if !self.started {
+            self.floor = position;
+            self.started = true;
+        }
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> bool {
+        if entry.index <= self.floor.index {
+            // This entry overwrites entries whose segment was compacted, so a snapshot covers it
+            // too. The log begins after it.
+            self.floor = entry.position();
+            self.entries.clear();
+            return entry.index > 0;
+        }
+        let prefix_len = (entry.index - self.floor.index - 1) as usize;
+        if prefix_len > self.entries.len() {
+            return false;
+        }
+        self.entries.truncate(prefix_len);
+        self.entries.push(entry);
+        true
+    }
+}

@@ -1,0 +1,534 @@
+//! Table tests of log recovery, and a property test that recovery never loses an acknowledged batch
+//! or invents one.
+
+use super::*;
+use crate::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
+use crate::log_types::EntryKind;
+use bytes::Bytes;
+
+const SEGMENT: &str = "log/seg-00000000000000000001";
+
+fn settings() -> LogSettings {
+    LogSettings { segment_bytes: 16 << 10, first_segment_bytes: 16 << 10, syncs_per_watermark: 1 }
+}
+
+fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {
+    let payload = Bytes::copy_from_slice(payload);
+    Entry { index, term, kind: EntryKind::Normal, payload }
+}
+
+fn synced_batch(entries: Vec<Entry>) -> WriteBatch {
+    WriteBatch { entries, must_sync: true, ..WriteBatch::default() }
+}
+
+fn open_seeded<D: Disk>(disk: D, seed: u64) -> (Log<D>, RecoveredLog) {
+    match Log::open(disk, "log", settings(), Box::new(SeededRng::new(seed))).unwrap() {
+        LogOpenResult::Intact(log, recovered) => (log, recovered),
+        LogOpenResult::Damaged(damage, _) => panic!("unexpected damage: {damage}"),
+    }
+}
+
+fn open(disk: &MemDisk) -> (Log<MemDisk>, RecoveredLog) {
+    open_seeded(disk.clone(), 1)
+}
+
+fn expect_damage(disk: &MemDisk) -> LogCorruption {
+    let rng = Box::new(SeededRng::new(1));
+    match Log::open(disk.clone(), "log", settings(), rng).unwrap() {
+        LogOpenResult::Intact(_, recovered) => {
+            panic!("no damage seen, last {:?}", recovered.last_position())
+        }
+        LogOpenResult::Damaged(damage, _) => damage,
+    }
+}
+
+/// Appends three synced batches of one entry each. Returns the end offset of each record.
+fn append_three_entries(disk: &MemDisk) -> Vec<u64> {
+    let (mut log, _) = open(disk);
+    (1..=3)
+        .map(|index| {
+            log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 100])])).unwrap();
+            log.current.offset
+        })
+        .collect()
+}
+
+#[test]
+fn a_batch_costs_one_write_one_sync_and_a_header_update() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    log.append(&synced_batch(vec![entry(1, 1, b"first")])).unwrap();
+    let before = disk.call_counts();
+    log.append(&synced_batch((2..=33).map(|index| entry(index, 1, &[7; 64])).collect())).unwrap();
+    let after = disk.call_counts();
+    assert_eq!(after.syncs - before.syncs, 1);
+    assert_eq!(after.writes - before.writes, 2, "the group and the head's mark");
+    let unsynced = WriteBatch {
+        hard_state: Some(HardState { term: 1, vote: 1, commit: 33 }),
+        ..WriteBatch::default()
+    };
+    log.append(&unsynced).unwrap();
+    assert_eq!(disk.call_counts().syncs, after.syncs, "a commit index alone is not synced");
+}
+
+#[test]
+fn all_synced_data_is_recovered() {
+    let disk = MemDisk::new();
+    let (mut log, empty) = open(&disk);
+    assert_eq!((empty.last_position(), empty.entries.len()), (LogPosition::default(), 0));
+    let hard_state = HardState { term: 3, vote: 65_537, commit: 9 };
+    let reset = Some(LogPosition { index: 7, term: 2 });
+    let entries = vec![entry(8, 2, b"a"), entry(9, 3, b"")];
+    let written =
+        WriteBatch { number: 1, reset, hard_state: Some(hard_state), entries, must_sync: true };
+    log.append(&written).unwrap();
+    disk.crash_and_restart(CrashMode::LoseAll);
+    let (log, recovered) = open(&disk);
+    assert_eq!(recovered.entries, written.entries);
+    assert_eq!(recovered.hard_state, hard_state);
+    assert_eq!(recovered.floor, LogPosition { index: 7, term: 2 });
+    assert_eq!((log.last_position(), recovered.torn_bytes), (LogPosition { index: 9, term: 3 }, 0));
+    assert!(verify(&mut disk.clone(), "log").unwrap().is_empty());
+}
+
+/// Returns a disk with this segment zeroed from `cut` on. The last header update is lost too, so
+/// both header copies record `durable_to` as the durable offset.
+fn torn_disk(segment: &[u8], cut: u64, durable_to: u64) -> MemDisk {
+    let mut content = segment.to_vec();
+    content[cut as usize..].fill(0);
+    let head = SegmentHead::decode(content[..512].try_into().unwrap()).unwrap();
+    let older = SegmentHead { durable_to, ..head };
+    content[..512].copy_from_slice(&older.encode());
+    content[4096..4608].copy_from_slice(&older.encode());
+    let disk = MemDisk::new();
+    disk.put_file(SEGMENT, &content);
+    disk
+}
+
+#[test]
+fn a_tail_torn_at_any_byte_is_truncated_and_appends_continue() {
+    let disk = MemDisk::new();
+    let ends = append_three_entries(&disk);
+    let segment = disk.file_content(SEGMENT).unwrap();
+    for cut in ends[1]..ends[2] {
+        let torn = torn_disk(&segment, cut, ends[1]);
+        let (mut log, recovered) = open(&torn);
+        assert_eq!(recovered.last_position().index, 2, "cut at {cut}");
+        // An index below 256 is encoded with trailing zeros, so `torn_bytes` may be less than the
+        // number of bytes written.
+        assert!(recovered.torn_bytes <= cut - ends[1]);
+        log.append(&synced_batch(vec![entry(3, 2, b"other")])).unwrap();
+        torn.crash_and_restart(CrashMode::LoseAll);
+        let (_, recovered) = open(&torn);
+        assert_eq!(recovered.entries[2], entry(3, 2, b"other"));
+        assert_eq!(recovered.entries.len(), 3);
+    }
+}
+
+/// A new leader's batch replaces a log suffix and marks its own entries as committed. If the batch
+/// is torn at any byte, that commit index must not cover the old suffix.
+#[test]
+fn a_torn_batch_does_not_commit_the_suffix_that_it_replaces() {
+    let disk = MemDisk::new();
+    let ends = append_three_entries(&disk);
+    let (mut log, _) = open(&disk);
+    let entries = vec![entry(2, 2, b"new"), entry(3, 2, b"new")];
+    let hard_state = Some(HardState { term: 2, vote: 1, commit: 3 });
+    log.append(&WriteBatch { hard_state, ..synced_batch(entries) }).unwrap();
+    let end = log.current.offset;
+    let segment = disk.file_content(SEGMENT).unwrap();
+    for cut in ends[2]..=end {
+        let torn = torn_disk(&segment, cut, ends[2]);
+        let (_, recovered) = open(&torn);
+        let committed = recovered.hard_state.commit as usize;
+        let old = recovered.entries[1..].iter().position(|entry| entry.term == 1);
+        assert!(old.is_none_or(|old| committed <= old + 1), "cut at {cut}: {committed} committed");
+        assert!(cut < end || committed == 3, "the whole group says what it said");
+    }
+}
+
+#[test]
+fn a_bit_flip_in_durable_data_is_reported_with_its_offset() {
+    let disk = MemDisk::new();
+    let ends = append_three_entries(&disk);
+    for (offset, intact_to, at) in [
+        (ends[0] + 40, 1, ends[0]),
+        (ends[0] + 4, 1, ends[0]),
+        (ends[2] - 1, 2, ends[1]),
+        (ends[1], 2, ends[1]),
+        (RECORDS_START + 2, 0, RECORDS_START),
+    ] {
+        let rotten = disk.deep_copy();
+        assert!(rotten.flip_bit(SEGMENT, offset, 3));
+        let damage = expect_damage(&rotten);
+        assert_eq!((damage.offset, damage.intact_to.index), (at, intact_to));
+        assert_eq!(damage.reason, CorruptionReason::RecordInvalid);
+        let findings = verify(&mut rotten.clone(), "log").unwrap();
+        assert_eq!(findings[0].kind, FindingKind::Damage);
+        // Opening and verifying a damaged log must not modify it.
+        assert_eq!(rotten.file_content(SEGMENT).map(|c| c.len()), Some(16 << 10));
+    }
+}
+
+#[test]
+fn one_corrupt_header_copy_is_tolerated_and_two_are_damage() {
+    let disk = MemDisk::new();
+    append_three_entries(&disk);
+    for slot in HEAD_OFFSETS {
+        let rotten = disk.deep_copy();
+        rotten.flip_bit(SEGMENT, slot + 40, 0);
+        let findings = verify(&mut rotten.clone(), "log").unwrap();
+        assert_eq!(findings[0].kind, FindingKind::HeadUnreadable);
+        let (mut log, recovered) = open(&rotten);
+        assert_eq!(recovered.last_position().index, 3);
+        log.append(&synced_batch(vec![entry(4, 1, b"heals")])).unwrap();
+        log.append(&synced_batch(vec![entry(5, 1, b"both")])).unwrap();
+        assert!(verify(&mut rotten.clone(), "log").unwrap().is_empty(), "written anew");
+    }
+    disk.flip_bit(SEGMENT, 0, 0);
+    disk.flip_bit(SEGMENT, 4096, 0);
+    assert_eq!(expect_damage(&disk).reason, CorruptionReason::HeadsUnreadable);
+}
+
+/// Returns a log that has used many small segments, and has recycled them after compaction.
+fn recycled_log(disk: &MemDisk) -> Log<MemDisk> {
+    let (mut log, _) = open(disk);
+    for index in 1..=400 {
+        log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
+        if index % 40 == 0 {
+            log.compact_to(index - 30).unwrap();
+            while log.preallocate_step().unwrap() {}
+        }
+    }
+    log
+}
+
+#[test]
+fn segments_are_recycled_and_their_old_records_never_come_back() {
+    let disk = MemDisk::new();
+    let log = recycled_log(&disk);
+    assert!(log.counters().rolls > 8);
+    assert!(log.current.head.recycled, "the last segment was used before");
+    assert!(disk.paths().len() <= 7, "{:?}", disk.paths());
+    let end = log.current.offset;
+    let path = log.current.path.clone();
+    disk.crash_and_restart(CrashMode::LoseAll);
+    let (_, recovered) = open(&disk);
+    assert_eq!(recovered.last_position(), LogPosition { index: 400, term: 1 });
+    assert!(recovered.floor.index > 300 && recovered.floor.index <= 370);
+    let content = disk.file_content(&path).unwrap();
+    assert!(content[end as usize..].iter().any(|byte| *byte != 0), "leftovers lie there");
+    let findings = verify(&mut disk.clone(), "log").unwrap();
+    assert!(findings.is_empty(), "{findings:?}");
+}
+
+#[test]
+fn a_missing_or_corrupt_middle_segment_is_damage() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    for index in 1..=150 {
+        log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
+    }
+    assert!(log.sealed.len() > 2);
+    let middle = log.sealed[1].path.clone();
+    let mut missing = disk.deep_copy();
+    missing.remove(&middle).unwrap();
+    assert_eq!(expect_damage(&missing).reason, CorruptionReason::SegmentMissing);
+    // A sealed segment's durable offset may be stale. The link in the next segment determines where
+    // it ends.
+    let mut content = disk.file_content(&middle).unwrap();
+    for slot in HEAD_OFFSETS {
+        let slot = slot as usize;
+        let head = SegmentHead::decode(content[slot..slot + 512].try_into().unwrap()).unwrap();
+        let head = SegmentHead { durable_to: RECORDS_START, ..head };
+        content[slot..slot + 512].copy_from_slice(&head.encode());
+    }
+    content[12 << 10] ^= 1;
+    disk.put_file(&middle, &content);
+    assert_eq!(expect_damage(&disk).path, middle);
+}
+
+#[test]
+fn a_new_leader_replaces_a_suffix_also_after_a_crash() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    log.append(&synced_batch((1..=5).map(|index| entry(index, 1, b"old")).collect())).unwrap();
+    log.append(&synced_batch(vec![entry(3, 2, b"new"), entry(4, 2, b"new")])).unwrap();
+    disk.crash_and_restart(CrashMode::LoseAll);
+    let (_, recovered) = open(&disk);
+    let marks: Vec<_> = recovered.entries.iter().map(|one| (one.index, one.term)).collect();
+    assert_eq!(marks, [(1, 1), (2, 1), (3, 2), (4, 2)]);
+}
+
+#[test]
+#[should_panic(expected = "entry 7 cannot follow index 5")]
+fn a_gap_is_never_written() {
+    let (mut log, _) = open(&MemDisk::new());
+    log.append(&synced_batch((1..=5).map(|index| entry(index, 1, b"x")).collect())).unwrap();
+    let _ = log.append(&synced_batch(vec![entry(7, 1, b"x")]));
+}
+
+#[test]
+fn recovery_rewrites_data_that_a_failed_sync_left_in_the_cache() {
+    let disk = MemDisk::new();
+    append_three_entries(&disk);
+    let (mut log, _) = open(&disk);
+    disk.fail_sync_after(0);
+    assert!(log.append(&synced_batch(vec![entry(4, 1, &[4; 1500])])).is_err());
+    disk.crash_and_restart(CrashMode::Kill);
+    let (mut log, recovered) = open(&disk);
+    assert_eq!(recovered.last_position().index, 4, "the cache still shows it");
+    log.append(&synced_batch(vec![entry(5, 1, b"acknowledged")])).unwrap();
+    disk.crash_and_restart(CrashMode::LoseAll);
+    assert_eq!(open(&disk).1.last_position().index, 5);
+}
+
+#[test]
+fn a_failed_sync_or_a_full_disk_poisons_the_log() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    log.append(&synced_batch(vec![entry(1, 1, b"kept")])).unwrap();
+    disk.fail_sync_after(0);
+    let failed = log.append(&synced_batch(vec![entry(2, 1, b"doubtful")]));
+    assert!(matches!(failed, Err(LogError::Persist { .. })), "{failed:?}");
+    disk.crash_and_restart(CrashMode::Kill);
+    assert!(matches!(log.append(&synced_batch(vec![entry(3, 1, b"x")])), Err(LogError::Poisoned)));
+    assert!(matches!(log.preallocate_step(), Err(LogError::Poisoned)));
+    disk.crash_and_restart(CrashMode::KeepAll);
+    assert_eq!(open(&disk).1.last_position().index, 1);
+
+    let full = MemDisk::new();
+    let (mut log, _) = open(&full);
+    full.set_capacity(Some(16 << 10));
+    let failed = log.append(&synced_batch(vec![entry(1, 1, &vec![1; 20 << 10])]));
+    assert!(matches!(failed, Err(LogError::Append { .. })), "{failed:?}");
+    assert!(log.is_poisoned());
+}
+
+#[test]
+fn recovery_makes_unsynced_entries_durable() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    let lazy = WriteBatch { entries: vec![entry(1, 1, b"written")], ..WriteBatch::default() };
+    log.append(&lazy).unwrap();
+    disk.crash_and_restart(CrashMode::Kill);
+    assert_eq!(open(&disk).1.last_position().index, 1);
+    disk.crash_and_restart(CrashMode::LoseAll);
+    assert_eq!(open(&disk).1.last_position().index, 1, "the first start vouched for it");
+}
+
+#[test]
+fn a_batch_larger_than_a_segment_is_written_completely() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    log.append(&synced_batch(vec![entry(1, 1, b"small")])).unwrap();
+    log.append(&synced_batch(vec![entry(2, 1, &vec![9; 50 << 10])])).unwrap();
+    log.append(&synced_batch(vec![entry(3, 1, b"small")])).unwrap();
+    disk.crash_and_restart(CrashMode::LoseAll);
+    let (_, recovered) = open(&disk);
+    assert_eq!(recovered.last_position().index, 3);
+    assert_eq!(recovered.entries[1].payload.len(), 50 << 10);
+}
+
+#[test]
+fn compaction_syncs_the_new_first_segment_before_dropping_old_ones() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    log.append(&synced_batch(vec![entry(1, 1, &[1; 7 << 10])])).unwrap();
+    let lazy = WriteBatch { entries: vec![entry(2, 1, &[2; 2 << 10])], ..WriteBatch::default() };
+    log.append(&lazy).unwrap();
+    assert_eq!(log.counters().rolls, 1);
+    assert_eq!(log.compact_to(1).unwrap(), 1);
+    disk.crash_and_restart(CrashMode::LoseAll);
+    let (_, recovered) = open(&disk);
+    assert_eq!((recovered.floor.index, recovered.last_position().index), (1, 2));
+}
+
+#[test]
+fn a_failed_directory_sync_does_not_block_later_compaction() {
+    let mut disk = MemDisk::new();
+    let (mut log, _) = open(&disk);
+    for index in 1..=150 {
+        log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
+    }
+    // Simulate a compaction that renamed the segment and then failed to sync the directory.
+    disk.rename(&log.sealed[0].path, "log/spare-00000000000000000001").unwrap();
+    assert!(log.compact_to(100).unwrap() > 1);
+}
+
+/// The expected log contents, either after the last acknowledged batch or after the batch that was
+/// in flight when the node stopped.
+#[derive(Default, Clone)]
+struct Model {
+    floor: LogPosition,
+    entries: Vec<Entry>,
+    hard_state: HardState,
+}
+
+impl Model {
+    fn apply(&mut self, batch: &WriteBatch) {
+        if let Some(reset) = batch.reset {
+            self.floor = reset;
+            self.entries.clear();
+        }
+        self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
+        for entry in &batch.entries {
+            self.entries.truncate((entry.index - self.floor.index - 1) as usize);
+            self.entries.push(entry.clone());
+        }
+    }
+
+    fn last_index(&self) -> u64 {
+        self.entries.last().map_or(self.floor.index, |entry| entry.index)
+    }
+}
+
+fn random_batch(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -> WriteBatch {
+    let mut group = WriteBatch { must_sync: !rng.one_in(6), ..WriteBatch::default() };
+    let committed = committed.max(model.floor.index);
+    let mut next = model.last_index() + 1;
+    if rng.one_in(40) {
+        next += rng.random_below(5);
+        group.reset = Some(LogPosition { index: next - 1, term });
+    } else if rng.one_in(6) && model.last_index() > committed {
+        next -= rng.random_below(model.last_index() - committed);
+    }
+    let count = rng.random_below(5);
+    for index in next..next + count {
+        let mut payload = vec![0; rng.random_below(700) as usize];
+        payload.iter_mut().for_each(|byte| *byte = rng.random_below(256) as u8);
+        group.entries.push(entry(index, term, &payload));
+    }
+    if rng.one_in(3) || group.entries.is_empty() {
+        let vote = rng.random_below(4);
+        group.hard_state = Some(HardState { term, vote, commit: 0 });
+    }
+    group
+}
+
+/// Finds the model that matches a recovered log. `since` lists the batches since the last
+/// acknowledged one, each with the log before it. The recovered log must equal one of those logs
+/// plus a prefix of its batch's records.
+fn find_matching_model(
+    recovered: &RecoveredLog,
+    since: &[(Model, WriteBatch)],
+) -> Result<Model, String> {
+    for (before, group) in since.iter().rev() {
+        let parts = group.entries.len() + 2;
+        for records in (0..=parts).rev() {
+            let mut state = before.clone();
+            state.apply(&WriteBatch {
+                reset: group.reset.filter(|_| records > 0),
+                hard_state: group.hard_state.filter(|_| records > 1),
+                entries: group.entries[..records.saturating_sub(2)].to_vec(),
+                ..WriteBatch::default()
+            });
+            if matches_model(&state, recovered) {
+                return Ok(state);
+            }
+        }
+    }
+    let acknowledged = since.first().map(|(model, _)| model.last_index());
+    Err(format!("recovered {:?}, acknowledged {acknowledged:?}", recovered.last_position()))
+}
+
+fn matches_model(model: &Model, recovered: &RecoveredLog) -> bool {
+    let first = recovered.floor.index.max(model.floor.index);
+    let mine = model.entries.iter().filter(|one| one.index > first);
+    let theirs = recovered.entries.iter().filter(|one| one.index > first);
+    model.last_index() == recovered.last_position().index
+        && model.hard_state == recovered.hard_state
+        && mine.eq(theirs)
+}
+
+/// Opens the log, retrying after crashes that are injected at random.
+fn reopen(disk: &MemDisk, rng: &mut SeededRng) -> Result<(Log<MemDisk>, RecoveredLog), String> {
+    loop {
+        if rng.one_in(3) {
+            disk.crash_after_mutations(rng.random_below(8));
+        }
+        let seed = Box::new(SeededRng::new(rng.next_u64()));
+        match Log::open(disk.clone(), "log", settings(), seed) {
+            Ok(LogOpenResult::Intact(log, recovered)) => return Ok((log, recovered)),
+            Ok(LogOpenResult::Damaged(damage, _)) => return Err(damage.to_string()),
+            Err(_) => disk.crash_and_restart(CrashMode::Random(rng.next_u64())),
+        }
+    }
+}
+
+/// Runs a random sequence of batches, crashes and restarts. With `early`, batches are acknowledged
+/// before the sync, which is the bug that the property must catch.
+fn run_crash_scenario(seed: u64, early: bool) -> Result<(), String> {
+    let mut rng = SeededRng::new(seed);
+    let disk = MemDisk::new();
+    let mut model = Model::default();
+    let mut committed = 0;
+    let mut since = vec![(model.clone(), WriteBatch::default())];
+    for term in 1..=6 {
+        let (mut log, recovered) = reopen(&disk, &mut rng)?;
+        model = find_matching_model(&recovered, &since)?;
+        if model.last_index() < committed {
+            return Err(format!("{} was acknowledged and is gone", committed));
+        }
+        since = vec![(model.clone(), WriteBatch::default())];
+        disk.crash_after_mutations(rng.random_below(160));
+        loop {
+            let group = random_batch(&mut rng, &model, committed, term);
+            since.push((model.clone(), group.clone()));
+            let must_sync = group.must_sync && !early;
+            if log.append(&WriteBatch { must_sync, ..group.clone() }).is_err() {
+                break;
+            }
+            model.apply(&group);
+            if group.must_sync {
+                since = vec![(model.clone(), WriteBatch::default())];
+                committed = committed.max(model.last_index().saturating_sub(rng.random_below(8)));
+            }
+            if rng.one_in(10) && log.compact_to(committed).is_err()
+                || rng.one_in(3) && log.preallocate_step().is_err()
+            {
+                break;
+            }
+        }
+        let stops = [
+            CrashMode::Kill,
+            CrashMode::LoseAll,
+            CrashMode::KeepAll,
+            CrashMode::Random(rng.next_u64()),
+        ];
+        disk.crash_and_restart(stops[rng.random_below(4) as usize]);
+    }
+    let (_, recovered) = reopen(&disk, &mut rng)?;
+    find_matching_model(&recovered, &since).map(|_| ())
+}
+
+#[test]
+fn random_crashes_never_lose_an_acknowledged_batch_or_invent_one() {
+    for seed in 0..120 {
+        run_crash_scenario(seed, false).unwrap_or_else(|found| panic!("seed {seed}: {found}"));
+    }
+}
+
+#[test]
+fn the_property_catches_an_acknowledgement_before_the_sync() {
+    let caught = (0..60).filter(|seed| run_crash_scenario(*seed, true).is_err()).count();
+    assert!(caught > 15, "only {caught} of 60 lives showed the planted bug");
+}
+
+#[test]
+fn a_segment_of_a_newer_format_is_reported_as_a_format_error() {
+    let disk = MemDisk::new();
+    append_three_entries(&disk);
+    let mut bytes = disk.file_content(SEGMENT).unwrap();
+    for offset in segment_format::HEAD_OFFSETS {
+        let at = offset as usize;
+        let head = &mut bytes[at..at + segment_format::HEAD_BYTES];
+        head[8] = 2;
+        let sum = crc32c::crc32c(&head[..segment_format::HEAD_BYTES - 4]);
+        head[segment_format::HEAD_BYTES - 4..].copy_from_slice(&sum.to_le_bytes());
+    }
+    disk.put_file(SEGMENT, &bytes);
+    let found = expect_damage(&disk);
+    assert_eq!(found.reason, CorruptionReason::Format);
+    assert!(found.to_string().contains("a later version wrote it"), "{found}");
+}

@@ -1,0 +1,595 @@
+//! The raft node: one owner of tikv's `RawNode`, driven by [`Node::step`], with no I/O at all.
+//!
+//! The daemon's raft thread owns a [`Node`]. It drains its queue into [`Node::receive_input`] and then
+//! calls [`Node::ready`] once, so that all queued inputs share one batch (group commit). The
+//! simulation does the same with its event queue. Code in this module must not block, read a clock
+//! or touch a file, and no other code may access the `RawNode`.
+//!
+//! **Order of work.** [`Node::ready`] follows the asynchronous flow in the `raft` crate's
+//! documentation. Entries go to the in-memory tail and to the log writer. The leader's messages are
+//! sent immediately, and all other messages wait for the log write. Committed entries are released
+//! only once they are in this node's log.
+//!
+//! **Panics.** `raft` panics in about 25 places when its invariants break, and this module asserts
+//! its own. Either is fatal: the process exits, and recovery runs at the next start. No input from
+//! a peer or a client can trigger these panics, because [`Node::receive_input`] filters messages.
+
+mod apply_gate;
+mod campaign;
+#[cfg(test)]
+mod chaos_test;
+mod conf_change;
+mod disk_stall;
+mod input_output;
+mod leader_priority;
+mod memory_storage;
+mod message_batching;
+mod message_validation;
+mod read_index;
+mod settings;
+#[cfg(test)]
+mod test_network;
+#[cfg(test)]
+mod tests;
+
+use crate::log_types::{Entry, HardState, LogPosition, WriteBatch};
+use crate::membership::Membership;
+use crate::recovery::NodeStartState;
+use crate::slog_bridge::new_raft_logger;
+use bytes::Bytes;
+pub use input_output::{
+    HaltReason, Input, OutgoingRaftMessage, Output, PeerReport, RaftRefusalReason, Role,
+    RoleReport, Status,
+};
+use memory_storage::MemStorage;
+use protobuf::Message as _;
+use raft::eraftpb::{self, ConfChangeV2, MessageType};
+use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
+use read_index::PendingReads;
+pub use settings::{NodeError, NodeSettings};
+use std::collections::{BTreeMap, VecDeque};
+
+/// A batch that the log writer has not confirmed yet, and the messages that wait for it.
+#[derive(Debug)]
+struct PendingBatch {
+    group: u64,
+    /// The tick at which the batch was passed to the log writer.
+    since: u64,
+    /// Number of the newest raft `Ready` that this batch completes.
+    ready: u64,
+    messages: Vec<OutgoingRaftMessage>,
+}
+
+/// A node of the raft group.
+pub struct Node {
+    settings: NodeSettings,
+    raw: RawNode<MemStorage>,
+    membership: Membership,
+    unpersisted: VecDeque<PendingBatch>,
+    /// The batch that persists this node's newest term. `None` once that term is durable.
+    new_term_batch: Option<u64>,
+    /// The last index that the shell applied. A snapshot may be applied before the log reset for it
+    /// is persisted. Raft learns the index only after that.
+    applied: u64,
+    /// Index of the last snapshot received from a leader.
+    installed_index: u64,
+    batch_count: u64,
+    ready_number: u64,
+    /// A hard state whose commit index is not in any batch yet. Only a conf change waits until it
+    /// is durable. Otherwise it is written with the next batch, or on its own at the next tick.
+    commit_unwritten: Option<HardState>,
+    /// Committed entries that are held back, starting at a conf change, with the number of the
+    /// batch that persists their commit index.
+    held_entries: VecDeque<(u64, Vec<Entry>)>,
+    conf_waiting: BTreeMap<u64, ConfChangeV2>,
+    reads: PendingReads,
+    ticks: u64,
+    /// Number of elections that this node has started.
+    elections: u64,
+    role: RoleReport,
+    electable: bool,
+    priority: u32,
+    /// Index of the newest entry that was proposed here.
+    last_proposed: u64,
+    /// The last commit index sent to each member.
+    sent_commits: BTreeMap<u64, u64>,
+    /// Whether the log's disk is stalled.
+    is_stalled: bool,
+    /// Number of leadership transfers attempted because of a disk stall.
+    stall_transfers: usize,
+    halted: Option<HaltReason>,
+    outputs: Vec<Output>,
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Node").field("status", &self.status()).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Creates a node from the recovered state. A sole voter becomes leader as soon as its first
+    /// batch is persisted, without waiting for an election timeout.
+    pub fn new(settings: NodeSettings, start: NodeStartState) -> Result<Node, NodeError> {
+        let NodeStartState { snapshot, floor, entries, mut hard_state } = start;
+        let last = entries.last().map_or(floor, |entry| entry.position());
+        let snapshot_index = snapshot.position.index;
+        if floor.index > snapshot_index || last.index < snapshot_index {
+            let (floor, last) = (floor.index, last.index);
+            return Err(NodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
+        }
+        // The commit index is not synced, so it may be older than the snapshot. Raft would panic on
+        // that.
+        let proven = apply_gate::inferred_commit_index(&entries);
+        hard_state.commit = hard_state.commit.max(proven).clamp(snapshot_index, last.index);
+        let membership = snapshot.membership;
+        let mut tail = MemStorage::new(floor, &entries, hard_state, membership.clone());
+        tail.set_snapshot(snapshot.position, &membership, Bytes::new());
+        let raw = RawNode::new(&settings.to_raft_config(snapshot_index), tail, &new_raft_logger())
+            .map_err(NodeError::Raft)?;
+        let election = settings.election_ticks_max() as u64;
+        let mut node = Node {
+            reads: PendingReads::new(
+                settings.run_nonce,
+                2 * settings.heartbeat_tick as u64,
+                5 * election,
+            ),
+            role: RoleReport { role: Role::Follower, term: raw.raft.term, leader: None },
+            settings,
+            raw,
+            membership,
+            unpersisted: VecDeque::new(),
+            new_term_batch: None,
+            applied: 0,
+            installed_index: 0,
+            batch_count: 0,
+            ready_number: 0,
+            commit_unwritten: None,
+            held_entries: VecDeque::new(),
+            conf_waiting: BTreeMap::new(),
+            ticks: 0,
+            elections: 0,
+            electable: true,
+            priority: 0,
+            last_proposed: 0,
+            sent_commits: BTreeMap::new(),
+            is_stalled: false,
+            stall_transfers: 0,
+            halted: None,
+            outputs: Vec::new(),
+        };
+        node.campaign_if_only_voter();
+        Ok(node)
+    }
+
+    /// Processes one input and returns the resulting outputs.
+    pub fn step(&mut self, input: Input) -> Vec<Output> {
+        self.receive_input(input);
+        self.ready()
+    }
+
+    /// Processes one input. The next [`Node::ready`] returns the resulting outputs.
+    pub fn receive_input(&mut self, input: Input) {
+        if self.halted.is_some() {
+            return self.refuse_while_halted(&input);
+        }
+        match input {
+            Input::Tick => self.tick(),
+            Input::Message { from, bytes } => self.on_message(from, &bytes),
+            Input::Propose { ticket, payload } => self.propose(ticket, payload),
+            Input::ProposeConf { ticket, change, context } => {
+                self.propose_conf_change(ticket, change, context);
+            }
+            Input::Read { ticket } if self.reads.count() >= self.settings.reads_max => {
+                self.refuse_request(ticket, RaftRefusalReason::TooBusy);
+            }
+            Input::Read { ticket } => self.reads.add(ticket, self.ticks),
+            Input::Persisted { group } => self.on_persisted(group),
+            Input::PersistFailed => self.halt(HaltReason::PersistFailed),
+            Input::Applied { index } => self.on_applied(index),
+            Input::ConfApplied { index, accepted } => self.on_conf_applied(index, accepted),
+            Input::SnapshotTaken { position: mark, membership, manifest } => {
+                self.raw.mut_store().set_snapshot(mark, &membership, manifest);
+            }
+            Input::Compact { index } => {
+                let index = index.min(self.raw.raft.raft_log.applied);
+                self.raw.mut_store().compact(index);
+            }
+            Input::Transfer { to } => self.transfer_leadership(to),
+            Input::SendCommit { to } => self.send_commit_index(to),
+            Input::Unreachable { peer } => {
+                self.sent_commits.remove(&peer);
+                self.raw.report_unreachable(peer);
+            }
+            Input::SnapshotSent { peer, delivered } => {
+                let status =
+                    if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+                self.raw.report_snapshot(peer, status);
+            }
+            Input::Electable(electable) => self.set_electable(electable),
+            Input::Priority(priority) => self.set_priority(priority),
+        }
+    }
+
+    /// Returns all pending outputs, which the caller must carry out in order.
+    pub fn ready(&mut self) -> Vec<Output> {
+        if self.halted.is_none() {
+            self.request_read_index();
+            while self.raw.has_ready() {
+                self.process_ready();
+                self.request_read_index();
+            }
+            if let Some((peer, index)) = self.raw.store().take_snapshot_request() {
+                self.outputs.push(Output::SnapshotWanted { peer, index });
+            }
+        }
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// The node's view of itself.
+    pub fn status(&self) -> Status {
+        let raft = &self.raw.raft;
+        let leads = raft.state == StateRole::Leader;
+        let peers = raft.prs().iter().filter(|(id, _)| leads && **id != raft.id);
+        let mut peers: Vec<PeerReport> = peers
+            .map(|(id, progress)| PeerReport {
+                id: *id,
+                matched: progress.matched,
+                recently_active: progress.recent_active,
+                in_snapshot: progress.state == ProgressState::Snapshot,
+            })
+            .collect();
+        peers.sort_unstable_by_key(|peer| peer.id);
+        Status {
+            id: raft.id,
+            role: self.role,
+            membership: self.membership.clone(),
+            commit: raft.raft_log.committed,
+            applied: raft.raft_log.applied,
+            persisted: raft.raft_log.persisted,
+            floor: self.raw.store().compacted_position(),
+            last: self.last_position(),
+            peers,
+            halted: self.halted,
+        }
+    }
+
+    fn last_position(&self) -> LogPosition {
+        let log = &self.raw.raft.raft_log;
+        LogPosition { index: log.last_index(), term: log.last_term() }
+    }
+
+    fn is_leader(&self) -> bool {
+        self.raw.raft.state == StateRole::Leader
+    }
+
+    fn leader(&self) -> Option<u64> {
+        Some(self.raw.raft.leader_id).filter(|id| *id != raft::INVALID_ID)
+    }
+
+    fn tick(&mut self) {
+        self.ticks += 1;
+        self.check_disk_stall();
+        if self.membership.is_only_voter(self.settings.raft_id) && !self.is_leader() {
+            // Raft's own election would assert that the whole log is persisted.
+            self.campaign_if_only_voter();
+        } else {
+            self.tick_raft();
+        }
+        for ticket in self.reads.handle_timeouts(self.ticks) {
+            self.outputs.push(Output::ReadFailed { ticket });
+        }
+        if let Some(hard_state) = self.commit_unwritten.take() {
+            let group = WriteBatch { hard_state: Some(hard_state), ..WriteBatch::default() };
+            self.emit_write_batch(group, Vec::new());
+        }
+    }
+
+    fn refuse_request(&mut self, ticket: u64, reason: RaftRefusalReason) {
+        self.outputs.push(Output::Refused { ticket, reason });
+    }
+
+    fn refuse_while_halted(&mut self, input: &Input) {
+        if let Input::Propose { ticket, .. }
+        | Input::ProposeConf { ticket, .. }
+        | Input::Read { ticket } = input
+        {
+            self.refuse_request(*ticket, RaftRefusalReason::Halted);
+        }
+    }
+
+    fn propose(&mut self, ticket: u64, payload: Bytes) {
+        if payload.is_empty() || payload.len() > self.settings.entry_bytes_max {
+            return self.refuse_request(ticket, RaftRefusalReason::InvalidPayload);
+        }
+        let entry = eraftpb::Entry { data: payload, ..Default::default() };
+        self.propose_entry(ticket, entry);
+    }
+
+    /// Proposes an entry if this node is the leader. On a follower, raft would forward the proposal
+    /// and never report a result.
+    fn propose_entry(&mut self, ticket: u64, entry: eraftpb::Entry) {
+        if !self.is_leader() {
+            let leader = self.leader();
+            return self.refuse_request(ticket, RaftRefusalReason::NotLeader { leader });
+        }
+        if self.raw.raft.lead_transferee.is_some() {
+            return self.refuse_request(ticket, RaftRefusalReason::Transferring);
+        }
+        let mut message = eraftpb::Message::default();
+        message.set_msg_type(MessageType::MsgPropose);
+        message.from = self.settings.raft_id;
+        message.set_entries(vec![entry].into());
+        match self.raw.step(message) {
+            Ok(()) => {
+                let mark = self.last_position();
+                self.last_proposed = mark.index;
+                self.outputs.push(Output::Proposed { ticket, position: mark });
+            }
+            Err(raft::Error::ProposalDropped) => {
+                self.refuse_request(ticket, RaftRefusalReason::TooBusy)
+            }
+            Err(other) => panic!("raft refused a proposal in a way it does not document: {other}"),
+        }
+    }
+
+    /// Requests a read index, unless raft would silently drop the request.
+    fn request_read_index(&mut self) {
+        let raft = &self.raw.raft;
+        let can_request = match raft.state {
+            StateRole::Leader => raft.commit_to_current_term(),
+            StateRole::Follower => raft.leader_id != raft::INVALID_ID,
+            StateRole::Candidate | StateRole::PreCandidate => false,
+        };
+        if can_request && let Some(context) = self.reads.start_round(self.ticks) {
+            self.raw.read_index(context);
+        }
+    }
+
+    fn on_persisted(&mut self, group: u64) {
+        let mut ready = None;
+        let mut messages = Vec::new();
+        while self.unpersisted.front().is_some_and(|first| first.group <= group) {
+            if let Some(done) = self.unpersisted.pop_front() {
+                ready = Some(done.ready);
+                messages.extend(done.messages);
+            }
+        }
+        assert!(group <= self.batch_count, "group {group} was never handed out");
+        self.new_term_batch = self.new_term_batch.filter(|newest| *newest > group);
+        if let Some(ready) = ready {
+            self.raw.on_persist_ready(ready);
+        }
+        self.emit_messages(messages);
+        self.release_held_entries(group);
+        self.advance_raft_applied();
+        self.campaign_if_only_voter();
+    }
+
+    fn on_applied(&mut self, index: u64) {
+        let first = self.conf_waiting.first_key_value().map(|(index, _)| *index);
+        assert!(first.is_none_or(|first| first > index), "ConfApplied comes before Applied");
+        self.applied = self.applied.max(index);
+        self.advance_raft_applied();
+        self.campaign_if_only_voter();
+    }
+
+    /// Reports the applied index to raft, capped at the persisted index. Raft panics on a higher
+    /// one.
+    fn advance_raft_applied(&mut self) {
+        let log = &self.raw.raft.raft_log;
+        let index = self.applied.min(log.persisted);
+        if index > log.applied {
+            self.raw.advance_apply_to(index);
+        }
+    }
+
+    fn transfer_leadership(&mut self, to: Option<u64>) {
+        if !self.is_leader() {
+            return;
+        }
+        let furthest = || {
+            let peers = self.status().peers.into_iter();
+            peers
+                .filter(|peer| peer.recently_active && self.membership.voters.contains(&peer.id))
+                .max_by_key(|peer| peer.matched)
+                .map(|peer| peer.id)
+        };
+        if let Some(to) = to.or_else(furthest)
+            && self.membership.voters.contains(&to)
+        {
+            self.raw.transfer_leader(to);
+        }
+    }
+
+    /// Stops the node permanently. It first tries to transfer leadership with messages that need no
+    /// disk write, and sends nothing afterwards.
+    fn halt(&mut self, halt: HaltReason) {
+        self.transfer_leadership(None);
+        let messages = std::mem::take(&mut self.raw.raft.msgs);
+        if self.is_leader() && self.new_term_batch.is_none() {
+            // As in normal operation, a leader may send these messages without waiting for its own
+            // disk.
+            self.emit_messages(
+                messages.into_iter().map(|message| OutgoingRaftMessage { message }).collect(),
+            );
+        }
+        let term = self.raw.raft.term;
+        self.raw.raft.become_follower(term, raft::INVALID_ID);
+        self.raw.raft.msgs.clear();
+        self.unpersisted.clear();
+        for ticket in self.reads.abandon_all() {
+            self.outputs.push(Output::ReadFailed { ticket });
+        }
+        self.emit_role_change();
+        self.halted = Some(halt);
+        self.outputs.push(Output::Halted(halt));
+    }
+
+    /// Processes one `Ready` in the order that raft's documentation prescribes. No call into raft
+    /// is allowed between `ready` and `advance_append_async`.
+    fn process_ready(&mut self) {
+        let mut ready = self.raw.ready();
+        self.ready_number = ready.number();
+        if self.raw.raft.term != self.role.term {
+            self.new_term_batch = Some(self.batch_count + 1);
+        }
+        // 1. A leader sends its messages in parallel with its own write, unless its term is not
+        // durable yet. A sole voter leads before that, and after a crash could lead the same term
+        // again with different entries.
+        let at_once = ready.take_messages().into_iter();
+        let mut deferred: Vec<_> = at_once.map(|message| OutgoingRaftMessage { message }).collect();
+        if self.new_term_batch.is_none() {
+            self.emit_messages(std::mem::take(&mut deferred));
+        }
+        let mut batch = WriteBatch { must_sync: ready.must_sync(), ..WriteBatch::default() };
+        // 2. A snapshot replaces the log.
+        if !ready.snapshot().is_empty() {
+            let snapshot = ready.snapshot().clone();
+            self.install_snapshot(snapshot, &mut batch);
+        }
+        // 3. Entries must be readable before `advance`.
+        let entries = ready.take_entries();
+        batch.entries = entries.iter().map(memory_storage::from_raft_entry).collect();
+        self.raw.mut_store().append(entries);
+        // 4. The hard state. If only its commit index changed, the write can wait.
+        if let Some(state) = ready.hs() {
+            let state = HardState { term: state.term, vote: state.vote, commit: state.commit };
+            self.commit_unwritten = Some(state);
+        }
+        let committed = ready.take_committed_entries();
+        if committed.iter().any(memory_storage::is_conf_change) {
+            // Sync the commit index of a conf change. A voter that removes its only peer cannot
+            // learn that index again.
+            batch.must_sync = true;
+        }
+        let read_states = ready.take_read_states();
+        // 5. The remaining messages may be sent only after this batch is durable.
+        let later = ready.take_persisted_messages().into_iter();
+        deferred.extend(later.map(|message| OutgoingRaftMessage { message }));
+        self.raw.advance_append_async(ready);
+        if batch.must_sync {
+            batch.hard_state = self.commit_unwritten.take();
+            self.emit_write_batch(batch, deferred);
+        } else if let Some(newest) = self.unpersisted.back_mut() {
+            // There is nothing to write, but the messages must still wait for the pending batches.
+            newest.ready = self.ready_number;
+            newest.messages.extend(deferred);
+        } else {
+            self.raw.on_persist_ready(self.ready_number);
+            self.emit_messages(deferred);
+        }
+        // 6. Report a role change before any output that depends on it.
+        self.emit_role_change();
+        self.emit_committed(&committed);
+        for state in read_states {
+            for ticket in self.reads.complete_round(&state.request_ctx) {
+                self.outputs.push(Output::ReadReady { ticket, index: state.index });
+            }
+        }
+    }
+
+    fn emit_write_batch(&mut self, mut batch: WriteBatch, messages: Vec<OutgoingRaftMessage>) {
+        self.batch_count += 1;
+        batch.number = self.batch_count;
+        self.unpersisted.push_back(PendingBatch {
+            group: batch.number,
+            since: self.ticks,
+            ready: self.ready_number,
+            messages,
+        });
+        self.outputs.push(Output::Persist(batch));
+    }
+
+    fn install_snapshot(&mut self, snapshot: eraftpb::Snapshot, batch: &mut WriteBatch) {
+        let meta = snapshot.get_metadata();
+        let position = LogPosition { index: meta.index, term: meta.term };
+        self.membership = Membership::from_conf_state(meta.get_conf_state());
+        self.raw.mut_store().reset_to_snapshot(position);
+        self.installed_index = position.index;
+        self.raw.mut_store().set_snapshot(position, &self.membership, snapshot.data.clone());
+        self.conf_waiting.clear();
+        self.held_entries.clear();
+        batch.reset = Some(position);
+        let membership = self.membership.clone();
+        self.outputs.push(Output::InstallSnapshot {
+            group: self.batch_count + 1,
+            position,
+            membership: membership.clone(),
+            manifest: snapshot.data,
+        });
+        self.outputs.push(Output::MembersChanged { index: position.index, membership });
+    }
+
+    fn emit_messages(&mut self, mut messages: Vec<OutgoingRaftMessage>) {
+        if !self.can_lead() {
+            messages.retain(|one| !message_validation::is_vote_request(&one.message));
+        }
+        if !messages.is_empty() {
+            self.record_sent_commits(messages.iter().map(|one| &one.message));
+            self.outputs.push(Output::Send(messages));
+        }
+    }
+
+    fn emit_role_change(&mut self) {
+        let raft = &self.raw.raft;
+        let role = match raft.state {
+            StateRole::Follower => Role::Follower,
+            StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
+            StateRole::Leader => Role::Leader,
+        };
+        let report = RoleReport { role, term: raft.term, leader: self.leader() };
+        if report != self.role {
+            if report.leader != self.role.leader {
+                self.reads.on_leader_change();
+            }
+            if report.term != self.role.term {
+                self.sent_commits.clear();
+            }
+            self.role = report;
+            self.outputs.push(Output::Role(report));
+        }
+    }
+
+    fn on_message(&mut self, from: u64, bytes: &Bytes) {
+        let message = match eraftpb::Message::parse_from_carllerche_bytes(bytes) {
+            Ok(message) => message,
+            Err(error) => {
+                tracing::warn!(from, %error, "a peer's message cannot be read");
+                return;
+            }
+        };
+        let learner = self.membership.learners.contains(&from);
+        if let Err(why) =
+            message_validation::validate_message(&message, from, self.settings.raft_id, learner)
+        {
+            let kind = message.get_msg_type();
+            tracing::warn!(from, ?kind, why, "a peer's message is dropped");
+            return;
+        }
+        let kind = message.get_msg_type();
+        if kind == MessageType::MsgTimeoutNow && (!self.can_lead() || self.is_installing_snapshot())
+        {
+            return;
+        }
+        if kind == MessageType::MsgHeartbeat && message.term >= self.raw.raft.term {
+            let last = self.last_position().index;
+            if message.commit > last {
+                let acknowledged = message.commit;
+                return self.halt(HaltReason::LogLost { acknowledged, last });
+            }
+        }
+        if kind == MessageType::MsgAppend
+            && message.term >= self.raw.raft.term
+            && let Some(index) =
+                message_validation::find_committed_conflict(&message, &self.raw.raft.raft_log)
+        {
+            return self.halt(HaltReason::LogsDiffer { index });
+        }
+        if let Err(error) = self.step_raft(message) {
+            // This happens for a response from a member that has been removed, or for a dropped
+            // read.
+            tracing::debug!(from, ?kind, %error, "raft did not take a message");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Decides when this node campaigns: after the election timeout, at once if it is the only voter,
+//! and never during a snapshot install.
+
+use super::Node;
+use raft::StateRole;
+
+impl Node {
+    /// Ticks raft with an election timeout derived from this node's seed. Raft would draw the
+    /// timeout from a thread-local RNG, which a simulation cannot reproduce. Each election gets a
+    /// new timeout, because with fixed ones two nodes that collide once would collide forever.
+    pub(super) fn tick_raft(&mut self) {
+        let ticks = self.settings.election_timeout_ticks(self.elections);
+        self.raw.raft.set_randomized_election_timeout(ticks);
+        if self.is_installing_snapshot() {
+            self.raw.raft.election_elapsed = 0;
+        }
+        self.raw.tick();
+        let raft = &self.raw.raft;
+        let campaigns = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
+        self.elections += u64::from(campaigns && raft.election_elapsed == 0);
+    }
+
+    /// Whether a leader's snapshot has replaced the log and is not applied yet. A campaign would
+    /// then make raft search dropped entries for conf changes, and panic.
+    pub(super) fn is_installing_snapshot(&self) -> bool {
+        self.raw.raft.raft_log.applied < self.installed_index
+    }
+
+    /// Campaigns immediately if this node is the only voter and its entire log is persisted. Raft
+    /// ignores the campaign while a committed conf change is not applied, so this is called again
+    /// after apply.
+    pub(super) fn campaign_if_only_voter(&mut self) {
+        let log = &self.raw.raft.raft_log;
+        if self.membership.is_only_voter(self.settings.raft_id)
+            && self.raw.raft.state == StateRole::Follower
+            && self.electable
+            && !self.is_installing_snapshot()
+            && log.persisted == log.last_index()
+        {
+            self.raw.campaign().expect("raft takes its own call");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::log_types::{Entry, EntryKind};
+    use crate::membership::{Membership, RaftMemberChange};
+    use crate::raft_node::test_network::{RaftTestNetwork, initial_state, test_node_settings};
+    use crate::raft_node::{Input, Node, OutgoingRaftMessage, Output, Role};
+    use bytes::Bytes;
+    use raft::eraftpb::{self, MessageType};
+
+    #[test]
+    fn a_node_does_not_campaign_during_a_snapshot_install() {
+        let members = Membership::from_voters([1, 2, 3]);
+        let mut node = Node::new(test_node_settings(3), initial_state(members.clone())).unwrap();
+        let message = |kind| {
+            let mut message = eraftpb::Message::default();
+            message.set_msg_type(kind);
+            (message.from, message.to, message.term) = (1, 3, 2);
+            message
+        };
+        let mut offer = message(MessageType::MsgSnapshot);
+        let meta = offer.mut_snapshot().mut_metadata();
+        (meta.index, meta.term) = (100, 1);
+        meta.set_conf_state(members.to_conf_state());
+        offer.mut_snapshot().data = Bytes::from_static(b"chunks");
+        let deliver = |node: &mut Node, message| {
+            let bytes = OutgoingRaftMessage { message }.encode().into();
+            node.step(Input::Message { from: 1, bytes })
+        };
+        let outputs = deliver(&mut node, offer);
+        assert!(outputs.iter().any(|one| matches!(one, Output::InstallSnapshot { .. })));
+        let campaigns = |node: &mut Node| {
+            let mut outputs: Vec<Output> = (0..100).flat_map(|_| node.step(Input::Tick)).collect();
+            outputs.extend(deliver(node, message(MessageType::MsgTimeoutNow)));
+            outputs
+                .iter()
+                .any(|one| matches!(one, Output::Role(role) if role.role == Role::Candidate))
+        };
+        assert!(!campaigns(&mut node), "it is not written");
+        let written = node.step(Input::Persisted { group: 1 });
+        assert!(written.iter().any(|one| matches!(one, Output::Send(_))), "it is acknowledged");
+        assert!(!campaigns(&mut node), "it is not applied");
+        node.step(Input::Applied { index: 100 });
+        assert!(campaigns(&mut node));
+    }
+
+    #[test]
+    fn a_sole_voter_sends_nothing_before_its_term_is_durable() {
+        let members =
+            Membership::from_voters([1]).with_change(RaftMemberChange::AddLearner(2)).unwrap();
+        let mut node = Node::new(test_node_settings(1), initial_state(members)).unwrap();
+        let sends = |outputs: &[Output]| outputs.iter().any(|one| matches!(one, Output::Send(_)));
+        let ticks =
+            |node: &mut Node| (0..10).flat_map(|_| node.step(Input::Tick)).collect::<Vec<_>>();
+        let outputs = ticks(&mut node);
+        let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
+        assert!(outputs.iter().any(leads) && !sends(&outputs), "{outputs:?}");
+        assert!(sends(&node.step(Input::Persisted { group: 1 })));
+        // Once the term is durable, the leader sends without waiting for its writes.
+        assert!(sends(&ticks(&mut node)));
+    }
+
+    /// After the removal, no peer can inform the remaining voter that it is alone. If it restarted
+    /// without the commit index, it would request the removed peer's vote forever.
+    #[test]
+    fn removing_the_only_peer_is_synced_before_it_is_applied() {
+        let mut bus = RaftTestNetwork::new(&[1, 2]);
+        let leader = bus.tick_until_elected();
+        bus.outputs.clear();
+        let (change, context) = (RaftMemberChange::Remove(3 - leader), Bytes::from_static(b"why"));
+        bus.send_input(leader, Input::ProposeConf { ticket: 9, change, context });
+        let outputs = bus.outputs_of(leader);
+        let is_change = |one: &Entry| one.kind == EntryKind::Conf;
+        let committed = outputs.iter().enumerate().find_map(|(at, output)| match output {
+            Output::Committed(entries) => {
+                Some((at, entries.iter().find(|one| is_change(one))?.index))
+            }
+            _ => None,
+        });
+        let (at, index) = committed.expect("the change is committed");
+        let syncs_commit = |output: &Output| match output {
+            Output::Persist(group) => {
+                group.must_sync && group.hard_state.is_some_and(|state| state.commit >= index)
+            }
+            _ => false,
+        };
+        assert!(outputs[..at].iter().any(syncs_commit), "{outputs:?}");
+    }
+}

@@ -1,0 +1,58 @@
+//! Membership changes. They are proposed one at a time, and take effect once State has accepted
+//! them.
+
+use super::{Node, Output, RaftRefusalReason};
+use crate::membership::{Membership, RaftMemberChange};
+use bytes::Bytes;
+use protobuf::Message as _;
+use raft::eraftpb;
+
+impl Node {
+    pub(super) fn propose_conf_change(
+        &mut self,
+        ticket: u64,
+        change: RaftMemberChange,
+        context: Bytes,
+    ) {
+        // Raft silently turns a second pending conf change into an empty entry, so it is refused
+        // here. A new leader must first commit in its term.
+        if self.is_leader()
+            && (self.raw.raft.has_pending_conf() || !self.raw.raft.commit_to_current_term())
+        {
+            return self.refuse_request(ticket, RaftRefusalReason::TooBusy);
+        }
+        let adds = matches!(change, RaftMemberChange::AddVoter(_));
+        if !adds && change.member_id() == self.settings.raft_id && self.is_leader() {
+            return self.refuse_request(ticket, RaftRefusalReason::IsLeader);
+        }
+        if let Err(error) = self.membership.with_change(change) {
+            return self.refuse_request(ticket, RaftRefusalReason::InvalidChange(error));
+        }
+        let raw = change.to_conf_change(context);
+        let mut entry = eraftpb::Entry::default();
+        entry.set_entry_type(eraftpb::EntryType::EntryConfChangeV2);
+        entry.data = raw.write_to_bytes().expect("a change of known size").into();
+        self.propose_entry(ticket, entry);
+    }
+
+    pub(super) fn on_conf_applied(&mut self, index: u64, accepted: bool) {
+        if index <= self.installed_index {
+            // A snapshot was installed in the meantime, and its membership already covers this
+            // change.
+            return;
+        }
+        let change = self.conf_waiting.remove(&index).expect("a change is applied once, in order");
+        if !accepted {
+            return;
+        }
+        let state = self.raw.apply_conf_change(&change).expect("checked before it was proposed");
+        self.membership = Membership::from_conf_state(&state);
+        let membership = self.membership.clone();
+        self.outputs.push(Output::MembersChanged { index, membership });
+        if self.is_leader() && !self.membership.voters.contains(&self.settings.raft_id) {
+            // This node was elected with its own removal in its log. Raft would keep leading, and
+            // panic after the next write.
+            self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! The inputs and outputs of a raft node.
+//!
+//! The shell turns external events into [`Input`]s, and carries out the [`Output`]s in order.
+
+use crate::log_types::{Entry, LogPosition, WriteBatch};
+use crate::membership::{ChangeError, Membership, RaftMemberChange};
+use bytes::Bytes;
+use protobuf::Message as _;
+use raft::eraftpb;
+
+/// An event that the driver passes to a node.
+#[derive(Debug, Clone)]
+pub enum Input {
+    /// The next tick of the driver's monotonic clock (100 ms in production).
+    Tick,
+    /// A message of a peer whose identity the driver has verified.
+    Message {
+        /// Raft id of the member that sent it.
+        from: u64,
+        /// The bytes from the sender's [`OutgoingRaftMessage::encode`].
+        bytes: Bytes,
+    },
+    /// Propose an entry. Answered by [`Output::Proposed`] or [`Output::Refused`].
+    Propose {
+        /// The driver's number for this call.
+        ticket: u64,
+        /// The entry's payload, not empty.
+        payload: Bytes,
+    },
+    /// Propose a change of membership. Answered like [`Input::Propose`].
+    ProposeConf {
+        /// The driver's number for this call.
+        ticket: u64,
+        change: RaftMemberChange,
+        /// The member's record, applied together with the change.
+        context: Bytes,
+    },
+    /// Ask for an index that makes a read linearizable. Answered by [`Output::ReadReady`] or
+    /// [`Output::ReadFailed`], or refused.
+    Read {
+        /// The driver's number for this call.
+        ticket: u64,
+    },
+    /// The batch `group` and all earlier ones are written, and synced if they required it.
+    Persisted {
+        /// Number of the newest persisted batch.
+        group: u64,
+    },
+    /// A batch could not be written or synced. The node halts permanently.
+    PersistFailed,
+    /// All entries up to `index` are applied (or a snapshot at `index` is installed).
+    Applied { index: u64 },
+    /// The entry of kind `Conf` at `index` was applied; to be sent before the `Applied` that
+    /// covers it.
+    ConfApplied {
+        /// Index of the entry.
+        index: u64,
+        /// Whether the state machine accepted the change. The result is the same on all nodes.
+        accepted: bool,
+    },
+    /// A snapshot is durable on this node. Raft sends it to members that are too far behind.
+    SnapshotTaken {
+        /// Position of the last entry that the snapshot covers.
+        position: LogPosition,
+        /// The membership at that position.
+        membership: Membership,
+        /// The manifest in raft's message, from which the receiver fetches the chunks.
+        manifest: Bytes,
+    },
+    /// Drops the in-memory entries up to `index`, which must not exceed the oldest retained
+    /// snapshot.
+    Compact { index: u64 },
+    /// Transfers leadership to `to`, or by default to the most up-to-date voter.
+    Transfer {
+        /// Raft id of the next leader.
+        to: Option<u64>,
+    },
+    /// Sends the commit index to a member that lacks it. See [`Node::peers_lacking_commit`].
+    ///
+    /// [`Node::peers_lacking_commit`]: crate::Node::peers_lacking_commit
+    SendCommit {
+        /// Raft id.
+        to: u64,
+    },
+    /// A message to `peer` could not be sent.
+    Unreachable {
+        /// Raft id.
+        peer: u64,
+    },
+    /// Reports whether the snapshot announced by [`OutgoingRaftMessage::offered_snapshot_index`] was delivered. The
+    /// peer gets no more entries until this is reported.
+    SnapshotSent {
+        /// Raft id.
+        peer: u64,
+        /// Whether the peer received the snapshot.
+        delivered: bool,
+    },
+    /// Sets whether this node may become leader. A node that lacks acknowledged history must not.
+    Electable(bool),
+    /// Sets this node's leader priority above the default. The node denies its vote to a candidate
+    /// with a lower priority and no more entries, so it wins whenever its vote is needed. The
+    /// priority has no effect while the node is not electable.
+    Priority(u32),
+}
+
+/// An action for the driver. Actions must be performed in order.
+#[derive(Debug, Clone)]
+pub enum Output {
+    /// Pass the batch to the log writer, in order. Then send [`Input::Persisted`] or
+    /// [`Input::PersistFailed`].
+    Persist(WriteBatch),
+    /// Send these messages now. The node has already delayed those that depend on a write until it
+    /// was persisted.
+    Send(Vec<OutgoingRaftMessage>),
+    /// The proposal was appended to this leader's log at `position`. It has taken effect if the
+    /// entry that is applied at that index has the same term. Otherwise it never will.
+    Proposed {
+        /// The ticket of the proposal.
+        ticket: u64,
+        position: LogPosition,
+    },
+    /// The request was rejected and will never take effect.
+    Refused {
+        /// The ticket of the request.
+        ticket: u64,
+        reason: RaftRefusalReason,
+    },
+    /// Apply these entries, in order, each once. All are durable on this node.
+    Committed(Vec<Entry>),
+    /// The read may be answered once `index` is applied on this node.
+    ReadReady {
+        /// The ticket of the read.
+        ticket: u64,
+        /// The read index.
+        index: u64,
+    },
+    /// No quorum confirmed the read in time.
+    ReadFailed {
+        /// The ticket of the read.
+        ticket: u64,
+    },
+    /// Whether the log's disk is stalled. If so, this node's proposals may not be in any other log.
+    LogStalled(bool),
+    /// Role, term or leader changed.
+    Role(RoleReport),
+    /// Raft's membership changed.
+    MembersChanged {
+        /// Index of the entry or snapshot that changed the membership.
+        index: u64,
+        /// The new membership.
+        membership: Membership,
+    },
+    /// The leader sent a snapshot. Fetch the chunks listed in `manifest`, make them durable, and
+    /// restore the state from them. Then pass the following [`Output::Persist`] with the number
+    /// `group` to the log writer, and send [`Input::Applied`]. On failure, do none of this and
+    /// restart the node.
+    InstallSnapshot {
+        /// Number of the batch that replaces the log with the snapshot.
+        group: u64,
+        /// Position of the last entry that the snapshot covers.
+        position: LogPosition,
+        /// The membership at that position.
+        membership: Membership,
+        /// The manifest from the leader's [`Input::SnapshotTaken`].
+        manifest: Bytes,
+    },
+    /// Take a snapshot. `peer` needs one that covers at least `index`, and none exists.
+    SnapshotWanted {
+        /// Raft id.
+        peer: u64,
+        /// The minimum index of the snapshot.
+        index: u64,
+    },
+    /// The node has halted permanently. It sends, acknowledges and proposes nothing further.
+    Halted(HaltReason),
+}
+
+/// The reason for a refusal. Nothing was proposed, so the call may go to another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RaftRefusalReason {
+    /// This node is not the leader.
+    NotLeader {
+        /// Raft id of the leader, if known.
+        leader: Option<u64>,
+    },
+    /// Too much is pending: uncommitted bytes, reads, or another membership change.
+    TooBusy,
+    /// Leadership is being handed over.
+    Transferring,
+    /// The payload is empty or longer than an entry may be.
+    InvalidPayload,
+    /// The change of membership is not possible.
+    InvalidChange(ChangeError),
+    /// The leader does not remove or demote itself: transfer leadership first.
+    IsLeader,
+    /// The node has stopped.
+    Halted,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HaltReason {
+    /// The log could not be written.
+    PersistFailed,
+    /// The log ends before an index that, according to the leader, this raft id has acknowledged.
+    /// The node must rejoin with a new raft id.
+    LogLost {
+        /// Index that was acknowledged.
+        acknowledged: u64,
+        /// Last index in the log.
+        last: u64,
+    },
+    /// The leader has another entry at an index that this node knows to be committed. A voter that
+    /// had acknowledged the entry has lost it, as after the revert of a virtual machine.
+    LogsDiffer {
+        /// The index of the entry.
+        index: u64,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// Follows a leader or waits for one (learners too).
+    Follower,
+    /// Requests votes or pre-votes.
+    Candidate,
+    Leader,
+}
+
+/// Role, term and leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RoleReport {
+    /// This node's role.
+    pub role: Role,
+    /// The current term.
+    pub term: u64,
+    /// Raft id of the leader of that term, if known.
+    pub leader: Option<u64>,
+}
+
+/// A message to a peer.
+#[derive(Debug, Clone)]
+pub struct OutgoingRaftMessage {
+    pub(super) message: eraftpb::Message,
+}
+
+impl OutgoingRaftMessage {
+    /// Raft id of the receiver.
+    pub fn recipient_id(&self) -> u64 {
+        self.message.to
+    }
+
+    /// The index of the snapshot that this message offers, if any. The chunks are transferred
+    /// separately, and the driver must report the result with [`Input::SnapshotSent`].
+    pub fn offered_snapshot_index(&self) -> Option<u64> {
+        (self.message.get_msg_type() == eraftpb::MessageType::MsgSnapshot)
+            .then(|| self.message.get_snapshot().get_metadata().index)
+    }
+
+    /// Number of entries, for metrics.
+    pub fn entry_count(&self) -> usize {
+        self.message.get_entries().len()
+    }
+
+    /// Encodes the message for [`Input::Message`]. Call this on the sending thread, to keep the
+    /// work off the raft thread.
+    pub fn encode(&self) -> Vec<u8> {
+        self.message.write_to_bytes().expect("a message of a proto3 type without required fields")
+    }
+}
+
+/// A peer as the leader sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerReport {
+    /// Raft id.
+    pub id: u64,
+    /// The highest index that the peer has acknowledged.
+    pub matched: u64,
+    /// Whether the peer responded within the last election timeout.
+    pub recently_active: bool,
+    /// Whether a snapshot is being sent to the peer.
+    pub in_snapshot: bool,
+}
+
+/// A node's view of itself, for metrics and status calls.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    /// This node's raft id.
+    pub id: u64,
+    /// Role, term, leader.
+    pub role: RoleReport,
+    /// The members.
+    pub membership: Membership,
+    /// The highest index known to be committed.
+    pub commit: u64,
+    /// The highest index reported as applied.
+    pub applied: u64,
+    /// The highest index that is durable in this node's log.
+    pub persisted: u64,
+    /// Position before the first entry in memory.
+    pub floor: LogPosition,
+    /// Last entry.
+    pub last: LogPosition,
+    /// The peers; empty unless this node leads.
+    pub peers: Vec<PeerReport>,
+    /// The reason for the halt, if the node has halted.
+    pub halted: Option<HaltReason>,
+}

@@ -1,0 +1,396 @@
+//! Aggregates logins and denials for the audit trail, so that an attacker cannot flood it.
+//!
+//! Every 10 s there is at most one record, with a count, per kind, source, user and denied job. At
+//! most 100 sources per minute get their own records, and the rest are summed into one. The module
+//! is pure: times are arguments, and the daemon drains and proposes the records. An invalid user
+//! name is not stored, because people type passwords into the name field.
+
+use crate::local::certificate::is_user_name;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_proto::{
+    record::{AuditRecord, FORMAT},
+    time::Time,
+};
+
+/// The window in which repeated events are counted into one record, in milliseconds.
+pub const WINDOW_MS: u64 = 10_000;
+/// Maximum number of sources per minute that get their own records.
+pub const SOURCES_MAX: usize = 100;
+/// Maximum number of open records, so that a source that tries many names cannot exhaust memory.
+pub const OPEN_MAX: usize = 1000;
+/// Maximum number of denied jobs and methods that have their own open record, per user and source.
+const OBJECTS_MAX: usize = 32;
+/// The placeholder object for denials beyond `OBJECTS_MAX`.
+const OTHER_OBJECTS: &str = "other calls";
+/// The time over which sources are counted, in milliseconds.
+const MINUTE_MS: u64 = 60_000;
+/// The placeholder for sources that do not get their own records.
+const OTHER_SOURCES: &str = "other sources";
+/// Maximum number of characters stored for a source or an object.
+const TEXT_CHARS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AuditKind {
+    /// A successful login.
+    Login,
+    /// A failed login.
+    LoginFailed,
+    /// A call was denied for lack of rights.
+    Denied,
+    /// An auditor read the record of another user's job.
+    AuditorRead,
+}
+
+impl AuditKind {
+    /// The value of the record's `audit` field.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            AuditKind::Login => "login",
+            AuditKind::LoginFailed => "login_failed",
+            AuditKind::Denied => "denied",
+            AuditKind::AuditorRead => "auditor_read",
+        }
+    }
+}
+
+/// The event's kind, source, user and denied object.
+type AuditKey = (AuditKind, String, Option<String>, Option<String>);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AuditContext {
+    /// The last applied index. Set only if the cluster supports recording the first event of a kind
+    /// immediately.
+    pub after: Option<u64>,
+    /// Whether the name belongs to an existing user. A flood from other sources must not hide
+    /// attempts on a real user.
+    pub is_user: bool,
+}
+
+struct PendingAuditRecord {
+    after: Option<u64>,
+    since_ms: u64,
+    time: Time,
+    object: Option<String>,
+    count: u64,
+    /// For failed logins: whether a successful login has followed them.
+    is_followed: bool,
+}
+
+/// Audit events that are being aggregated into records.
+#[derive(Default)]
+pub struct AuditBuffer {
+    open: BTreeMap<AuditKey, PendingAuditRecord>,
+    /// The sources that have their own records in the current minute.
+    sources: BTreeSet<String>,
+    minute_since_ms: u64,
+    /// The events that got no record of their own: their count, and the time and applied index of
+    /// the first.
+    suppressed: Option<(u64, Time, Option<u64>)>,
+}
+
+impl AuditBuffer {
+    /// Adds an event. `object` is the requested job or method. Each denied object gets its own
+    /// record, and for other kinds the first object is stored. If `after` is set, the first event
+    /// of a kind is returned as a record immediately, and only repeats are counted.
+    ///
+    /// `now_ms` is monotonic, and `time` is the record's timestamp. `source` is `unix:…` or an
+    /// address. A port is ignored, because it would make each connection a separate source.
+    pub fn add_event(
+        &mut self,
+        kind: AuditKind,
+        user: &str,
+        source: &str,
+        object: Option<&str>,
+        (now_ms, time): (u64, Time),
+        AuditContext { after, is_user }: AuditContext,
+    ) -> Option<AuditRecord> {
+        let user = is_user_name(user).then(|| user.to_owned());
+        let mut key = (kind, without_port(source), user, None);
+        let mut object = object.map(sanitize_and_truncate);
+        if kind == AuditKind::Denied {
+            if self.has_too_many_objects(&key, object.as_ref()) {
+                object = Some(OTHER_OBJECTS.to_owned());
+            }
+            key.3.clone_from(&object);
+        }
+        if !self.open.contains_key(&key) && !self.admit_source(&key.1, now_ms) {
+            if !is_user {
+                let (count, ..) = self.suppressed.get_or_insert((0, time, after));
+                *count = count.saturating_add(1);
+                return None;
+            }
+            OTHER_SOURCES.clone_into(&mut key.1);
+            key.3 = None;
+        }
+        if let Some(open) = self.open.get_mut(&key) {
+            if open.count == 0 {
+                (open.time, open.after) = (time, after);
+            }
+            open.count = open.count.saturating_add(1);
+            return None;
+        }
+        let open = PendingAuditRecord {
+            after,
+            since_ms: now_ms,
+            time,
+            object,
+            count: 1,
+            is_followed: false,
+        };
+        let first = after.map(|_| build_record(&key, &open));
+        self.open.insert(key, PendingAuditRecord { count: u64::from(first.is_none()), ..open });
+        first
+    }
+
+    fn has_too_many_objects(&self, first: &AuditKey, object: Option<&String>) -> bool {
+        let has_same_prefix =
+            |key: &&AuditKey| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
+        let open = self.open.range(first..).map(|(key, _)| key).take_while(has_same_prefix);
+        let objects: Vec<_> = open.map(|key| key.3.as_ref()).collect();
+        objects.len() >= OBJECTS_MAX && !objects.contains(&object)
+    }
+
+    /// Takes the counted login failures that precede a successful login. That happens at most once
+    /// in 10 s, so that alternating the two cannot flood the history.
+    pub fn take_login_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
+        if self.open.is_empty() {
+            return None;
+        }
+        let key = (AuditKind::LoginFailed, without_port(source), Some(user.to_owned()), None);
+        let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
+        open.is_followed = true;
+        let counted = (open.count > 0).then(|| build_record(&key, open));
+        open.count = 0;
+        Some(counted.into_iter().collect())
+    }
+
+    /// Closes a window early and returns its record, so that the next such event starts a new one.
+    pub fn close_window(&mut self, kind: AuditKind, user: &str, source: &str) -> Vec<AuditRecord> {
+        let key = (kind, without_port(source), Some(user.to_owned()), None);
+        let counted = self.open.remove(&key).filter(|open| open.count > 0);
+        counted.map(|open| build_record(&key, &open)).into_iter().collect()
+    }
+
+    /// Whether `source` may open another record. If so, it is counted against the limit of sources.
+    fn admit_source(&mut self, source: &str, now_ms: u64) -> bool {
+        if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
+            self.minute_since_ms = now_ms;
+            self.sources.clear();
+        }
+        let has_room = self.sources.contains(source) || self.sources.len() < SOURCES_MAX;
+        let is_admitted = has_room && self.open.len() < OPEN_MAX;
+        self.sources.extend(is_admitted.then(|| source.to_owned()));
+        is_admitted
+    }
+
+    /// Takes the records whose 10 s window has ended. The sum of suppressed events is included once
+    /// a minute.
+    pub fn drain_due_records(&mut self, now_ms: u64) -> Vec<AuditRecord> {
+        let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
+        let sum_is_due = is_over(self.minute_since_ms, MINUTE_MS);
+        self.take_records(|open| is_over(open.since_ms, WINDOW_MS), sum_is_due)
+    }
+
+    /// Takes all records, including those whose window is still open. Called at shutdown.
+    pub fn drain_all(&mut self) -> Vec<AuditRecord> {
+        self.take_records(|_| true, true)
+    }
+
+    fn take_records(
+        &mut self,
+        is_complete: impl Fn(&PendingAuditRecord) -> bool,
+        with_suppressed: bool,
+    ) -> Vec<AuditRecord> {
+        let complete = self.open.extract_if(.., |_, open| is_complete(open));
+        let repeated = complete.filter(|(_, open)| open.count > 0);
+        let mut records: Vec<AuditRecord> =
+            repeated.map(|(key, open)| build_record(&key, &open)).collect();
+        if let Some((count, time, after)) = self.suppressed.take_if(|_| with_suppressed) {
+            let audit = "suppressed".to_owned();
+            let sum =
+                AuditRecord { format: FORMAT, after, audit, count, time, ..AuditRecord::default() };
+            records.push(sum);
+        }
+        records.sort_by_key(|record| record.time);
+        records
+    }
+}
+
+fn build_record((kind, source, user, _): &AuditKey, open: &PendingAuditRecord) -> AuditRecord {
+    AuditRecord {
+        format: FORMAT,
+        audit: kind.as_str().to_owned(),
+        user: user.clone(),
+        source: Some(source.clone()),
+        object: open.object.clone(),
+        after: open.after,
+        count: open.count,
+        time: open.time,
+        ..AuditRecord::default()
+    }
+}
+
+fn without_port(source: &str) -> String {
+    match source.parse::<std::net::SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().to_string(),
+        Err(_) => sanitize_and_truncate(source),
+    }
+}
+
+fn sanitize_and_truncate(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT_ONCE: AuditContext = AuditContext { after: Some(7), is_user: true };
+
+    fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
+        let time = Time(i64::try_from(now_ms).expect("small"));
+        collection.add_event(
+            AuditKind::LoginFailed,
+            user,
+            source,
+            None,
+            (now_ms, time),
+            AuditContext::default(),
+        );
+    }
+
+    fn summarize(records: &[AuditRecord]) -> Vec<(&str, Option<&str>, u64)> {
+        records.iter().map(|r| (r.audit.as_str(), r.user.as_deref(), r.count)).collect()
+    }
+
+    #[test]
+    fn one_record_per_user_and_source_in_ten_seconds_with_a_count() {
+        let mut collection = AuditBuffer::default();
+        for n in 0..500 {
+            fail(&mut collection, "admin", &format!("10.0.0.7:{}", 1000 + n), n);
+        }
+        fail(&mut collection, "alice", "10.0.0.7:1", 600);
+        let (object, at) = (Some("user_create"), (700, Time(700)));
+        collection.add_event(
+            AuditKind::Denied,
+            "admin",
+            "10.0.0.7:1",
+            object,
+            at,
+            AuditContext::default(),
+        );
+        assert!(collection.drain_due_records(9_999).is_empty());
+        let records = collection.drain_due_records(10_000);
+        assert_eq!(summarize(&records), [("login_failed", Some("admin"), 500)]);
+        assert_eq!((records[0].source.as_deref(), records[0].time), (Some("10.0.0.7"), Time(0)));
+        let records = collection.drain_due_records(10_700);
+        let expected = [("login_failed", Some("alice"), 1), ("denied", Some("admin"), 1)];
+        assert_eq!(summarize(&records), expected);
+        assert_eq!(records[1].object.as_deref(), Some("user_create"));
+        fail(&mut collection, "admin", "10.0.0.7:1", 10_800);
+        assert_eq!(summarize(&collection.drain_all()), [("login_failed", Some("admin"), 1)]);
+    }
+
+    #[test]
+    fn the_first_event_is_recorded_at_once_and_repeats_are_counted() {
+        let mut collection = AuditBuffer::default();
+        let mut failed = |now_ms| {
+            let at = (now_ms, Time(now_ms as i64));
+            collection.add_event(AuditKind::LoginFailed, "root", "10.0.0.7:1", None, at, AT_ONCE)
+        };
+        assert_eq!(failed(5).map(|first| (first.count, first.time)), Some((1, Time(5))));
+        assert!((6..42).all(|now_ms| failed(now_ms).is_none()));
+        let rest = collection.drain_due_records(20_000);
+        assert_eq!((rest.len(), rest[0].count, rest[0].time), (1, 36, Time(6)));
+        collection.add_event(
+            AuditKind::Login,
+            "root",
+            "10.0.0.7:1",
+            None,
+            (20_000, Time(0)),
+            AT_ONCE,
+        );
+        assert!(collection.drain_all().is_empty(), "it was told");
+    }
+
+    #[test]
+    fn of_many_sources_a_hundred_a_minute_have_records_and_the_rest_is_one_sum() {
+        let mut collection = AuditBuffer::default();
+        let mut records = Vec::new();
+        for second in 0..60_u64 {
+            for n in 0..50_u64 {
+                let source = format!("10.1.{second}.{n}:7");
+                fail(&mut collection, "admin", &source, second * 1000 + n);
+            }
+            records.extend(collection.drain_due_records(second * 1000 + 999));
+        }
+        records.extend(collection.drain_due_records(60_000));
+        assert_eq!(records.len(), 101);
+        assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 3000);
+        assert_eq!(summarize(&records[100..]), [("suppressed", None, 2900)]);
+        fail(&mut collection, "admin", "10.2.0.1:7", 60_001);
+        assert_eq!(collection.drain_all()[0].audit, "login_failed", "a new minute, a new hundred");
+    }
+
+    #[test]
+    fn one_source_with_many_names_is_bounded_too() {
+        let mut collection = AuditBuffer::default();
+        for n in 0..5000 {
+            fail(&mut collection, &format!("user{n}"), "10.0.0.7:1", 0);
+        }
+        let records = collection.drain_all();
+        assert_eq!(records.len(), OPEN_MAX + 1);
+        assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 5000);
+    }
+
+    #[test]
+    fn each_denied_job_has_its_own_record_up_to_a_limit() {
+        let mut collection = AuditBuffer::default();
+        let mut denied = |job: &str| {
+            let first = collection.add_event(
+                AuditKind::Denied,
+                "eve",
+                "a:1",
+                Some(job),
+                (0, Time(0)),
+                AT_ONCE,
+            );
+            first.and_then(|record| record.object)
+        };
+        assert_eq!(denied("config_set").as_deref(), Some("config_set"));
+        assert_eq!(denied("user_delete").as_deref(), Some("user_delete"));
+        assert_eq!(denied("config_set"), None, "it is counted");
+        let recorded: Vec<String> = (0..5000).filter_map(|n| denied(&format!("job{n}"))).collect();
+        assert_eq!(recorded.len(), OBJECTS_MAX - 2 + 1);
+        assert_eq!(recorded.last().map(String::as_str), Some(OTHER_OBJECTS));
+    }
+
+    #[test]
+    fn one_login_in_ten_seconds_ends_the_failures_before_it() {
+        let mut collection = AuditBuffer::default();
+        assert!(collection.take_login_failures("root", "10.0.0.7:2").is_none());
+        for _ in 0..3 {
+            collection.add_event(
+                AuditKind::LoginFailed,
+                "root",
+                "10.0.0.7:1",
+                None,
+                (0, Time(0)),
+                AT_ONCE,
+            );
+        }
+        let counted =
+            collection.take_login_failures("root", "10.0.0.7:2").expect("there were failures");
+        assert_eq!(summarize(&counted), [("login_failed", Some("root"), 2)]);
+        assert!(collection.take_login_failures("root", "10.0.0.7:2").is_none());
+        assert!(collection.drain_all().is_empty());
+    }
+
+    #[test]
+    fn an_invalid_user_name_is_not_stored() {
+        let mut collection = AuditBuffer::default();
+        fail(&mut collection, "Hunter2!", "10.0.0.7:1", 0);
+        fail(&mut collection, "", "10.0.0.7:1", 0);
+        assert_eq!(summarize(&collection.drain_all()), [("login_failed", None, 2)]);
+    }
+}

@@ -1,0 +1,419 @@
+//! Describes the certificates in use, validates a new one, and switches to it.
+//!
+//! State determines which certificate clients see. This module starts to serve it as soon as the
+//! change is applied locally, without dropping connections.
+
+use crate::engine::Engine;
+use crate::local::ca;
+use crate::local::certificate::{self, CertError, CertSummary, ChainAnchor};
+use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::secret_wrapper::Secret;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::Arc;
+use tiebeam_core::config_path::path;
+use tiebeam_core::{State, config_tree, general_settings};
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::world_traits::{CertificateInput, CheckedCertificate};
+use tiebeam_proto::report;
+use tiebeamd_front::tls_config::{ClientCertMode, TlsState};
+
+/// Days before an expiry at which warnings begin.
+const WARN_DAYS: i64 = 30;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CertificatesError {
+    /// A file could not be read.
+    #[error("the node's certificates cannot be read")]
+    Read(#[source] ca::CaError),
+    /// The stored private key cannot be opened with this node's keys.
+    #[error("the private key of the certificate in ssl cannot be opened")]
+    Open(#[source] crate::local::keys::KeyError),
+    /// The TLS library rejects the certificates.
+    #[error("the certificates cannot be served")]
+    Serve(#[source] tiebeamd_front::tls_config::TlsError),
+    /// A stored certificate or key cannot be parsed.
+    #[error("a certificate or key is malformed")]
+    Malformed(#[source] CertError),
+}
+
+/// The certificate for clients, from State and the data directory.
+pub struct ServedCertificate {
+    /// The chain, PEM.
+    pub chain: String,
+    /// The private key, PEM.
+    pub key: Secret<String>,
+    /// The CA certificates that are trusted for client certificates, PEM.
+    pub client_authorities: String,
+    /// Whether a client certificate is requested or required.
+    pub mode: ClientCertMode,
+}
+
+/// The certificate to serve under `state`.
+///
+/// # Errors
+/// A file or the stored key cannot be read.
+pub fn select_certificate(
+    data: &Path,
+    keys: &NodeKeys,
+    state: &State,
+) -> Result<ServedCertificate, CertificatesError> {
+    let text = |name: &str| {
+        state
+            .config
+            .redacted_value(&path(&["ssl", name]))
+            .and_then(|v| v.as_str().map(str::to_owned))
+    };
+    let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
+    let authority = own(ca::CA_CERTIFICATE)?;
+    let sealed = state.config.get(&path(&["ssl", "key"])).map(|node| node.to_sealed_value());
+    let key = match sealed
+        .as_ref()
+        .and_then(config_tree::sealed_ciphertext)
+        .map(|text| decrypt_private_key(keys, text))
+    {
+        // A node that was offline during a key rotation must still start, or it could never fetch
+        // the new key.
+        Some(Err(CertificatesError::Open(KeyError::UnknownKey(number)))) => {
+            let shown = "the node's own certificate is shown";
+            tracing::warn!(number, "the cluster key of the certificate in ssl is missing: {shown}");
+            None
+        }
+        opened => opened.transpose()?,
+    };
+    let (chain, key) = match (text("certificate"), key) {
+        (Some(chain), Some(key)) => (chain, key),
+        _ => {
+            let chain = format!("{}{authority}", own(ca::NODE_CERTIFICATE)?);
+            (chain, Secret::new(keys.node_key.expose().clone()))
+        }
+    };
+    let client_authorities = match text("authority") {
+        Some(more) => format!("{authority}{more}"),
+        None => authority,
+    };
+    let mode = match general_settings::string_setting(&state.config, "ssl", "cert_verify").as_str()
+    {
+        "required" => ClientCertMode::Required,
+        "optional" => ClientCertMode::Optional,
+        _ => ClientCertMode::None,
+    };
+    Ok(ServedCertificate { chain, key, client_authorities, mode })
+}
+
+fn decrypt_private_key(keys: &NodeKeys, sealed: &str) -> Result<Secret<String>, CertificatesError> {
+    let opened = keys.cluster.open(sealed).map_err(CertificatesError::Open)?;
+    // The encrypted value is canonical JSON, so the string has quotes.
+    let text: String = serde_json::from_slice(opened.expose()).unwrap_or_default();
+    Ok(Secret::new(text))
+}
+
+type TlsMaterial =
+    (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
+
+fn parse_chain_and_key(serving: &ServedCertificate) -> Result<TlsMaterial, CertificatesError> {
+    let chain = certificate::chain_from_pem(&serving.chain, "cert");
+    let authorities = certificate::chain_from_pem(&serving.client_authorities, "ca");
+    let key = certificate::parse_private_key(&serving.key).map_err(CertificatesError::Malformed)?;
+    Ok((
+        chain.map_err(CertificatesError::Malformed)?,
+        key,
+        authorities.map_err(CertificatesError::Malformed)?,
+    ))
+}
+
+/// Builds the TLS configuration for `state`.
+///
+/// # Errors
+/// See [`CertificatesError`].
+pub fn build_tls_config(
+    data: &Path,
+    keys: &NodeKeys,
+    state: &State,
+) -> Result<Arc<TlsState>, CertificatesError> {
+    let serving = select_certificate(data, keys, state)?;
+    let (chain, key, authorities) = parse_chain_and_key(&serving)?;
+    let tls = TlsState::new(chain, key, &authorities, serving.mode);
+    let tls = tls.map_err(CertificatesError::Serve)?;
+    install_join_certificate(data, keys, &tls)?;
+    Ok(Arc::new(tls))
+}
+
+/// Serves the node's own certificate, with its CA certificate, to joining nodes.
+fn install_join_certificate(
+    data: &Path,
+    keys: &NodeKeys,
+    tls: &TlsState,
+) -> Result<(), CertificatesError> {
+    let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
+    let authority = own(ca::CA_CERTIFICATE)?;
+    let own = ServedCertificate {
+        chain: format!("{}{authority}", own(ca::NODE_CERTIFICATE)?),
+        key: Secret::new(keys.node_key.expose().clone()),
+        client_authorities: authority,
+        mode: ClientCertMode::None,
+    };
+    let (chain, key, _) = parse_chain_and_key(&own)?;
+    tls.set_join_chain(chain, key).map_err(CertificatesError::Serve)
+}
+
+fn switch_certificates(engine: &Engine, state: &State) -> Result<(), CertificatesError> {
+    let serving = select_certificate(&engine.data, &engine.keys, state)?;
+    let (chain, key, authorities) = parse_chain_and_key(&serving)?;
+    let replaced = engine.tls.replace_config(chain, key, &authorities, serving.mode);
+    replaced.map_err(CertificatesError::Serve)?;
+    install_join_certificate(&engine.data, &engine.keys, &engine.tls)
+}
+
+/// Reloads the served certificates from the latest State and the files. Call it after a certificate
+/// or a key has changed.
+pub fn reload_certificates(engine: &Engine) {
+    if let Err(error) = switch_certificates(engine, &engine.applied.state()) {
+        tracing::error!(error = %report::chain(&error), "certificates not switched");
+    }
+}
+
+/// The revision of the section `ssl`.
+fn ssl_revision(state: &State) -> Option<u64> {
+    state.config.revision_at(&path(&["ssl"]))
+}
+
+/// Serves the certificates of the latest State, and returns the revision of its `ssl` section.
+/// Called at startup, because [`build_tls_config`] used the snapshot, which may be older than the log.
+///
+/// # Errors
+/// See [`CertificatesError`].
+pub fn serve_latest_certificates(engine: &Engine) -> Result<Option<u64>, CertificatesError> {
+    let state = engine.applied.state();
+    switch_certificates(engine, &state)?;
+    Ok(ssl_revision(&state))
+}
+
+/// Switches the certificates whenever State's `ssl` section changes, until the node stops. `served`
+/// is the revision that is being served initially.
+pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
+    let mut changes = engine.applied.watch_cluster_changes();
+    loop {
+        let state = engine.applied.state();
+        let newest = ssl_revision(&state);
+        if newest != served {
+            served = newest;
+            match switch_certificates(&engine, &state) {
+                Ok(()) => tracing::info!(revision = state.revision, "serving other certificates"),
+                Err(error) => {
+                    let error = report::chain(&error);
+                    tracing::error!(%error, "certificates not switched");
+                }
+            }
+        }
+        tokio::select! {
+            _ = changes.changed() => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// The warning for a certificate from another CA.
+const FOREIGN_CA_WARNING: &str = "\
+    clients that trust only the cluster's ca.crt refuse this certificate: give them its CA \
+    certificate";
+
+/// Validates a certificate that a user has submitted for serving.
+///
+/// # Errors
+/// The certificate is invalid. The message names the offending parameter.
+pub fn validate_certificate(
+    engine: &Engine,
+    offer: &CertificateInput,
+) -> Result<CheckedCertificate, JobError> {
+    let key = Secret::new(offer.key.clone());
+    let now = crate::local::wall_clock::wall_now();
+    let (names, force) = (&offer.names, offer.force);
+    let refused = |error: CertError| {
+        let text = format!("`{}`: {}", error.faulty_parameter(), report::chain(&error));
+        JobError::Failed(match error {
+            CertError::Issuer { .. } => format!(
+                "{text}; put the whole chain into `cert` (fullchain.pem), or its CA certificate \
+                    into `ca`; without `verify_cert` it is accepted, with a warning"
+            ),
+            _ => text,
+        })
+    };
+    let chain =
+        certificate::build_served_chain(&offer.cert, offer.ca.as_deref()).map_err(refused)?;
+    let check =
+        |anchor| certificate::check_server_certificate(&key, &chain, anchor, names, force, now);
+    let anchor = match (offer.verify, &offer.ca) {
+        (Some(false), _) => ChainAnchor::Unchecked,
+        (_, Some(ca)) => ChainAnchor::Authority(ca),
+        (_, None) => ChainAnchor::Last,
+    };
+    let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
+    let of_own = own_ca.as_deref().map(|ca| check(ChainAnchor::Authority(ca)));
+    let is_own = matches!(of_own, Some(Ok(_)));
+    let summary = match check(anchor) {
+        Err(CertError::Issuer { .. }) if is_own || offer.verify.is_none() => {
+            check(ChainAnchor::Unchecked)
+        }
+        checked => checked,
+    };
+    let summary = summary.map_err(refused)?;
+    let mut warnings = Vec::new();
+    if !is_own {
+        warnings.push(FOREIGN_CA_WARNING.to_owned());
+    }
+    warnings.extend(missing_issuer_warning(engine, &chain, offer.ca.as_deref()));
+    Ok(CheckedCertificate { facts: certificate_to_json(&summary), warnings, chain })
+}
+
+/// The warning for a certificate that comes without its issuer's. Clients have the cluster's CA
+/// certificate, so a certificate of that CA needs none.
+fn missing_issuer_warning(engine: &Engine, chain: &str, authority: Option<&str>) -> Option<String> {
+    let certificates = certificate::summaries_from_pem(chain).ok()?;
+    let [leaf] = &certificates[..] else { return None };
+    let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
+    let is_own = own_ca
+        .as_deref()
+        .and_then(parse_first_certificate)
+        .is_some_and(|ca| ca.subject == leaf.issuer);
+    if authority.is_some() || leaf.is_self_signed() || is_own {
+        return None;
+    }
+    Some(format!(
+        "the certificate `clients` was issued by {}, whose certificate is not in the chain: only \
+         clients that trust this issuer directly accept it; run cert_update with the whole chain \
+         in `cert`, or with the issuer in `ca`",
+        leaf.issuer
+    ))
+}
+
+fn certificate_to_json(summary: &CertSummary) -> Value {
+    json!({
+        "subject": summary.subject,
+        "issuer": summary.issuer,
+        "names": summary.sans,
+        "not_before": summary.not_before,
+        "not_after": summary.not_after,
+        "fingerprint": summary.fingerprint,
+    })
+}
+
+fn parse_first_certificate(pem: &str) -> Option<CertSummary> {
+    certificate::summaries_from_pem(pem).ok()?.into_iter().next()
+}
+
+/// Describes the certificates in use as JSON, without their keys.
+pub fn describe_certificates(engine: &Engine) -> Value {
+    let state = engine.applied.state();
+    let read = |name: &str| {
+        let pem = ca::read_certificate(&engine.data, name).ok()?;
+        parse_first_certificate(&pem).as_ref().map(certificate_to_json)
+    };
+    let own = state.config.redacted_value(&path(&["ssl", "certificate"]));
+    let own = own.as_ref().and_then(|pem| parse_first_certificate(pem.as_str()?));
+    let node = read(ca::NODE_CERTIFICATE);
+    json!({
+        "clients": own.as_ref().map(certificate_to_json).or_else(|| node.clone()),
+        "node": node,
+        "authority": read(ca::CA_CERTIFICATE),
+        "cert_verify": general_settings::string_setting(&state.config, "ssl", "cert_verify"),
+    })
+}
+
+/// Warnings about certificates that expire soon, are not valid yet, lack their issuer, or do not
+/// cover all members.
+pub fn certificate_warnings(engine: &Engine) -> Vec<String> {
+    let all = describe_certificates(engine);
+    let now = crate::local::wall_clock::wall_now();
+    let state = engine.applied.state();
+    let stored =
+        |name| state.config.get_by_segments(&["ssl"]).and_then(|ssl| ssl.string_field(name));
+    let has_site_certificate = stored("certificate").is_some();
+    // Check the CA first. Node certificates cannot be renewed while it is not valid yet.
+    let early = ["authority", "node", "clients"].into_iter().find_map(|name| {
+        let begins = tiebeam_proto::time::Time::parse(all[name]["not_before"].as_str()?)?;
+        (begins > now).then(|| not_yet_valid_warning(name, begins, has_site_certificate))
+    });
+    let soon = now.0 + WARN_DAYS * 86_400 * 1_000_000;
+    let ends = ["clients", "node", "authority"].into_iter().filter_map(|name| {
+        let until = tiebeam_proto::time::Time::parse(all[name]["not_after"].as_str()?)?;
+        (until.0 < soon).then(|| format!("the certificate `{name}` ends at {until}"))
+    });
+    let issuer = stored("certificate")
+        .and_then(|chain| missing_issuer_warning(engine, chain, stored("authority")));
+    ends.chain(early).chain(issuer).chain(uncovered_hosts_warning(&state)).collect()
+}
+
+fn not_yet_valid_warning(
+    name: &str,
+    begins: tiebeam_proto::time::Time,
+    has_site_certificate: bool,
+) -> String {
+    if name == "authority" && has_site_certificate {
+        return format!(
+            "the certificate `authority` is not valid until {begins}. Clients see the site's \
+             certificate and are not affected, but no node certificate is renewed before then"
+        );
+    }
+    let remedy = match name {
+        "node" => "the node renews it; if its clock is suspect, run clock_accept first",
+        _ => "give a valid one by cert_update; the unix socket works meanwhile",
+    };
+    format!(
+        "the certificate `{name}` is not valid yet, so clients refuse it until {begins}. If this \
+         node's clock is behind, set it right. If the clock was ahead when it was made, {remedy}"
+    )
+}
+
+/// Warns about members that the site certificate does not cover, because they joined after
+/// `cert_update` or were restored at another address. Clients reject such a member, so they all
+/// lose access if it becomes the master.
+fn uncovered_hosts_warning(state: &State) -> Option<String> {
+    let certificate = state.config.redacted_value(&path(&["ssl", "certificate"]))?;
+    let address = |node: &u32| {
+        let entry = state.config.redacted_value(&State::node_path(*node))?;
+        let (host, _) = crate::local::settings::split_host_port(entry["address"].as_str()?)?;
+        Some(host.to_owned())
+    };
+    let hosts: Vec<String> = state.members.keys().filter_map(address).collect();
+    let missing = certificate::names_missing_from_cert(certificate.as_str()?, &hosts).ok()?;
+    (!missing.is_empty()).then(|| {
+        format!(
+            "the certificate `clients` does not cover {}: clients refuse these nodes; run \
+                cert_update with one that covers all",
+            missing.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::keys::ClusterKeys;
+    use tiebeam_core::fixture;
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
+
+    #[test]
+    fn a_node_without_the_key_of_the_certificate_shows_its_own() {
+        let folder = ScratchFolder::new();
+        let (data, keys) = (folder.path(), NodeKeys::create(folder.path()).unwrap());
+        for name in [ca::CA_CERTIFICATE, ca::NODE_CERTIFICATE] {
+            ca::write_certificate(data, name, name).unwrap();
+        }
+        let newer = ClusterKeys::generate().unwrap().generate_next(1).unwrap();
+        let mut state = fixture::single_node_state();
+        let set = |state: &mut State, name: &str, value: Value| {
+            state.config = state.config.set(&path(&["ssl", name]), &value, 2).unwrap();
+        };
+        set(&mut state, "certificate", json!("theirs"));
+        let key = |keys: &ClusterKeys| {
+            config_tree::encode_sealed_secret(&keys.seal(b"\"secret\"").unwrap(), "digest")
+        };
+        set(&mut state, "key", key(&newer));
+        let shown = select_certificate(data, &keys, &state).unwrap();
+        assert!(shown.chain.starts_with(ca::NODE_CERTIFICATE), "{}", shown.chain);
+        set(&mut state, "key", key(&keys.cluster));
+        assert_eq!(select_certificate(data, &keys, &state).unwrap().chain, "theirs");
+    }
+}

@@ -1,0 +1,362 @@
+//! Publishes the configuration as `<data>/config/cluster.yaml`, and detects manual edits of that
+//! file.
+//!
+//! The newest revision is written at most once per 100 ms, and the last 10 published revisions are
+//! kept next to it. The file is a projection of State. If its content differs, it is saved as
+//! `edited-<time>.yaml` and rewritten.
+
+use crate::engine::Engine;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_core::config_tree::{Hash, MapNode, Name, Node};
+use tiebeam_proto::canonical::hex;
+use tiebeam_proto::jobfile;
+use tiebeam_proto::report;
+use tiebeamd_store::durable_file;
+
+/// Minimum interval between two publications.
+const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// After writing a file the publisher pauses this many times as long, so it uses a twentieth of a
+/// core.
+const PAUSE_FACTOR: u32 = 19;
+/// The interval for comparing the file with the published content.
+const COMPARE_EVERY: Duration = Duration::from_secs(20);
+/// Number of published revisions, and of edited files, that are retained.
+const FILES_MAX: usize = 10;
+/// The folder below the data folder.
+pub const FOLDER: &str = "config";
+/// The published file.
+pub const FILE: &str = "cluster.yaml";
+
+#[derive(Debug, thiserror::Error)]
+pub enum PublishError {
+    /// A file could not be written.
+    #[error("the configuration cannot be published")]
+    Write(#[source] durable_file::DurableError),
+    /// A file could not be read, listed or renamed.
+    #[error("cannot read, list or rename {}", .0.display())]
+    Folder(PathBuf, #[source] std::io::Error),
+}
+
+/// Caches the rendered children of each section by hash, because most of a configuration is
+/// unchanged in the next revision.
+#[derive(Default)]
+struct YamlRenderCache(BTreeMap<(Name, Name), (Hash, String)>);
+
+impl YamlRenderCache {
+    /// Returns the YAML of one child of a section, indented by two spaces.
+    fn get_or_render(&mut self, section: &Name, name: &Name, node: &Node) -> &str {
+        let key = (section.clone(), name.clone());
+        if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
+            let lines = render_yaml_entry(name, node.to_redacted_value());
+            let indented = lines.split_inclusive('\n').map(|line| match line {
+                "\n" => line.to_owned(),
+                _ => format!("  {line}"),
+            });
+            self.0.insert(key.clone(), (node.hash(), indented.collect()));
+        }
+        self.0.get(&key).map_or("", |(_, lines)| lines)
+    }
+
+    /// Evicts the entries that are not in the configuration.
+    fn evict_removed(&mut self, root: &MapNode) {
+        self.0.retain(|(section, name), _| {
+            let section = root.get(section).and_then(|section| section.as_map());
+            section.is_some_and(|section| section.get(name).is_some())
+        });
+    }
+}
+
+/// Renders a map with the single key `name` as YAML.
+fn render_yaml_entry(name: &str, value: Value) -> String {
+    jobfile::yaml(&Value::Object([(name.to_owned(), value)].into_iter().collect()))
+}
+
+/// Renders the configuration as YAML from cached fragments. The result is the same as rendering it
+/// in one pass.
+fn render_config_body(root: &MapNode, cache: &mut YamlRenderCache) -> String {
+    if root.is_empty() {
+        return "{}\n".to_owned();
+    }
+    let mut body = String::new();
+    for (name, node) in root.iter() {
+        let Some(section) = node.as_map().filter(|section| !section.is_empty()) else {
+            body.push_str(&render_yaml_entry(name, node.to_redacted_value()));
+            continue;
+        };
+        let heading = render_yaml_entry(name, Value::Object(Default::default()));
+        body.push_str(heading.trim_end_matches(" {}\n"));
+        body.push('\n');
+        for (child, node) in section.iter() {
+            body.push_str(cache.get_or_render(name, child, node));
+        }
+    }
+    cache.evict_removed(root);
+    body
+}
+
+/// Renders the content of the published file for `state`.
+pub fn render_cluster_yaml(state: &State) -> String {
+    render_cached(state, &mut YamlRenderCache::default())
+}
+
+fn render_cached(state: &State, cache: &mut YamlRenderCache) -> String {
+    let revision = state.revision;
+    let body = state
+        .config
+        .root()
+        .as_map()
+        .map_or_else(String::new, |root| render_config_body(root, cache));
+    let checksum = hex(&Sha256::digest(body.as_bytes()));
+    let root = hex(&state.config.hash());
+    format!(
+        "# The configuration of cluster {}, published by tiebeamd: do not edit, use its jobs.\n\
+         # revision: {revision}\n# root: sha256:{root}\n# checksum: sha256:{checksum}\n{body}",
+        state.cluster.name
+    )
+}
+
+fn write_revision_files(
+    folder: &Path,
+    state: &State,
+    cache: &mut YamlRenderCache,
+) -> Result<String, PublishError> {
+    let text = render_cached(state, cache);
+    durable_file::ensure_dir(folder, 0o700).map_err(PublishError::Write)?;
+    let revision_file = folder.join(format!("cluster-{}.yaml", state.revision));
+    durable_file::replace_atomically(&revision_file, text.as_bytes(), 0o600)
+        .map_err(PublishError::Write)?;
+    durable_file::replace_atomically(&folder.join(FILE), text.as_bytes(), 0o600)
+        .map_err(PublishError::Write)?;
+    prune_files(folder, "cluster-")?;
+    Ok(text)
+}
+
+/// Lists the files named `<prefix><number>.yaml`, sorted by number.
+fn list_numbered_files(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>, PublishError> {
+    let failed = |error| PublishError::Folder(folder.to_owned(), error);
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder).map_err(failed)? {
+        let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+        let number = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(".yaml"));
+        if let Some(number) = number.and_then(|number| number.parse::<u64>().ok()) {
+            found.push((number, name));
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// Deletes all but the newest [`FILES_MAX`] files with this prefix.
+fn prune_files(folder: &Path, prefix: &str) -> Result<(), PublishError> {
+    let found = list_numbered_files(folder, prefix)?;
+    for (_, name) in found.iter().rev().skip(FILES_MAX) {
+        let removed = std::fs::remove_file(folder.join(name));
+        removed.map_err(|error| PublishError::Folder(folder.to_owned(), error))?;
+    }
+    Ok(())
+}
+
+/// The path for saving an edit made at `seconds`. Its number is higher than all existing ones.
+/// Otherwise the newest edit would be pruned first after the clock is set back, and two edits in
+/// one second would collide.
+fn edit_backup_path(folder: &Path, seconds: u64) -> PathBuf {
+    let last = list_numbered_files(folder, "edited-").unwrap_or_default().pop();
+    let number = last.map_or(seconds, |(last, _)| seconds.max(last.saturating_add(1)));
+    folder.join(format!("edited-{number}.yaml"))
+}
+
+/// Publishes each new revision of the configuration, until the node stops.
+pub async fn run_config_publisher(engine: Arc<Engine>) {
+    let folder = engine.data.join(FOLDER);
+    // First apply everything that was committed before this process started.
+    while !engine.cluster.is_caught_up() {
+        tokio::select! {
+            () = tokio::time::sleep(PUBLISH_INTERVAL_MIN) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+    let mut due = engine.applied.watch_due_work();
+    let mut last: Option<(u64, String)> = None;
+    let cache = Arc::new(Mutex::new(YamlRenderCache::default()));
+    let mut compare = tokio::time::interval(COMPARE_EVERY);
+    loop {
+        let state = engine.applied.state();
+        if last.as_ref().map(|(revision, _)| *revision) != Some(state.revision) {
+            let begun = Instant::now();
+            last = publish_revision(&engine, &folder, state, last, &cache).await;
+            // A large configuration that changes all the time is published less often.
+            tokio::time::sleep(PUBLISH_INTERVAL_MIN.max(begun.elapsed() * PAUSE_FACTOR)).await;
+        }
+        tokio::select! {
+            _ = due.changed() => {}
+            _ = compare.tick() => {
+                if let Some((_, text)) = &last {
+                    restore_if_changed(&engine, &folder, text);
+                }
+            }
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+async fn publish_revision(
+    engine: &Arc<Engine>,
+    folder: &Path,
+    state: Arc<State>,
+    last: Option<(u64, String)>,
+    cache: &Arc<Mutex<YamlRenderCache>>,
+) -> Option<(u64, String)> {
+    // A file that a daemon published is overwritten, and a hand-edited one is saved first.
+    let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
+    if std::fs::read(folder.join(FILE)).is_ok_and(|file| !is_own(&file) && is_edited(&file)) {
+        save_hand_edit(
+            engine,
+            folder,
+            last.as_ref().map_or(state.revision, |(revision, _)| *revision),
+        );
+    }
+    let (directory, snapshot) = (folder.to_owned(), state.clone());
+    let cache = cache.clone();
+    let written = tokio::task::spawn_blocking(move || {
+        write_revision_files(
+            &directory,
+            &snapshot,
+            &mut cache.lock().unwrap_or_else(PoisonError::into_inner),
+        )
+    })
+    .await;
+    match written {
+        Ok(Ok(text)) => {
+            engine.published.set(state.revision);
+            Some((state.revision, text))
+        }
+        Ok(Err(error)) => {
+            tracing::error!(error = %report::chain(&error), "config not published");
+            last
+        }
+        Err(_) => last,
+    }
+}
+
+/// Whether a published file was edited, which is the case if the checksum in its header does not
+/// match its body.
+fn is_edited(file: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(file);
+    let checksum = text.lines().take(6).find_map(|line| line.strip_prefix("# checksum: sha256:"));
+    let header: usize =
+        text.split_inclusive('\n').take_while(|line| line.starts_with('#')).map(str::len).sum();
+    let body = text.get(header..).unwrap_or_default();
+    checksum != Some(hex(&Sha256::digest(body)).as_str())
+}
+
+fn restore_if_changed(engine: &Arc<Engine>, folder: &Path, published: &str) {
+    let file = folder.join(FILE);
+    let same = std::fs::read(&file).is_ok_and(|bytes| bytes == published.as_bytes());
+    if same {
+        return;
+    }
+    save_hand_edit(engine, folder, engine.published.revision());
+    if let Err(error) = durable_file::replace_atomically(&file, published.as_bytes(), 0o600) {
+        tracing::error!(error = %report::chain(&error), "config not put back");
+    }
+}
+
+fn save_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
+    let seconds = u64::try_from(crate::local::wall_clock::wall_now().0 / 1_000_000).unwrap_or(0);
+    let backup = edit_backup_path(folder, seconds);
+    engine.metrics.hand_edits.inc();
+    let renamed = std::fs::rename(folder.join(FILE), &backup);
+    let name = backup.file_name().filter(|_| renamed.is_ok());
+    let name = name.map(|name| name.to_string_lossy().into_owned());
+    let paths = super::manual_edit_diff::edited_config_paths(folder, &backup).unwrap_or_default();
+    crate::background::node_notices::report_hand_edit(engine, revision, name, paths);
+    match renamed {
+        Ok(()) => tracing::warn!(
+            kept = %backup.display(), revision,
+            "the published configuration was edited by hand; the edit is kept aside"
+        ),
+        Err(error) => tracing::warn!(%error, revision, "the published configuration is gone"),
+    }
+    if let Err(error) = prune_files(folder, "edited-") {
+        tracing::warn!(error = %report::chain(&error), "cannot thin out edited files");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tiebeam_core::{Path as Place, Tree};
+    use tiebeamd_store::durable_file::scratch::ScratchFolder;
+
+    #[test]
+    fn an_edit_is_kept_whatever_the_clock_said_before() {
+        let folder = ScratchFolder::new();
+        let keep = |seconds: u64| {
+            let kept = edit_backup_path(folder.path(), seconds);
+            assert!(!kept.exists(), "{}", kept.display());
+            std::fs::write(&kept, "a: 1").unwrap();
+            prune_files(folder.path(), "edited-").unwrap();
+            kept
+        };
+        // Edits within the same second get distinct names, too.
+        (0..FILES_MAX).for_each(|_| drop(keep(4_000_000_000)));
+        assert!(keep(1_800_000_000).exists());
+        assert_eq!(list_numbered_files(folder.path(), "edited-").unwrap().len(), FILES_MAX);
+    }
+
+    #[test]
+    fn an_edited_file_is_distinguished_from_a_published_one() {
+        let published = render_cluster_yaml(&tiebeam_core::fixture::single_node_state());
+        assert!(!is_edited(published.as_bytes()));
+        assert!(is_edited(published.replacen("admin", "nimda", 1).as_bytes()));
+        assert!(is_edited(format!("{published}# mine\n").as_bytes()));
+        assert!(is_edited(b"") && is_edited(b"a: 1\n"));
+        let latin_1 = [published.as_bytes(), b"caf\xe9: 1\n"].concat();
+        assert!(is_edited(&latin_1), "an editor need not write UTF-8");
+    }
+
+    #[test]
+    fn cached_rendering_matches_rendering_in_one_pass() {
+        let mut pieces = YamlRenderCache::default();
+        let mut tree = Tree::new();
+        let mut check = |tree: &Tree| {
+            let whole = jobfile::yaml(&tree.root().to_redacted_value());
+            assert_eq!(render_config_body(tree.root().as_map().unwrap(), &mut pieces), whole);
+            pieces.0.len()
+        };
+        assert_eq!(check(&tree), 0);
+        let lines = "first\n\n  indented\n\nlast\n";
+        for (nth, value) in [
+            json!({"on": {"yes": lines, "1": [[], {}, [1, {"a": lines}], "- x"]}, "~": null}),
+            json!({"a: b": " led", "#": "trailing ", "empty": "", "e": {}, "l": []}),
+            json!({"x".repeat(300): "long key", "": 1.5, "tab\there": "\t"}),
+            json!({"deep": {"deeper": {"deepest": "two\nlines", "b": true}}, "q": "'\"\u{e9}"}),
+            json!({"breaks": "a\nb\u{2028}c", "more": "a\nb\u{85}c\n\u{2029}d"}),
+            json!("no map"),
+            json!({}),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let mut value = value;
+            if let Some(object) = value.as_object_mut() {
+                // No name in a configuration is empty or holds a control character.
+                object.retain(|name, _| !name.is_empty() && !name.chars().any(char::is_control));
+            }
+            let at = Place::parse(["app", "true", "a b"][nth % 3]).unwrap();
+            tree = tree.set(&at, &value, nth as u64).unwrap();
+            check(&tree);
+        }
+        let changed = tree.set(&Place::parse("app/deep").unwrap(), &json!(lines), 9).unwrap();
+        check(&changed);
+        let gone = changed.remove(&Place::parse("app").unwrap(), 10).unwrap();
+        assert!(check(&gone) < 5, "what is gone is forgotten");
+    }
+}

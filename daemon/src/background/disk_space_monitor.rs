@@ -1,0 +1,32 @@
+//! Measures the free disk space once a second, and reacts when the reserve had to be released.
+
+use crate::engine::Engine;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
+/// Delay before a failed snapshot is retried.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Monitors the free disk space until the node stops.
+pub async fn monitor_disk_space(engine: Arc<Engine>) {
+    loop {
+        let disk = engine.settings.load().disk.clone();
+        let reserve_released = engine.space.measure_and_adjust_reserve(&disk);
+        engine.metrics.low_disk_space.store(!engine.space.has_enough_space(), Ordering::Relaxed);
+        let missing = engine.metrics.snapshot_missing.since_failure();
+        if reserve_released || missing.is_some_and(|ago| ago >= SNAPSHOT_RETRY_DELAY) {
+            // A snapshot allows the log before it to be compacted.
+            engine.proposer.request_snapshot();
+        }
+        if reserve_released {
+            // A node with free disk space should be the master.
+            engine.proposer.transfer_leadership(None);
+        }
+        tokio::select! {
+            () = tokio::time::sleep(MEASURE_EVERY) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Measures the history, truncates it to its size limit, and prunes the records of read jobs.
+//!
+//! The master decides on a truncation from its own disk usage and proposes it as an entry. All
+//! nodes therefore have the same floor, and job ids below it are unknown everywhere. Pruning of
+//! reads is decided from State and cluster time. Other nodes only measure and warn. This module
+//! deletes nothing. The history thread does, once a snapshot with the new floor is durable.
+
+use crate::engine::Engine;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::ApplyResult;
+use tiebeam_core::raft_proposal::{Body, TruncateHistory};
+use tiebeam_proto::chain::{self, Hash};
+use tiebeam_proto::report;
+
+/// The interval for measuring the history. A segment of 64 MiB takes longer to fill.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The percentage of `history.bytes_max` at which the warning starts.
+const WARN_PERCENT: u64 = 80;
+
+/// Monitors the history's size until the node stops. On the master, also proposes truncations.
+pub async fn enforce_retention(engine: Arc<Engine>) {
+    let mut warned = false;
+    loop {
+        let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(&engine));
+        let nearly_full = is_nearly_full(bytes, bytes_max);
+        if nearly_full && !warned {
+            tracing::warn!(bytes, bytes_max, "the history is nearly as large as it may become");
+        }
+        warned = nearly_full;
+        if engine.is_master() {
+            truncate_history(&engine, bytes_max).await;
+            prune_read_records(&engine).await;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Lower bound for the cluster-wide size limit of the history: one segment.
+const CLUSTER_LIMIT_MIN: u64 = 64 << 20;
+
+/// The history's size limit: the smaller of this node's and the cluster's (`job_retention`).
+pub fn history_size_limit(engine: &Engine) -> u64 {
+    let own = engine.settings.load().history.bytes_max.0;
+    match tiebeam_core::general_settings::integer_setting(
+        &engine.applied.state().config,
+        "history",
+        "bytes_max",
+    ) {
+        0 => own,
+        cluster_limit => own.min(cluster_limit.max(CLUSTER_LIMIT_MIN)),
+    }
+}
+
+fn is_nearly_full(bytes: u64, bytes_max: u64) -> bool {
+    bytes >= bytes_max / 100 * WARN_PERCENT
+}
+
+/// Proposes a higher floor if the history is over its bound.
+async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
+    let Some((floor_index, floor_previous)) = engine.history.floor_for_size(bytes_max) else {
+        return;
+    };
+    // Truncated records still count until their files are deleted.
+    if floor_index <= engine.applied.state().chain.floor_index {
+        return;
+    }
+    let floor_proof = chain_hash_before_floor(engine, floor_index).await;
+    let cut = TruncateHistory { floor_index, floor_previous, floor_proof, reads_below: 0 };
+    match engine.proposer.propose(Body::Cut(cut)).await {
+        Ok(ApplyResult::Done) => tracing::warn!(
+            floor = floor_index,
+            previous = chain::to_text(&floor_previous),
+            bytes_max,
+            "records below the floor are given up: the history was over history.bytes_max"
+        ),
+        Ok(_) => {}
+        Err(error) => tracing::warn!(error = %report::chain(&error), "the history was not cut"),
+    }
+}
+
+/// The hash of the second chain that precedes the record at a new floor. It is computed from all
+/// records that are dropped, which is one segment per truncation.
+async fn chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
+    let history = engine.history.clone();
+    let link = tokio::task::spawn_blocking(move || history.second_chain_link_before(floor)).await;
+    link.ok()?.unwrap_or_else(|error| {
+        tracing::warn!(error = %report::chain(&error), "the second chain begins anew");
+        None
+    })
+}
+
+/// Proposes to prune the records of read jobs that exceed the age or count limit.
+async fn prune_read_records(engine: &Engine) {
+    let Some(cut) = engine.applied.state().read_pruning_proposal(engine.applied.cluster_time_us())
+    else {
+        return;
+    };
+    let reads_below = cut.reads_below;
+    match engine.proposer.propose(Body::Cut(cut)).await {
+        Ok(ApplyResult::Done) => tracing::debug!(reads_below, "records of reads are pruned"),
+        Ok(_) => {}
+        Err(error) => tracing::warn!(error = %report::chain(&error), "reads were not pruned"),
+    }
+}
+
+/// Warns from 80 % of the limit until the first records are dropped. A history that stays at its
+/// limit after that works as configured, and is no problem.
+pub fn size_warning(engine: &Engine) -> Option<String> {
+    let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(engine));
+    let uncut = engine.applied.state().chain.floor_index <= 1;
+    (uncut && is_nearly_full(bytes, bytes_max)).then(|| {
+        format!(
+            "the history has {bytes} of {bytes_max} bytes: the oldest records are given up when \
+             it reaches history.bytes_max"
+        )
+    })
+}

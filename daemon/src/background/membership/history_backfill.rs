@@ -1,0 +1,369 @@
+//! Fetches the records that this node's history lacks, newest first, while the node serves.
+//!
+//! The history determines the next range to fetch ([`HistoryHandle::wanted`]), so the loop needs no
+//! special handling for a restart, a new snapshot or a new floor. If a member fails, lacks the
+//! records or sends invalid ones, that is logged once and the next member is tried, with
+//! exponential backoff.
+//!
+//! The loop works at most half of the time and at a bounded rate, so that both nodes can keep
+//! serving their clients. It does not decide which nodes may vote or lead.
+
+use crate::cluster::Cluster;
+use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::engine::Engine;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_proto::report::chain;
+use tiebeamd_store::history::{
+    BackfillOutcome, HistoryError, HistoryHandle, RecordBatch, RecordBatchError,
+};
+use tokio_util::sync::CancellationToken;
+
+/// Maximum fetch rate in compressed bytes. At this rate, 20 GiB of history take 20 minutes.
+const BYTES_PER_SECOND: u64 = 16 << 20;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Delay after the first failure. It doubles with each further failure.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Longest pause after failures.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+
+/// Pause after a failure of this node's own disk.
+const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
+
+/// Requests one batch of the records that end at `to`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackfillRequest {
+    /// Index of the oldest wanted record.
+    pub from: u64,
+    /// Index of the newest wanted record.
+    pub to: u64,
+    /// Selects the member to ask. It increases with every failure, so that another member is tried.
+    pub turn: usize,
+}
+
+#[derive(Clone, Debug)]
+pub struct BackfillResponse {
+    /// The member's raft id.
+    pub member: u64,
+    /// The encoded batch. Empty if the member does not have the records.
+    pub bytes: Bytes,
+}
+
+/// The request to a member failed, or there is no other member.
+#[derive(Debug, thiserror::Error)]
+#[error("it did not answer")]
+pub struct BackfillFetchError {
+    pub member: Option<u64>,
+    #[source]
+    pub source: RemoteError,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum BatchRejection {
+    #[error("it sent no parcel")]
+    Malformed(#[source] RecordBatchError),
+    #[error("it sent records {0} to {1}")]
+    WrongRange(u64, u64),
+    #[error("what it sent does not belong there")]
+    Mismatch(#[source] HistoryError),
+}
+
+enum BatchOutcome {
+    Stored,
+    /// The gap changed while the batch was being fetched.
+    Stale,
+    Refused(BatchRejection),
+    /// The batch could not be stored locally.
+    Failed(HistoryError),
+}
+
+/// Selects the member to ask next, and the delay before the request.
+#[derive(Debug, Default)]
+struct BackfillPacer {
+    turn: usize,
+    /// Number of failures since the last stored batch.
+    failures: u32,
+    /// The members whose failure has already been logged.
+    logged: BTreeSet<u64>,
+}
+
+impl BackfillPacer {
+    /// Records a stored batch and returns the delay before the next request.
+    fn on_success(&mut self, bytes: usize, work: Duration) -> Duration {
+        self.failures = 0;
+        let rate = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND);
+        rate.max(work)
+    }
+
+    /// Records a failure. Returns the delay before the next request, and whether to log the
+    /// failure.
+    fn on_failure(&mut self, member: Option<u64>) -> (Duration, bool) {
+        self.turn = self.turn.wrapping_add(1);
+        let pause = RETRY_DELAY.saturating_mul(1 << self.failures.min(16)).min(RETRY_DELAY_MAX);
+        self.failures = self.failures.saturating_add(1);
+        // No member has the raft id 0.
+        (pause, self.logged.insert(member.unwrap_or(0)))
+    }
+
+    /// Nothing is missing, so failures for the next gap are logged anew.
+    fn on_idle(&mut self) -> Duration {
+        *self = BackfillPacer { turn: self.turn, ..BackfillPacer::default() };
+        POLL_INTERVAL
+    }
+}
+
+/// Fills gaps of this node's history from the other members until the node stops.
+pub async fn run_backfill(engine: Arc<Engine>) {
+    let cluster = engine.cluster.clone();
+    let fetch = move |request: BackfillRequest| -> BoxFuture<'static, _> {
+        let cluster = cluster.clone();
+        Box::pin(async move {
+            let others = cluster.other_members();
+            let nth = request.turn.checked_rem(others.len());
+            let Some(member) = nth.and_then(|nth| others.get(nth).copied()) else {
+                return Err(BackfillFetchError { member: None, source: RemoteError::NoPeers });
+            };
+            match request_batch(&cluster, member, request.from, request.to).await {
+                Ok(bytes) => Ok(BackfillResponse { member, bytes }),
+                Err(source) => Err(BackfillFetchError { member: Some(member), source }),
+            }
+        })
+    };
+    fill_gaps(engine.history_thread.clone(), fetch, engine.stop.clone()).await;
+}
+
+/// Fills gaps in the history until the node stops. `fetch` requests a batch from one member, in the
+/// format of [`History::batch`](tiebeamd_store::history::History::batch), and must apply its own
+/// timeout.
+pub async fn fill_gaps<F>(handle: HistoryHandle, fetch: F, stop: CancellationToken)
+where
+    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>
+        + Send
+        + Sync,
+{
+    let mut pacer = BackfillPacer::default();
+    let work = async {
+        loop {
+            let pause = backfill_batch(&handle, &fetch, &mut pacer).await;
+            tokio::time::sleep(pause).await;
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = stop.cancelled() => {}
+    }
+}
+
+/// Fetches and stores one batch, and returns the delay before the next one.
+async fn backfill_batch<F>(handle: &HistoryHandle, fetch: &F, pacer: &mut BackfillPacer) -> Duration
+where
+    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>,
+{
+    let wanted = match run_blocking(handle, HistoryHandle::next_missing_range).await {
+        Some(Ok(Some(wanted))) => wanted,
+        Some(Ok(None)) => return pacer.on_idle(),
+        Some(Err(error)) => return on_local_failure(&error),
+        None => return DISK_ERROR_DELAY,
+    };
+    let request = BackfillRequest { from: wanted.0, to: wanted.1, turn: pacer.turn };
+    let response = match fetch(request).await {
+        Ok(sent) => sent,
+        Err(error) => return on_member_failure(pacer, request, error.member, &error),
+    };
+    let (begun, member, size) = (Instant::now(), response.member, response.bytes.len());
+    match run_blocking(handle, move |handle| store_batch(handle, request, &response.bytes)).await {
+        Some(BatchOutcome::Stored) => pacer.on_success(size, begun.elapsed()),
+        Some(BatchOutcome::Stale) => Duration::ZERO,
+        Some(BatchOutcome::Refused(why)) => on_member_failure(pacer, request, Some(member), &why),
+        Some(BatchOutcome::Failed(error)) => on_local_failure(&error),
+        None => DISK_ERROR_DELAY,
+    }
+}
+
+/// Runs file I/O on a blocking thread. Returns `None` if the runtime is shutting down.
+async fn run_blocking<T: Send + 'static>(
+    handle: &HistoryHandle,
+    work: impl FnOnce(&HistoryHandle) -> T + Send + 'static,
+) -> Option<T> {
+    let handle = handle.clone();
+    tokio::task::spawn_blocking(move || work(&handle)).await.ok()
+}
+
+/// Decodes, verifies and stores a fetched batch.
+fn store_batch(handle: &HistoryHandle, request: BackfillRequest, bytes: &[u8]) -> BatchOutcome {
+    let batch = match RecordBatch::decode(bytes) {
+        Ok(batch) => batch,
+        Err(error) => return BatchOutcome::Refused(BatchRejection::Malformed(error)),
+    };
+    let (first, last) = (batch.first(), batch.last());
+    if last != request.to || first < request.from {
+        return BatchOutcome::Refused(BatchRejection::WrongRange(first, last));
+    }
+    match handle.backfill(&batch) {
+        Ok(BackfillOutcome::Stored { .. }) => BatchOutcome::Stored,
+        Ok(BackfillOutcome::NotWanted) => BatchOutcome::Stale,
+        Err(error @ HistoryError::Mismatch(_)) => {
+            BatchOutcome::Refused(BatchRejection::Mismatch(error))
+        }
+        Err(error) => BatchOutcome::Failed(error),
+    }
+}
+
+fn on_local_failure(error: &HistoryError) -> Duration {
+    tracing::warn!(error = %chain(error), "missing history cannot be stored");
+    DISK_ERROR_DELAY
+}
+
+fn on_member_failure(
+    pacer: &mut BackfillPacer,
+    request: BackfillRequest,
+    member: Option<u64>,
+    error: &dyn Error,
+) -> Duration {
+    let (pause, should_log) = pacer.on_failure(member);
+    if should_log {
+        let (from, to) = (request.from, request.to);
+        let why = chain(error);
+        tracing::warn!(
+            member,
+            from,
+            to,
+            why,
+            "missing history could not be fetched from this node"
+        );
+    }
+    pause
+}
+
+/// Requests from `member` a batch of history records that ends at `to`. The result is empty if the
+/// member lacks them.
+async fn request_batch(
+    cluster: &Cluster,
+    member: u64,
+    from: u64,
+    to: u64,
+) -> Result<Bytes, RemoteError> {
+    cluster
+        .request_peer(
+            member,
+            peer_rpc::get_request(format!("/history/{from}/{to}")),
+            peer_rpc::RESPONSE_TIMEOUT,
+        )
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Mutex;
+    use tiebeam_proto::chain::{Head, from_text};
+    use tiebeam_proto::record::Archived;
+    use tiebeam_testkit::eventually_async;
+    use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
+    use tiebeamd_store::history::{History, HistoryOptions, HistoryThread};
+
+    fn spawn(folder: &ScratchFolder, head: Head) -> HistoryThread {
+        HistoryThread::spawn(&HistoryOptions::for_recovery(folder.path(), head)).unwrap()
+    }
+
+    fn filled(folder: &ScratchFolder, records: &[Archived]) -> HistoryThread {
+        let thread = spawn(folder, Head::EMPTY);
+        records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
+        thread.handle.sync_to(records.len() as u64).unwrap();
+        thread
+    }
+
+    /// Simulates four members: one is down, one has no records, one sends forged records, and one
+    /// is healthy.
+    fn mock_response(
+        nth: usize,
+        sound: &History,
+        liar: &History,
+        request: BackfillRequest,
+    ) -> Result<BackfillResponse, BackfillFetchError> {
+        let member = nth as u64 + 1;
+        let batch = |history: &History| -> Bytes {
+            history.encode_backfill_batch(request.from, request.to).unwrap().into()
+        };
+        let bytes = match nth {
+            0 => {
+                return Err(BackfillFetchError {
+                    member: Some(member),
+                    source: RemoteError::Timeout,
+                });
+            }
+            1 => Bytes::new(),
+            2 => batch(liar),
+            _ => batch(sound),
+        };
+        Ok(BackfillResponse { member, bytes })
+    }
+
+    #[tokio::test]
+    async fn missing_records_are_fetched_from_a_healthy_member() {
+        let folders = [ScratchFolder::new(), ScratchFolder::new(), ScratchFolder::new()];
+        let records = RecordGenerator::new().next_jobs(1_500);
+        let hash = from_text(&records[1_499].link.this).unwrap();
+        let sound = filled(&folders[0], &records);
+        let mut forger = RecordGenerator::new();
+        let mut forged = vec![forger.next_failed_login()];
+        forged.extend(forger.next_jobs(1_499));
+        let liar = filled(&folders[1], &forged);
+        let thread = spawn(&folders[2], Head { index: 1_500, hash });
+        let (asked, stop) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
+        let fetch = {
+            let (asked, sound, liar) = (asked.clone(), sound.history.clone(), liar.history.clone());
+            move |ask: BackfillRequest| -> BoxFuture<'static, _> {
+                asked.lock().unwrap().push(ask);
+                let sent = mock_response(ask.turn % 4, &sound, &liar, ask);
+                Box::pin(async move { sent })
+            }
+        };
+        let filling = tokio::spawn(fill_gaps(thread.handle.clone(), fetch, stop.clone()));
+        eventually_async("the gaps are filled", async || {
+            thread.history.missing_record_count() == 0 && thread.history.gaps(1).is_empty()
+        })
+        .await;
+        stop.cancel();
+        filling.await.unwrap();
+        assert_eq!(thread.history.record(1).unwrap().as_ref(), records.first());
+        assert_eq!(thread.history.verify(Default::default()).unwrap().records, 1_500);
+        let asked = asked.lock().unwrap();
+        // After three failures, all requests go to the healthy member. A batch holds about 700
+        // records.
+        let turns: Vec<_> = asked.iter().map(|ask| ask.turn).collect();
+        assert_eq!(turns[..4], [0, 1, 2, 3], "{asked:?}");
+        assert!(turns[4..].iter().all(|turn| *turn == 3) && (5..9).contains(&turns.len()));
+        assert!(asked.windows(2).all(|two| two[1].to <= two[0].to));
+        [sound, liar, thread].into_iter().for_each(|thread| thread.stop().unwrap());
+    }
+
+    #[test]
+    fn a_failing_member_is_logged_once_and_retried_with_backoff() {
+        let mut plan = BackfillPacer::default();
+        let first = plan.on_failure(Some(7));
+        assert_eq!(
+            (first, plan.on_failure(Some(7))),
+            ((RETRY_DELAY, true), (RETRY_DELAY * 2, false))
+        );
+        assert_eq!(plan.on_failure(None), (RETRY_DELAY * 4, true));
+        for _ in 0..100 {
+            plan.on_failure(Some(7));
+        }
+        assert_eq!((plan.on_failure(None), plan.turn), ((RETRY_DELAY_MAX, false), 104));
+        // The delay enforces both the rate limit and the 50 % duty cycle.
+        let second = Duration::from_secs(1);
+        assert_eq!(plan.on_success(BYTES_PER_SECOND as usize, Duration::ZERO), second);
+        assert_eq!(plan.on_success(10, second), second);
+        assert_eq!(plan.on_failure(Some(7)), (RETRY_DELAY, false));
+        plan.on_idle();
+        assert_eq!((plan.on_failure(Some(7)), plan.turn), ((RETRY_DELAY, true), 106));
+    }
+}

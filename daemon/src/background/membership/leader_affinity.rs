@@ -1,0 +1,109 @@
+//! Transfers leadership to a voter with a higher affinity, once that voter has been stable.
+//!
+//! Raft's priority already prefers that voter in elections, but it may have been offline at the
+//! time. Leadership is transferred once the voter has been online, caught up and able to lead for a
+//! continuous period, during which this node was the master. A flapping node therefore causes no
+//! transfer. Leadership never moves between equal affinities.
+
+use crate::cluster::Cluster;
+use crate::cluster::master_succession;
+use crate::engine::Engine;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_core::membership::RaftId;
+
+/// Number of election timeouts for which a voter must be continuously ready.
+const STEADY_TIMEOUTS: u32 = 20;
+
+/// The time since which each preferred voter has been continuously ready, by raft id.
+#[derive(Default)]
+struct ReadinessTracker(BTreeMap<u64, Instant>);
+
+impl ReadinessTracker {
+    /// Updates the tracker with the voters that are `ready`, best first. Returns the first one that
+    /// has been ready for at least `steady`.
+    fn track_and_pick_stable(
+        &mut self,
+        ready: &[u64],
+        now: Instant,
+        steady: Duration,
+    ) -> Option<u64> {
+        self.0.retain(|node, _| ready.contains(node));
+        for node in ready {
+            self.0.entry(*node).or_insert(now);
+        }
+        let is_steady = |node: &&u64| self.0.get(*node).is_some_and(|since| now - *since >= steady);
+        ready.iter().find(is_steady).copied()
+    }
+}
+
+/// The voters that could take over now and have a higher affinity than this node, best first.
+fn preferred_voters(cluster: &Cluster, state: &State) -> Vec<u64> {
+    let own = master_succession::master_affinity(state, cluster.node_id());
+    let mut ranked = master_succession::ranked_successors(cluster, state);
+    ranked.retain(|raft_id| {
+        state.member_by_raft_id(*raft_id).is_some_and(|(node, _)| {
+            master_succession::master_affinity(state, node) > own
+                && master_succession::is_nearly_caught_up(cluster, state, node)
+                && master_succession::is_eligible_leader(cluster, state, *raft_id)
+        })
+    });
+    ranked
+}
+
+/// Transfers leadership to a voter with a higher affinity.
+pub struct AffinityBalancer {
+    ready: ReadinessTracker,
+    steady: Duration,
+}
+
+impl AffinityBalancer {
+    pub fn new(election_timeout: Duration) -> AffinityBalancer {
+        AffinityBalancer {
+            ready: ReadinessTracker::default(),
+            steady: election_timeout * STEADY_TIMEOUTS,
+        }
+    }
+
+    /// Transfers leadership if a preferred voter is stable. The membership loop calls this
+    /// periodically and after each member report.
+    pub fn transfer_leadership_if_due(&mut self, engine: &Engine, state: &State) {
+        let preferred = match engine.is_master() {
+            true => preferred_voters(&engine.cluster, state),
+            false => Vec::new(),
+        };
+        if let Some(next) =
+            self.ready.track_and_pick_stable(&preferred, Instant::now(), self.steady)
+        {
+            tracing::info!(
+                node = RaftId(next).node(),
+                "a voter with a higher affinity gets the place"
+            );
+            engine.proposer.transfer_leadership(Some(next));
+            // A voter that does not take over is tried again only after the same delay.
+            self.ready = ReadinessTracker::default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_continuously_ready_voter_gets_leadership() {
+        let (begin, second) = (Instant::now(), Duration::from_secs(1));
+        let mut ready = ReadinessTracker::default();
+        let mut update = |at: u32, nodes: &[u64]| {
+            ready.track_and_pick_stable(nodes, begin + second * at, 10 * second)
+        };
+        assert_eq!(update(0, &[12, 13]), None);
+        assert_eq!(update(9, &[13]), None, "12 was away");
+        assert_eq!(update(10, &[12, 13]), Some(13));
+        assert_eq!(update(18, &[12, 13]), Some(13), "12 is not steady yet");
+        assert_eq!(update(20, &[12, 13]), Some(12), "the best one comes first");
+        assert_eq!(update(21, &[]), None);
+        assert_eq!(update(40, &[12]), None, "this node led no more, or nobody was there");
+    }
+}

@@ -1,0 +1,612 @@
+//! The membership loop. Every node reports to the master and fetches what it lacks. The master
+//! marks nodes as joined, and promotes those that have caught up.
+//!
+//! Every decision is derived from State and the members' reports, so a new master continues where
+//! the old one stopped. One loop checks everything after each relevant change. Slow work is a
+//! `MembershipTask`, and runs in its own tokio task.
+
+use super::key_rotation;
+use super::leader_affinity::AffinityBalancer;
+use crate::cluster::master_succession::{
+    affinity_allows_leading, is_eligible_leader, is_lag_within_limit, is_only_voter,
+    master_affinity, nodes_config_path, ranked_successors,
+};
+use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::{Cluster, MemberReport, snapshot_source};
+use crate::engine::Engine;
+use crate::local::ca;
+use crate::state::raft_thread::ToRaft;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::membership::{MemberChange, MemberStep};
+use tiebeam_core::raft_proposal::{Body, RaiseLevel};
+use tiebeam_core::replicated_state::{FEATURE_LEVEL, Member};
+use tokio::task::JoinHandle;
+
+/// The loop also polls, because a lost message or an unresponsive member causes no event.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval for polling members' facts.
+const FACTS_EVERY: Duration = Duration::from_secs(5);
+/// Election timeouts without a master after which a node may lead even without its hot index.
+const MASTERLESS_TIMEOUTS: u32 = 5;
+/// Election timeouts between two attempts to transfer leadership.
+const TRANSFER_TIMEOUTS: u32 = 10;
+/// The node counts as idle once no entry has been applied for this long.
+const QUIET_AFTER: Duration = Duration::from_millis(100);
+/// Builds this node's current report for the master.
+pub fn build_member_report(engine: &Engine) -> MemberReport {
+    let state = engine.applied.state();
+    let (floor, metrics) = (state.chain.floor_index.max(1), engine.history_thread.metrics());
+    let history_from = engine.history.contiguous_above(floor);
+    let log_stalls = engine.metrics.log_stalls.active_for().is_some();
+    MemberReport {
+        term: 0,
+        applied: state.applied,
+        published: engine.published.revision(),
+        history_to: metrics.durable.load(Relaxed),
+        history_from,
+        wall_us: u64::try_from(engine.proposer.wall_now().0).unwrap_or(0),
+        feature_level: u64::from(FEATURE_LEVEL),
+        key: engine.cluster.key_number(),
+        leaving: false,
+        cannot_lead: log_stalls
+            || history_from > floor
+            || metrics.index_out_of_use.load(Relaxed)
+            || !engine.space.has_enough_space(),
+        log_stalls,
+    }
+}
+
+/// Makes the apply thread send a report after every batch. Callers wait for that report, and waking
+/// another thread for it would add latency.
+pub fn report_after_each_apply(engine: &Arc<Engine>) {
+    let weak = Arc::downgrade(engine);
+    engine.applied.set_batch_callback(Box::new(move || {
+        if let Some(engine) = weak.upgrade().filter(|engine| !engine.stop.is_cancelled()) {
+            engine.cluster.send_report(|| build_member_report(&engine));
+        }
+    }));
+}
+
+/// On the leader, periodically sends each member's durable history range to all members and to the
+/// local raft thread. A log prefix is compacted only once a majority has its records.
+pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>) {
+    loop {
+        if engine.role.borrow().leads {
+            let histories = engine.cluster.durable_ranges(build_member_report(&engine));
+            engine.cluster.broadcast_durable_ranges(&histories);
+            // The send fails only if the node is stopping.
+            let _ = raft.send(ToRaft::DurableRanges(histories.0));
+        }
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Increments `jobs_waiting` while entries are being applied. Background work is then deferred on
+/// every member, and not only on the one that receives the calls.
+pub async fn track_apply_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+    let mut applied = engine.applied.watch_applied_index();
+    loop {
+        tokio::select! {
+            changed = applied.changed() => if changed.is_err() { return },
+            () = engine.stop.cancelled() => return,
+        }
+        jobs_waiting.fetch_add(1, Relaxed);
+        // Poll for changes, because waking up for every batch would itself add load.
+        loop {
+            applied.mark_unchanged();
+            tokio::time::sleep(QUIET_AFTER).await;
+            if !applied.has_changed().unwrap_or(false) {
+                break;
+            }
+        }
+        jobs_waiting.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Waits until this node has applied everything that was committed when it started.
+pub async fn wait_until_caught_up(engine: Arc<Engine>) {
+    while !engine.cluster.is_caught_up() {
+        if let Ok(index) = engine.proposer.read_index().await {
+            engine.applied.wait_for_index(index).await;
+            engine.cluster.note_caught_up();
+            tracing::info!(index, "caught up with what was committed at the start");
+            return;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(Duration::from_millis(20)) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// A slow membership task, which runs beside the loop.
+struct MembershipTask {
+    /// Whether there is something to do.
+    is_due: fn(&Engine) -> bool,
+    /// Runs the task once. After a failure it is due again at the next poll.
+    run: fn(Arc<Engine>) -> BoxFuture<'static, ()>,
+}
+
+/// Each task runs independently, with at most one instance at a time, so an unresponsive member
+/// blocks nothing else.
+const TASKS: [MembershipTask; 5] = [
+    MembershipTask { is_due: lacks_ca_key, run: |engine| Box::pin(fetch_ca_key(engine)) },
+    MembershipTask {
+        is_due: is_membership_step_due,
+        run: |engine| Box::pin(advance_membership(engine)),
+    },
+    MembershipTask {
+        is_due: key_rotation::lacks_newest_key,
+        run: |engine| Box::pin(key_rotation::fetch_newest_key(engine)),
+    },
+    MembershipTask {
+        is_due: key_rotation::lacks_earlier_key,
+        run: |engine| Box::pin(key_rotation::fetch_earlier_key(engine)),
+    },
+    MembershipTask {
+        is_due: key_rotation::is_rotation_due,
+        run: |engine| Box::pin(key_rotation::drive_rotation(engine)),
+    },
+];
+
+struct MembershipReconciler {
+    engine: Arc<Engine>,
+    raft: Sender<ToRaft>,
+    /// The members at the last refresh of the peer connections.
+    members: Vec<(u32, Member)>,
+    /// The revision of the `nodes` section at the last refresh of the peer connections.
+    nodes_revision: Option<u64>,
+    candidacy: LeaderEligibility,
+    balancer: AffinityBalancer,
+}
+
+/// Runs the membership loop until the node stops.
+pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<ToRaft>) {
+    let mut changes = engine.applied.watch_cluster_changes();
+    let (mut role, mut published) = (engine.role.clone(), engine.published.subscribe());
+    let mut reconciler = MembershipReconciler {
+        // Start empty, so that the first pass refreshes the peer connections.
+        members: Vec::new(),
+        nodes_revision: None,
+        candidacy: LeaderEligibility::new(),
+        balancer: AffinityBalancer::new(engine.cluster.election_timeout()),
+        engine: engine.clone(),
+        raft,
+    };
+    let mut handles: [Option<JoinHandle<()>>; TASKS.len()] = Default::default();
+    loop {
+        reconciler.reconcile();
+        for (task, handle) in TASKS.iter().zip(&mut handles) {
+            let is_free = handle.as_ref().is_none_or(JoinHandle::is_finished);
+            if is_free && (task.is_due)(&engine) {
+                *handle = Some(tokio::spawn((task.run)(engine.clone())));
+            }
+        }
+        tokio::select! {
+            _ = changes.changed() => {}
+            _ = role.changed() => {}
+            _ = published.changed() => {}
+            () = engine.cluster.wait_for_report() => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+impl MembershipReconciler {
+    /// Does the steps that need no waiting.
+    fn reconcile(&mut self) {
+        let engine = &*self.engine;
+        let state = engine.applied.state();
+        key_rotation::activate_key(engine, &state.shared_key);
+        engine
+            .cluster
+            .set_key_number(u64::from(engine.keys.key_number_if_present(&state.shared_key)));
+        engine.cluster.send_report(|| build_member_report(engine));
+        engine.cluster.open_snapshots.close_unused(snapshot_source::IDLE_TIMEOUT);
+        self.candidacy.update_and_maybe_transfer(engine, &state, &self.raft);
+        self.balancer.transfer_leadership_if_due(engine, &state);
+        self.refresh_peer_connections(&state);
+    }
+
+    /// Opens and closes peer connections to match the membership.
+    fn refresh_peer_connections(&mut self, state: &State) {
+        let nodes = state.config.revision_at(&nodes_config_path());
+        let members = || state.members.iter().map(|(node, member)| (*node, member.clone()));
+        if (nodes != self.nodes_revision || !members().eq(self.members.iter().cloned()))
+            && let Some(peers) = self.engine.cluster.peers()
+        {
+            peers.refresh();
+            (self.members, self.nodes_revision) = (members().collect(), nodes);
+        }
+    }
+}
+
+/// Raft's priority for a node. The default affinity maps to 0, so that a member which does not know
+/// the affinities yet blocks no election.
+fn raft_priority(state: &State, node: u32) -> u32 {
+    u32::try_from(master_affinity(state, node).saturating_sub(1)).unwrap_or(0)
+}
+
+/// Whether a node may lead. A gap in its history forbids that, unless it is the only voter. Health
+/// and verification still report the gap then.
+fn is_electable(state: &State, node: u32, is_complete: bool) -> bool {
+    (is_complete || is_only_voter(state, node)) && affinity_allows_leading(state, node)
+}
+
+/// Finds a successor when a voter refuses this master. That voter was offline when this node
+/// joined, so it does not know it, but it may know an older member. `None` if no voter refuses, or
+/// no member is older. Accepting every certificate of the cluster instead would admit removed
+/// members.
+fn earlier_joined_successor(
+    state: &State,
+    own: u64,
+    refusing: &[u32],
+    answering: &[u64],
+) -> Option<u64> {
+    let is_refused = state.voters().any(|(node, _)| refusing.contains(&node));
+    let elders: Vec<u64> = state.earlier_voters(own).collect();
+    let is_candidate = |next: &&u64| {
+        let node = state.member_by_raft_id(**next).map(|(node, _)| node);
+        elders.contains(next) && node.is_some_and(|node| !refusing.contains(&node))
+    };
+    answering.iter().find(is_candidate).copied().filter(|_| is_refused)
+}
+
+/// The member to transfer leadership to: an older one if a voter refuses this node, or the next
+/// best if this node may not lead or has a full disk. The successor must be able to lead.
+fn leadership_transfer_target(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
+    let mut next = ranked_successors(&engine.cluster, state);
+    next.retain(|one| is_eligible_leader(&engine.cluster, state, *one));
+    let refusing =
+        engine.cluster.peers().map(|peers| peers.nodes_denying_membership()).unwrap_or_default();
+    let older_member = earlier_joined_successor(state, engine.cluster.raft_id, &refusing, &next);
+    older_member.or(next.first().copied().filter(|_| !electable))
+}
+
+/// The electability and priority last sent to raft, and the timers that affect leadership.
+struct LeaderEligibility {
+    electable: bool,
+    priority: u32,
+    /// The last time that a master was known.
+    master_seen_at: Instant,
+    /// The time of the last attempt to transfer leadership.
+    last_transfer: Option<Instant>,
+}
+
+impl LeaderEligibility {
+    /// The initial values match those of a new raft node.
+    fn new() -> LeaderEligibility {
+        LeaderEligibility {
+            electable: true,
+            priority: 0,
+            master_seen_at: Instant::now(),
+            last_transfer: None,
+        }
+    }
+
+    /// Updates this node's electability and priority in raft, and transfers leadership if
+    /// necessary.
+    ///
+    /// A node with a gap in its history or with affinity 0 must not lead. A higher affinity is
+    /// preferred in elections. A node that a voter does not know leads only if no older member can.
+    /// A node without its hot index cannot look up the newest jobs, so it leads only if there would
+    /// otherwise be no master.
+    fn update_and_maybe_transfer(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
+        let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
+        if engine.role.borrow().leader.is_some() {
+            self.master_seen_at = Instant::now();
+        }
+        let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
+        let indexed = !engine.history_thread.metrics().index_out_of_use.load(Relaxed);
+        let is_needed = self.master_seen_at.elapsed() > timeout * MASTERLESS_TIMEOUTS;
+        let able = is_electable(state, own, is_complete && (indexed || is_needed));
+        let priority = raft_priority(state, own);
+        if priority != self.priority {
+            self.priority = priority;
+            let _ = raft.send(ToRaft::Priority(priority));
+        }
+        if able != self.electable {
+            self.electable = able;
+            tracing::info!(electable = able, "whether this node may lead");
+            // The send fails only if the node is stopping.
+            let _ = raft.send(ToRaft::Electable(able));
+        }
+        // A transfer blocks all changes, so a successor that does not take over is not asked
+        // continually.
+        if engine.cluster.is_master()
+            && self.last_transfer.is_none_or(|at| at.elapsed() > timeout * TRANSFER_TIMEOUTS)
+            && let Some(next) =
+                leadership_transfer_target(engine, state, able && engine.space.has_enough_space())
+        {
+            self.last_transfer = Some(Instant::now());
+            engine.proposer.transfer_leadership(Some(next));
+        }
+    }
+}
+
+fn lacks_ca_key(engine: &Engine) -> bool {
+    let own = engine.identity.node_id;
+    let is_voter = engine.applied.state().members.get(&own).is_some_and(|member| member.voter);
+    is_voter && engine.keys.ca_private_key().is_none()
+}
+
+/// Stores a CA key received from a member, if it matches the CA certificate.
+fn store_ca_key(engine: &Engine, key: &[u8]) {
+    let key = crate::local::secret_wrapper::Secret::new(String::from_utf8_lossy(key).into_owned());
+    let certificate = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).unwrap_or_default();
+    if !ca::key_matches_cert(&key, &certificate) {
+        tracing::warn!("a node sent a key that is not the CA key");
+        return;
+    }
+    match engine.keys.store_ca_key(&engine.data, key) {
+        Ok(()) => tracing::info!("this voter has the CA key"),
+        Err(error) => {
+            let why = tiebeam_proto::report::chain(&error);
+            tracing::warn!(why, "the CA key cannot be stored");
+        }
+    }
+}
+
+/// Fetches and stores the cluster's CA key. Runs on a voter that lacks it.
+async fn fetch_ca_key(engine: Arc<Engine>) {
+    match request_ca_key(&engine.cluster).await {
+        Ok(key) => store_ca_key(&engine, &key),
+        Err(error) => tracing::debug!(why = tiebeam_proto::report::chain(&error), "no key yet"),
+    }
+}
+
+fn is_membership_step_due(engine: &Engine) -> bool {
+    let state = engine.applied.state();
+    let has_step = || {
+        next_membership_step(&engine.cluster, &state).is_some()
+            || state.next_common_feature_level().is_some()
+    };
+    engine.is_master() && has_step()
+}
+
+/// Proposes the next membership step, or else a higher feature level. Runs on the master.
+async fn advance_membership(engine: Arc<Engine>) {
+    let state = engine.applied.state();
+    if let Some(step) = next_membership_step(&engine.cluster, &state) {
+        propose_membership_step(&engine, step).await;
+    } else if let Some(level) = state.next_common_feature_level() {
+        raise_feature_level(&engine, level).await;
+    }
+}
+
+async fn propose_membership_step(engine: &Engine, step: MemberStep) {
+    let body = Body::Member(step.clone());
+    let result = match &step {
+        MemberStep::Joined { .. } | MemberStep::Supports { .. } => {
+            engine.proposer.propose(body).await
+        }
+        MemberStep::Seated { change } => engine.proposer.propose_conf_change(change, body).await,
+    };
+    match result {
+        Ok(ApplyResult::Stale) => tracing::debug!(?step, "the members have changed meanwhile"),
+        Ok(_) => tracing::info!(?step, "membership"),
+        Err(error) => tracing::debug!(?step, %error, "to be tried again"),
+    }
+}
+
+/// Raises the cluster to a feature level that every member supports.
+async fn raise_feature_level(engine: &Engine, level: u32) {
+    match engine.proposer.propose(Body::Raise(RaiseLevel { level })).await {
+        Ok(_) => tracing::info!(level, "every node supports it: the feature level is raised"),
+        Err(error) => tracing::debug!(level, %error, "to be tried again"),
+    }
+}
+
+/// Returns a `Supports` step for the first member whose reported feature level differs from the one
+/// in State.
+fn supported_level_update(cluster: &Cluster, state: &State) -> Option<MemberStep> {
+    state.members.iter().find_map(|(node, member)| {
+        let level = match *node == cluster.node_id() {
+            true => FEATURE_LEVEL,
+            false => {
+                u32::try_from(cluster.current_term_report(member.raft_id)?.feature_level).ok()?
+            }
+        };
+        let raft_id = member.raft_id;
+        (level != state.member_feature_level(raft_id))
+            .then_some(MemberStep::Supports { raft_id, level })
+    })
+}
+
+/// Returns the next membership step that is due. Members change one at a time.
+fn next_membership_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
+    for (node, member) in &state.members {
+        let Some(report) = cluster.last_member_report(member.raft_id) else { continue };
+        if member.joining && report.applied > member.since {
+            return Some(MemberStep::Joined { node: *node, raft_id: member.raft_id });
+        }
+    }
+    // Promote only a learner that responds. An offline voter would raise the quorum without
+    // contributing to it.
+    let due = |(node, member): &(&u32, &Member)| {
+        let report = cluster.current_term_report(member.raft_id);
+        report.is_some_and(|report| is_promotable(state, **node, member, &report))
+    };
+    let Some((node, member)) = state.members.iter().find(due) else {
+        return supported_level_update(cluster, state);
+    };
+    let change = MemberChange::Promote { node: *node, raft_id: member.raft_id };
+    Some(MemberStep::Seated { change })
+}
+
+/// Whether a learner is configured as a voter and has caught up enough to be promoted.
+fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberReport) -> bool {
+    let role = state.config.redacted_value(&State::node_path(node).child("role"));
+    let wanted = role.as_ref().and_then(Value::as_str) == Some("voter");
+    wanted && !member.voter && !member.joining && is_lag_within_limit(state, report)
+}
+
+/// Polls the other members' facts. Every node runs this.
+pub async fn poll_member_facts(engine: Arc<Engine>) {
+    loop {
+        let mut facts = BTreeMap::new();
+        for member in engine.cluster.other_members() {
+            let node = RaftId(member).node();
+            if engine.cluster.is_online(member)
+                && let Ok(found) = request_facts(&engine.cluster, member).await
+            {
+                if let Some(theirs_us) = found["wall_us"].as_i64() {
+                    engine.cluster.clocks.record_reading(node, theirs_us);
+                }
+                facts.insert(node, found);
+            }
+        }
+        engine.members_facts.store(Arc::new(facts));
+        engine.cluster.clocks.log_changed_warnings(&engine.applied.state());
+        crate::background::node_notices::report_clock_status(&engine).await;
+        tokio::select! {
+            () = wait_for_next_poll(&engine) => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+/// Waits until the members' facts are due to be polled again. Returns early if an online member has
+/// no facts yet.
+async fn wait_for_next_poll(engine: &Engine) {
+    let started = tokio::time::Instant::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let facts = engine.members_facts.load();
+        let is_new = |member: u64| {
+            !facts.contains_key(&RaftId(member).node()) && engine.cluster.is_online(member)
+        };
+        let has_new_member = engine.cluster.other_members().into_iter().any(is_new);
+        if has_new_member || started.elapsed() >= FACTS_EVERY {
+            return;
+        }
+    }
+}
+
+/// Requests a member's facts.
+pub(crate) async fn request_facts(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
+    let body = cluster
+        .request_peer(
+            member,
+            peer_rpc::get_request("/facts".to_owned()),
+            peer_rpc::RESPONSE_TIMEOUT,
+        )
+        .await?;
+    Ok(serde_json::from_slice(&body).unwrap_or_default())
+}
+
+/// Requests the cluster's CA key, which only voters may receive. Any member is asked, because the
+/// master may not have the key yet.
+async fn request_ca_key(cluster: &Cluster) -> Result<Bytes, RemoteError> {
+    cluster.get_from_any_peer("/ca-key".to_owned(), peer_rpc::RESPONSE_TIMEOUT).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tiebeam_core::Tree;
+
+    #[test]
+    fn a_gap_keeps_a_node_from_leading_only_if_there_is_another_voter() {
+        let member = |node: u64, voter: bool| Member {
+            raft_id: node << 16 | 1,
+            key_hash: String::new(),
+            voter,
+            joining: false,
+            since: 0,
+        };
+        let state_with = |second: bool| {
+            let members = [(11_u32, member(11, true)), (12, member(12, second))];
+            State { members: members.into_iter().collect(), ..State::default() }
+        };
+        assert!(
+            !is_electable(&state_with(true), 11, false)
+                && is_electable(&state_with(true), 11, true)
+        );
+        assert!(is_electable(&state_with(false), 11, false), "12 is a learner");
+        assert!(!is_only_voter(&state_with(false), 12) && !is_only_voter(&State::default(), 11));
+    }
+
+    #[test]
+    fn a_master_that_a_voter_refuses_transfers_to_an_older_member() {
+        let member = |node: u64, since| Member {
+            raft_id: node << 16 | 1,
+            key_hash: String::new(),
+            voter: true,
+            joining: false,
+            since,
+        };
+        let members = [(11_u32, member(11, 0)), (12, member(12, 0)), (13, member(13, 70))];
+        let state = State { members: members.into_iter().collect(), ..State::default() };
+        let own = |node: u64| node << 16 | 1;
+        let answering = [own(11), own(12)];
+        assert_eq!(earlier_joined_successor(&state, own(13), &[12], &answering), Some(own(11)));
+        assert_eq!(
+            earlier_joined_successor(&state, own(13), &[], &answering),
+            None,
+            "nobody refuses it"
+        );
+        assert_eq!(
+            earlier_joined_successor(&state, own(13), &[14], &answering),
+            None,
+            "no voter refuses it"
+        );
+        assert_eq!(
+            earlier_joined_successor(&state, own(13), &[11, 12], &answering),
+            None,
+            "nobody would do"
+        );
+        assert_eq!(
+            earlier_joined_successor(&state, own(11), &[12], &[own(13)]),
+            None,
+            "nobody is older"
+        );
+    }
+
+    #[test]
+    fn a_learner_is_promoted_once_it_has_caught_up() {
+        let at = State::node_path(12);
+        let config = Tree::new().set(&at, &json!({"role": "voter"}), 1).expect("a small tree");
+        let mut state = State { config, applied: 5_000, ..State::default() };
+        (state.chain.index, state.chain.floor_index) = (4_000, 10);
+        let member = Member {
+            raft_id: 12 << 16 | 1,
+            key_hash: String::new(),
+            voter: false,
+            joining: false,
+            since: 3,
+        };
+        let caught_up = MemberReport {
+            applied: 4_500,
+            history_from: 10,
+            history_to: 3_990,
+            ..Default::default()
+        };
+        assert!(is_promotable(&state, 12, &member, &caught_up));
+        for lacks in [
+            MemberReport { applied: 3_000, ..caught_up },
+            MemberReport { history_from: 11, ..caught_up },
+            MemberReport { history_to: 100, ..caught_up },
+        ] {
+            assert!(!is_promotable(&state, 12, &member, &lacks), "{lacks:?}");
+        }
+        let joining = Member { joining: true, ..member };
+        assert!(!is_promotable(&state, 12, &joining, &caught_up));
+    }
+}

@@ -1,0 +1,279 @@
+//! Downloads the snapshot that the leader offered, verifies it, and installs it by a rename.
+//!
+//! The newest offer wins. A failed download is resumed from any member that responds, for as long
+//! as the offer is current. Raft is notified only when the snapshot is complete, and continues with
+//! its log until then. If no member has the snapshot, the download is abandoned and the leader
+//! offers another one.
+//!
+//! The file is verified once, when it is complete. A digest per piece would only avoid fetching
+//! good pieces again.
+
+use crate::cluster::Cluster;
+use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::local::raft_disk::DataDisk;
+use crate::state::exit_fatally;
+use crate::state::raft_thread::ToRaft;
+use bytes::Bytes;
+use std::io::{Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+use tiebeam_proto::report;
+use tiebeam_replica::LogPosition;
+use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
+use tiebeam_replica::snapshot::{self, CHUNK_BYTES};
+use tokio_util::sync::CancellationToken;
+
+/// Pause after a fetch that failed.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+/// Delay after a local failure, such as a disk error, that another member cannot fix.
+const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
+/// Election timeouts without progress after which a download is abandoned.
+const GIVE_UP_TIMEOUTS: u32 = 20;
+/// Pause between two pieces: at most some 100 MiB/s, so that the sender's clients are not starved.
+const BETWEEN_PIECES: Duration = Duration::from_millis(5);
+/// The prefix of a snapshot file that is being fetched.
+const PARTIAL_PREFIX: &str = "fetched-";
+
+/// The snapshot that no member has been able to supply, and the time of the first failure.
+#[derive(Default)]
+struct DownloadStall(Option<(LogPosition, Instant)>);
+
+impl DownloadStall {
+    /// Records that no member supplied a piece. Returns whether the download should be abandoned.
+    fn record_failure(&mut self, position: LogPosition, now: Instant, timeout: Duration) -> bool {
+        let same = self.0.filter(|(other, _)| *other == position);
+        let (_, since) = *self.0.insert(same.unwrap_or((position, now)));
+        now.saturating_duration_since(since) > timeout * GIVE_UP_TIMEOUTS
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InstallError {
+    #[error("no node has it")]
+    Remote(#[source] RemoteError),
+    #[error("cannot write {}", .0.display())]
+    Write(PathBuf, #[source] std::io::Error),
+    #[error("what was fetched is not a complete snapshot")]
+    Damaged(#[source] snapshot::SnapshotError),
+    #[error("what was fetched is no State")]
+    State(#[source] tiebeam_core::state_snapshot::SnapshotError),
+    #[error("another snapshot was offered meanwhile")]
+    Superseded,
+}
+
+impl InstallError {
+    /// Whether a later version wrote the snapshot, in which case fetching it again is useless.
+    fn needs_newer_version(&self) -> bool {
+        match self {
+            InstallError::Damaged(error) => matches!(error, snapshot::SnapshotError::Format { .. }),
+            InstallError::State(error) => error.needs_newer_version(),
+            _ => false,
+        }
+    }
+}
+
+/// Downloads each offered snapshot, until the node stops.
+pub async fn fetch_snapshots(
+    cluster: Arc<Cluster>,
+    data: PathBuf,
+    raft: Sender<ToRaft>,
+    stop: CancellationToken,
+) {
+    let mut stall = DownloadStall::default();
+    loop {
+        let Some(position) = cluster.snapshot_offers.current() else {
+            stall = DownloadStall::default();
+            tokio::select! {
+                () = cluster.snapshot_offers.changed.notified() => continue,
+                () = stop.cancelled() => return,
+            }
+        };
+        let pause = match download_snapshot(&cluster, &data, position, &mut stall).await {
+            Ok(state) => {
+                tracing::info!(index = position.index, "a snapshot is here");
+                cluster.snapshot_offers.clear(position);
+                // The send fails only if the node is stopping.
+                let _ = raft.send(ToRaft::Fetched { position, state: Box::new(state) });
+                continue;
+            }
+            Err(InstallError::Superseded) => continue,
+            Err(error) if error.needs_newer_version() => {
+                exit_fatally("this version is too old for its cluster", &error)
+            }
+            Err(error) => {
+                let why = report::chain(&error);
+                tracing::warn!(index = position.index, why, "the snapshot is not here yet");
+                let timeout = cluster.election_timeout();
+                match error {
+                    // Keep the offer, because another snapshot could not be written either.
+                    InstallError::Write(..) => DISK_ERROR_DELAY,
+                    InstallError::Remote(_)
+                        if !stall.record_failure(position, Instant::now(), timeout) =>
+                    {
+                        RETRY_DELAY
+                    }
+                    _ => {
+                        stall = DownloadStall::default();
+                        cluster.snapshot_offers.clear(position);
+                        let _ = raft.send(ToRaft::SnapshotMissing(position));
+                        continue;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+/// Removes partial downloads of other snapshots, which an interrupted run may have left behind.
+fn remove_stale_downloads(folder: &Path, wanted: &Path) {
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let is_part = entry.file_name().to_string_lossy().starts_with(PARTIAL_PREFIX);
+        if is_part && entry.path() != wanted {
+            // A leftover only wastes space, and the next fetch tries to delete it again.
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+}
+
+async fn download_snapshot(
+    cluster: &Arc<Cluster>,
+    data: &Path,
+    position: LogPosition,
+    stall: &mut DownloadStall,
+) -> Result<tiebeam_core::State, InstallError> {
+    let name = format!("{SNAPSHOT_FOLDER}/{PARTIAL_PREFIX}{:020}", position.index);
+    let partial = data.join(&name);
+    remove_stale_downloads(&data.join(SNAPSHOT_FOLDER), &partial);
+    let write_failed = |error| {
+        // Delete the partial file, because the disk may be full.
+        let _ = std::fs::remove_file(&partial);
+        InstallError::Write(partial.clone(), error)
+    };
+    let mut file = std::fs::OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(&partial)
+        .map_err(write_failed)?;
+    let mut at = file.seek(SeekFrom::End(0)).map_err(write_failed)?;
+    loop {
+        if cluster.snapshot_offers.current() != Some(position) {
+            // A newer offer makes this one useless.
+            let _ = std::fs::remove_file(&partial);
+            return Err(InstallError::Superseded);
+        }
+        let piece = request_snapshot_chunk(cluster, position, at).await;
+        let piece = piece.map_err(InstallError::Remote)?;
+        *stall = DownloadStall::default();
+        file.write_all(&piece).map_err(write_failed)?;
+        at += piece.len() as u64;
+        if piece.len() < CHUNK_BYTES {
+            break;
+        }
+        tokio::time::sleep(BETWEEN_PIECES).await;
+    }
+    file.sync_all().map_err(write_failed)?;
+    drop(file);
+    let data = data.to_owned();
+    let put = tokio::task::spawn_blocking(move || verify_and_install(&data, &name, position)).await;
+    put.unwrap_or(Err(InstallError::Superseded))
+}
+
+/// Verifies the downloaded file and renames it to its final name. An invalid file is deleted.
+fn verify_and_install(
+    data: &Path,
+    name: &str,
+    position: LogPosition,
+) -> Result<tiebeam_core::State, InstallError> {
+    let mut disk = DataDisk::new(data);
+    let read = snapshot::read_and_verify(&mut disk, name);
+    let verified = read.and_then(|read| match read.meta.position == position {
+        true => Ok(read),
+        false => Err(snapshot::SnapshotError::Damaged {
+            path: name.to_owned(),
+            reason: "it is of another index",
+        }),
+    });
+    let state = verified.map_err(InstallError::Damaged).and_then(|whole| {
+        tiebeam_core::state_snapshot::decode(&whole.body).map_err(InstallError::State)
+    });
+    let state = state.inspect_err(|_| {
+        // Delete the invalid file, so that the next attempt starts anew.
+        let _ = std::fs::remove_file(data.join(name));
+    })?;
+    let path = snapshot::snapshot_path(SNAPSHOT_FOLDER, position.index);
+    let moved = std::fs::rename(data.join(name), data.join(&path))
+        .and_then(|()| std::fs::File::open(data.join(SNAPSHOT_FOLDER))?.sync_all());
+    moved.map_err(|error| InstallError::Write(data.join(path), error))?;
+    Ok(state)
+}
+
+/// Requests a piece of the snapshot file at `position`, starting at byte `at`. The last piece is
+/// shorter than a chunk.
+async fn request_snapshot_chunk(
+    cluster: &Cluster,
+    position: LogPosition,
+    at: u64,
+) -> Result<Bytes, RemoteError> {
+    cluster
+        .get_from_any_peer(format!("/snapshot/{}/{at}", position.index), peer_rpc::RESPONSE_TIMEOUT)
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_no_member_has_is_abandoned() {
+        let (begin, timeout) = (Instant::now(), Duration::from_secs(1));
+        let at = |seconds| begin + Duration::from_secs(seconds);
+        let (position, mut stall) = (LogPosition { index: 7, term: 1 }, DownloadStall::default());
+        assert!(
+            !stall.record_failure(position, at(5), timeout)
+                && !stall.record_failure(position, at(25), timeout)
+        );
+        assert!(stall.record_failure(position, at(26), timeout));
+        // A new leader offers another one.
+        let next = LogPosition { index: 9, term: 2 };
+        assert!(
+            !stall.record_failure(next, at(27), timeout)
+                && !stall.record_failure(next, at(47), timeout)
+        );
+        assert!(stall.record_failure(next, at(48), timeout));
+    }
+
+    #[test]
+    fn partial_downloads_of_other_snapshots_are_removed() {
+        let folder = tiebeamd_store::durable_file::scratch::ScratchFolder::new();
+        let path = |name: &str| folder.path().join(name);
+        let names = ["fetched-1", "fetched-2", "snap-1"];
+        names.iter().for_each(|name| std::fs::write(path(name), b"x").expect("written"));
+        remove_stale_downloads(folder.path(), &path("fetched-2"));
+        assert_eq!(names.map(|name| path(name).exists()), [false, true, true]);
+        remove_stale_downloads(&path("none"), &path("fetched-2"));
+    }
+
+    #[test]
+    fn a_snapshot_of_a_later_version_is_not_fetched_again_and_again() {
+        use tiebeam_core::state_snapshot::{SnapshotError, decode};
+        assert!(InstallError::State(SnapshotError::Level(99)).needs_newer_version());
+        let (path, found) = (String::new(), 99);
+        assert!(
+            InstallError::Damaged(snapshot::SnapshotError::Format { path, found })
+                .needs_newer_version()
+        );
+        let damaged = decode(b"nonsense").expect_err("no State");
+        assert!(
+            !InstallError::State(damaged).needs_newer_version()
+                && !InstallError::Superseded.needs_newer_version()
+        );
+    }
+}

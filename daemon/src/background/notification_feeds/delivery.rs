@@ -1,0 +1,199 @@
+//! Delivers one message to a feed's receiver. Errors never include the URL, which may be a secret.
+
+use super::notification::FeedMessage;
+use crate::engine::Engine;
+use crate::local::wall_clock::wall_now;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::hmac;
+use serde_json::{Value, json};
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::config_tree::sealed_ciphertext;
+use tiebeam_core::feed_cursor::SECTION;
+use tiebeam_jobs::feed::{Feed, FeedFormat, configured_feeds};
+use tiebeamd_probe::http_client;
+use tokio::io::AsyncWriteExt;
+use zeroize::Zeroizing;
+
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The destination of a feed, with its secrets decrypted.
+pub struct FeedDestination {
+    /// The feed's non-secret settings.
+    pub feed: Feed,
+    to: Zeroizing<String>,
+    key: Option<hmac::Key>,
+    client: reqwest::Client,
+    file: PathBuf,
+    /// The revision of the feed's entry in the configuration.
+    revision: Option<u64>,
+}
+
+impl FeedDestination {
+    /// Builds the receiver of the feed `name` from the current configuration.
+    pub fn from_config(engine: &Engine, name: &str) -> Result<FeedDestination, String> {
+        let state = engine.applied.state();
+        let feed = configured_feeds(&state).remove(name).ok_or("there is no such feed any more")?;
+        let decrypt = |field: &str| {
+            let sealed = state.config.get_by_segments(&[SECTION, name, field])?.to_sealed_value();
+            let opened = engine.keys.cluster.open(sealed_ciphertext(&sealed)?).ok()?;
+            serde_json::from_slice::<String>(opened.expose()).ok().map(Zeroizing::new)
+        };
+        let lost = "`to` or `secret` cannot be read; give it again by feed_set";
+        let key = state.config.get_by_segments(&[SECTION, name, "secret"]).map(|_| {
+            let bytes = decrypt("secret")
+                .and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
+            bytes.map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &Zeroizing::new(bytes))).ok_or(lost)
+        });
+        let (to, key) = (decrypt("to").ok_or(lost)?, key.transpose()?);
+        let client = http_client::client_builder(&to, feed.authority.as_deref())?
+            .redirect(reqwest::redirect::Policy::none());
+        let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
+        Ok(FeedDestination {
+            feed,
+            to,
+            key,
+            client: client.build().map_err(http_client::error_without_url)?,
+            file,
+            revision: feed_config_revision(&state, name),
+        })
+    }
+
+    /// Whether the feed's configuration is unchanged since this receiver was built.
+    pub fn is_config_unchanged(&self, state: &State, name: &str) -> bool {
+        self.revision == feed_config_revision(state, name)
+    }
+
+    /// Delivers a message, and returns once the receiver has accepted it.
+    pub async fn deliver(&self, message: &FeedMessage) -> Result<(), String> {
+        let sent = async {
+            match self.feed.form {
+                FeedFormat::Webhook => self.post_webhook(message, json!(message)).await,
+                FeedFormat::Slack => self.post_webhook(message, slack_payload(message)).await,
+                FeedFormat::Teams => self.post_webhook(message, teams_payload(message)).await,
+                FeedFormat::Mail => {
+                    self.send_mail(message).await.map_err(|error| format!("sendmail: {error}"))
+                }
+                FeedFormat::Lines => self
+                    .write_to_file_or_syslog(message)
+                    .await
+                    .map_err(|error| format!("{}: {error}", *self.to)),
+            }
+        };
+        tokio::time::timeout(DELIVERY_TIMEOUT, sent)
+            .await
+            .map_err(|_| format!("no answer within {DELIVERY_TIMEOUT:?}"))?
+    }
+
+    async fn post_webhook(
+        &self,
+        FeedMessage { id, .. }: &FeedMessage,
+        body: Value,
+    ) -> Result<(), String> {
+        let (body, now_s) = (body.to_string(), wall_now().0 / 1_000_000);
+        let mut request =
+            self.client.post(self.to.as_str()).header("content-type", "application/json");
+        request = request.header("webhook-id", id).header("webhook-timestamp", now_s);
+        if let Some(key) = &self.key {
+            let signature = hmac::sign(key, format!("{id}.{now_s}.{body}").as_bytes());
+            request =
+                request.header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
+        }
+        let status =
+            request.body(body).send().await.map_err(http_client::error_without_url)?.status();
+        status.is_success().then_some(()).ok_or_else(|| format!("the receiver answers {status}"))
+    }
+
+    async fn send_mail(&self, message: &FeedMessage) -> io::Result<()> {
+        let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
+        let sender = self.feed.from.as_deref();
+        let text = format_mail(sender, &recipients, message);
+        let path = std::env::var("PATH").map_or("/usr/sbin".to_owned(), |own| own + ":/usr/sbin");
+        let mut command = tokio::process::Command::new("sendmail");
+        command
+            .args(sender.into_iter().flat_map(|sender| ["-f", sender]))
+            .args(["-i", "--"])
+            .args(&recipients)
+            .env_clear()
+            .envs(crate::engine::probe_process::probe_environment())
+            .env("PATH", path);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
+        let written =
+            child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(text.as_bytes()).await;
+        let status = child.wait().await?;
+        if status.success() { written } else { Err(io::Error::other(status.to_string())) }
+    }
+
+    async fn write_to_file_or_syslog(&self, message: &FeedMessage) -> io::Result<()> {
+        let line = format!("{}\n", json!(message));
+        if *self.to == "syslog" {
+            // Priority 30 is the syslog facility `daemon` with the level `info`.
+            let packet = format!("<30>tiebeam: {line}");
+            return tokio::net::UnixDatagram::unbound()?
+                .send_to(packet.as_bytes(), "/dev/log")
+                .await
+                .map(drop);
+        }
+        tokio::fs::create_dir_all(self.file.with_file_name("")).await?;
+        let mut file =
+            tokio::fs::File::options().create(true).append(true).open(&self.file).await?;
+        let before = file.metadata().await?.len();
+        let written = file.write_all(line.as_bytes()).await.and(file.flush().await);
+        if written.is_err() {
+            // Truncate the partial line, so that the retry does not append to it.
+            file.set_len(before).await?;
+        }
+        written.and(file.sync_data().await)
+    }
+}
+
+fn feed_config_revision(state: &State, name: &str) -> Option<u64> {
+    state.config.get_by_segments(&[SECTION, name]).map(|entry| entry.revision())
+}
+
+/// Formats a mail for `sendmail`. RFC 5322 limits a line to 998 bytes, so each recipient gets its
+/// own line and the body is quoted-printable.
+fn format_mail(sender: Option<&str>, recipients: &[&str], message: &FeedMessage) -> String {
+    let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
+    let body =
+        format!("{}\n{}\n", message.plain_text(), message.console_url()).replace('\n', "\r\n");
+    let lines = [
+        &format!("To: {}", recipients.join(",\n ")),
+        &format!("Subject: {subject}"),
+        "Auto-Submitted: auto-generated",
+        "MIME-Version: 1.0",
+        "Content-Type: text/plain; charset=utf-8",
+        "Content-Transfer-Encoding: quoted-printable",
+        "",
+        &quoted_printable::encode_to_str(body).replace("\r\n", "\n"),
+    ];
+    sender.map(|sender| format!("From: {sender}\n")).unwrap_or_default() + &lines.join("\n")
+}
+
+/// Formats the Slack payload, and escapes user text so that a mention in it cannot notify a whole
+/// channel. Slack interprets `<!channel>`. Mattermost accepts the same format, and interprets
+/// `@channel` and links everywhere except in a code span.
+fn slack_payload(message: &FeedMessage) -> Value {
+    let text = message.text_with_quoted_details(|detail| format!("`{}`", detail.replace('`', "'")));
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    json!({"text": format!("{text}\n{}", message.console_url())})
+}
+
+/// Formats the Teams payload as an Adaptive Card. It uses a `TextRun`, which unlike a `TextBlock`
+/// is not parsed as Markdown.
+fn teams_payload(message: &FeedMessage) -> Value {
+    let text = json!({"type": "TextRun", "text": message.plain_text()});
+    let card = json!({
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": [{"type": "RichTextBlock", "inlines": [text]}],
+        "actions": [{"type": "Action.OpenUrl", "title": "Open", "url": message.console_url()}],
+    });
+    let kind = "application/vnd.microsoft.card.adaptive";
+    json!({"type": "message", "attachments": [{"contentType": kind, "content": card}]})
+}

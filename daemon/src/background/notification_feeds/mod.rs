@@ -1,0 +1,174 @@
+//! Feeds. The master reads the history from each feed's cursor, formats matching records with
+//! `notification`, and delivers them with `delivery`.
+
+mod delivery;
+mod notification;
+
+use crate::cluster::master_succession;
+use crate::engine::Engine;
+use delivery::FeedDestination;
+use notification::FeedMessage;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tiebeam_core::feed_cursor::{FeedCursorMoved, SECTION};
+use tiebeam_core::raft_proposal::Body;
+use tiebeam_proto::report;
+use tokio_util::task::AbortOnDropHandle;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CURSOR_EVERY: Duration = Duration::from_secs(5);
+/// The first and the longest pause after a failure.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Time after which a failing feed is reported as a problem. A mere restart of the receiver should
+/// not raise an alert.
+const STUCK_AFTER: Duration = Duration::from_secs(3600);
+/// Number of records per read of the history.
+const PAGE: u64 = 500;
+
+/// The sender task and the cursor of one feed on this master.
+#[derive(Default)]
+struct FeedSender {
+    /// Index of the last record sent. It survives a change of the feed's configuration, so that no
+    /// message is repeated.
+    sent: Arc<AtomicU64>,
+    /// The sender task, and the revision of the feed's configuration that it uses.
+    task: Option<(u64, AbortOnDropHandle<()>)>,
+}
+
+/// Runs one sender task per feed while this node is the master.
+pub async fn run_feeds(engine: Arc<Engine>) {
+    let (mut running, mut cursor_saved_at) =
+        (BTreeMap::<String, FeedSender>::new(), Instant::now());
+    while engine.sleep_unless_stopped(POLL_INTERVAL).await {
+        let state = engine.applied.state();
+        let section = state
+            .config
+            .get_by_segments(&[SECTION])
+            .and_then(|node| node.as_map())
+            .filter(|_| engine.is_master());
+        running.retain(|name, _| {
+            section.is_some() && state.config.get_by_segments(&[SECTION, name]).is_some()
+        });
+        for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
+            let FeedSender { sent, task } = running.entry(name.to_string()).or_default();
+            // A sender formats user input, so a panic in it restarts only the sender and not the
+            // node.
+            task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
+            if task.is_none() {
+                sent.fetch_max(state.feed_cursor(name), Relaxed);
+                let work =
+                    tokio::spawn(run_feed_sender(engine.clone(), name.to_string(), sent.clone()));
+                *task = Some((entry.revision(), AbortOnDropHandle::new(work)));
+            }
+        }
+        if cursor_saved_at.elapsed() >= CURSOR_EVERY {
+            cursor_saved_at = Instant::now();
+            let all = running.iter().map(|(feed, one)| FeedCursorMoved {
+                feed: feed.clone(),
+                cursor: one.sent.load(Relaxed),
+            });
+            for fed in
+                all.filter(|fed| fed.cursor > state.feed_cursor(&fed.feed)).collect::<Vec<_>>()
+            {
+                // If this proposal is lost, the next master only redelivers more messages.
+                let _ = engine.proposer.propose(Body::Fed(fed)).await;
+            }
+        }
+    }
+}
+
+async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>) {
+    let (mut receiver, mut failing) = (None, None);
+    loop {
+        let before = sent.load(Relaxed);
+        let result = deliver_next_records(&engine, &name, &mut receiver, &sent).await;
+        let has_moved = sent.load(Relaxed) > before;
+        if has_moved {
+            failing = None;
+        }
+        let Err(why) = result else {
+            tokio::time::sleep(if has_moved { Duration::ZERO } else { POLL_INTERVAL }).await;
+            continue;
+        };
+        let open_errors = || {
+            ["feed", "feed_stuck"].map(|kind| engine.retry_errors.create_slot(kind, name.clone()))
+        };
+        let (since, pause, [error, problem]) =
+            failing.get_or_insert_with(|| (Instant::now(), RETRY.0, open_errors()));
+        if since.elapsed() >= STUCK_AFTER {
+            problem.set_error(why.clone());
+        }
+        error.set_error(why);
+        tokio::time::sleep(std::mem::replace(pause, RETRY.1.min(2 * *pause))).await;
+    }
+}
+
+async fn deliver_next_records(
+    engine: &Engine,
+    name: &str,
+    receiver: &mut Option<FeedDestination>,
+    sent: &AtomicU64,
+) -> Result<(), String> {
+    let (from, history) = (sent.load(Relaxed) + 1, engine.history.clone());
+    let to = history.newest_index().min(from + PAGE);
+    if to < from {
+        return Ok(());
+    }
+    let receiver = match receiver {
+        Some(receiver) => receiver,
+        None => receiver.insert(FeedDestination::from_config(engine, name)?),
+    };
+    // Get the gaps before the read. The read skips gaps, and one could be filled right after it.
+    let gaps = engine.history.gaps(engine.applied.state().chain.floor_index.max(1));
+    let read = tokio::task::spawn_blocking(move || history.records_in_range(from, to))
+        .await
+        .map_err(|error| error.to_string())?;
+    let mut records = read.map_err(|error| report::chain(&error))?;
+    // Get the floor after the read, so that pruning during the read is noticed.
+    let floor = engine.applied.state().chain.floor_index;
+    let pruned = (from < floor).then(|| (from, floor - 1));
+    let gap = pruned.or(gaps.into_iter().find(|(_, last)| *last >= from));
+    if let Some((_, last)) = gap.filter(|(first, _)| *first <= from) {
+        if pruned.is_none()
+            && !master_succession::is_only_voter(&engine.applied.state(), engine.identity.node_id)
+        {
+            return Err(format!("records {from} to {last} are not on the master yet"));
+        }
+        return receiver
+            .deliver(&FeedMessage::for_deleted_records(engine, from, last))
+            .await
+            .map(|()| sent.store(last, Relaxed));
+    }
+    let to = gap.map_or(to, |(first, _)| to.min(first - 1));
+    records.retain(|record| record.link.index <= to);
+    if records.is_empty() {
+        sent.store(to, Relaxed);
+    }
+    for archived in records {
+        // The feed has changed, but this task is replaced only at the next poll. Leave newer
+        // records for the new destination.
+        if !receiver.is_config_unchanged(&engine.applied.state(), name) {
+            break;
+        }
+        let record = serde_json::from_slice(&archived.canonical).unwrap_or_default();
+        if receiver.feed.what.matches(&record) {
+            receiver
+                .deliver(&FeedMessage::from_record(engine, archived.link.index, &record))
+                .await?;
+        }
+        sent.store(archived.link.index, Relaxed);
+    }
+    Ok(())
+}
+
+/// Sends the message of `feed_test`.
+///
+/// # Errors
+/// The reason why the delivery failed.
+pub async fn send_test_notification(engine: &Engine, name: &str, job: &str) -> Result<(), String> {
+    FeedDestination::from_config(engine, name)?
+        .deliver(&FeedMessage::for_feed_test(engine, name, job))
+        .await
+}

@@ -1,0 +1,451 @@
+//! Copies a command's output to two more nodes, before the command counts as ended.
+//!
+//! The holder asks a member to store a blob, and the member then fetches and verifies it. A node
+//! therefore never accepts bytes that it did not request. An unreachable member does not delay the
+//! end of the command. The record lists the actual holders, and `repair` creates the missing copies
+//! later.
+
+use crate::cluster::Cluster;
+use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::engine::Engine;
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::membership::RaftId;
+use tiebeam_proto::canonical;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::report;
+use tiebeamd_store::blobs::job_references::{BlobRefs, NAMED_MAX};
+use tiebeamd_store::blobs::{BlobError, PIECE_BYTES, is_digest};
+use tokio::time::Instant;
+
+/// Number of members that hold a blob, including the one that ran the command.
+pub(super) const HOLDERS: usize = 3;
+/// Maximum time by which replication delays the end of a command.
+const REPLICATION_WAIT: Duration = Duration::from_secs(8);
+/// The shorter replication timeout for a job that is being stopped. Together with the command's own
+/// stop time it must stay below the job's grace period.
+const REPLICATION_WAIT_STOPPING: Duration = Duration::from_millis(500);
+/// Time after which additional members are asked, alongside those that have not responded.
+const SLOW_AFTER: Duration = Duration::from_secs(4);
+/// Timeout for fetching a blob. The fetch continues even if the requester has stopped waiting.
+const FETCH_WAIT: Duration = Duration::from_secs(600);
+/// Maximum size of an output that is returned in one response.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BlobFetchError {
+    #[error("there is too little room on the disk")]
+    DiskFull,
+    /// The request to the holder failed.
+    #[error("the node did not send it")]
+    Remote(#[source] RemoteError),
+    /// The blob cannot be stored.
+    #[error("it cannot be stored")]
+    Blob(#[source] BlobError),
+    /// The fetch timed out, or this node is stopping.
+    #[error("it was given up")]
+    Aborted,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum OutputError {
+    /// No reachable member has the output.
+    #[error("the whole output is missing: no node that answers has it ({0})")]
+    Missing(String),
+    /// The output is too long for one response.
+    #[error("the whole output is longer than the {RESPONSE_BYTES_MAX} bytes of an answer")]
+    TooLong,
+}
+
+/// Sorts members by their preference as holders of this blob (rendezvous hashing). The order
+/// differs per blob, and is the same on every node.
+pub(super) fn rank_holders(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
+    let rank = |raft_id: &u64| {
+        let mut hash = Sha256::new();
+        hash.update(digest);
+        hash.update(raft_id.to_le_bytes());
+        hash.finalize()
+    };
+    members.sort_by_cached_key(rank);
+    members
+}
+
+/// The other members that are online.
+pub(super) fn online_peers(engine: &Engine) -> Vec<u64> {
+    let mut others = engine.cluster.other_members();
+    others.retain(|member| engine.cluster.is_online(*member));
+    others
+}
+
+/// Maximum time by which replication delays the end of a command. It is shorter if the job is being
+/// stopped.
+pub const fn replication_timeout(is_stopping: bool) -> Duration {
+    if is_stopping { REPLICATION_WAIT_STOPPING } else { REPLICATION_WAIT }
+}
+
+/// Copies the output of a local command to two more members, and returns the sorted node ids of its
+/// holders. Copies that are not made within `timeout` are left to `repair`.
+pub async fn replicate_output(
+    engine: &Engine,
+    job: &str,
+    digest: &str,
+    timeout: Duration,
+) -> Vec<u32> {
+    let refs = BlobRefs::for_job(job);
+    let added = engine.host.blobs().add_refs(digest, &refs);
+    if let Err(error) = added.and_then(|all| compact_blob_refs(engine, digest, &all)) {
+        tracing::warn!(digest, why = report::chain(&error), "a blob has no job's mark");
+    }
+    let others = rank_holders(digest, online_peers(engine));
+    let now = Instant::now();
+    let timeouts = ReplicationTimeouts { slow: now + SLOW_AFTER, until: now + timeout };
+    let request = |member| request_replica(engine, member, digest, &refs, timeouts.until);
+    let mut holders = place_replicas(&others, HOLDERS - 1, timeouts, request).await;
+    holders.push(engine.identity.raft_id());
+    if holders.len() < HOLDERS.min(engine.applied.state().members.len()) {
+        tracing::warn!(job, digest, ?holders, "an output has fewer copies than it should");
+        engine.host.blobs().mark_under_replicated(digest);
+    }
+    let mut nodes: Vec<u32> = holders.into_iter().map(|member| RaftId(member).node()).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReplicationTimeouts {
+    /// The time at which additional members are asked, alongside those that have not responded.
+    pub slow: Instant,
+    /// The deadline for all requests.
+    pub until: Instant,
+}
+
+/// Requests copies from `wanted` members concurrently, and tries the next member for each one that
+/// refuses. Returns the members that stored a copy.
+pub(super) async fn place_replicas<F: Future<Output = bool>>(
+    members: &[u64],
+    wanted: usize,
+    timeouts: ReplicationTimeouts,
+    ask: impl Fn(u64) -> F,
+) -> Vec<u64> {
+    let ask = &ask;
+    let mut next = members.iter().map(|member| async move { (*member, ask(*member).await) });
+    let mut pending: FuturesUnordered<_> = next.by_ref().take(wanted).collect();
+    let (mut holders, mut in_time) = (Vec::new(), true);
+    while holders.len() < wanted && !pending.is_empty() {
+        tokio::select! {
+            biased;
+            Some((member, stored)) = pending.next() => match stored {
+                true => holders.push(member),
+                false => pending.extend(next.next()),
+            },
+            () = tokio::time::sleep_until(timeouts.until) => break,
+            () = tokio::time::sleep_until(timeouts.slow), if in_time => {
+                in_time = false;
+                pending.extend(next.by_ref().take(wanted - holders.len()));
+            }
+        }
+    }
+    holders
+}
+
+/// Asks one member to store a copy, and returns whether it did.
+pub(super) async fn request_replica(
+    engine: &Engine,
+    member: u64,
+    digest: &str,
+    refs: &BlobRefs,
+    until: Instant,
+) -> bool {
+    let limit = until.saturating_duration_since(Instant::now());
+    let result = send_store_request(&engine.cluster, member, digest, refs, limit).await;
+    if let Err(error) = &result {
+        let (node, why) = (RaftId(member).node(), report::chain(error));
+        tracing::warn!(digest, node, why, "a node did not store a copy");
+    }
+    result.is_ok()
+}
+
+/// Shortens a blob's references by summarising its archived jobs in one line.
+fn compact_blob_refs(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobError> {
+    if all.job_ids().len() <= NAMED_MAX {
+        return Ok(());
+    }
+    // State's chain covers everything archived, even if this node's history lags.
+    let state = engine.applied.state();
+    engine.host.blobs().compact_refs(digest, |job| is_job_archived(&state, job), state.chain.index)
+}
+
+/// Fetches a blob from the member that asked this node to store it. The fetch continues after that
+/// member's timeout, so that its retry succeeds.
+///
+/// # Errors
+/// The blob could not be fetched or stored.
+pub async fn fetch_blob(
+    engine: &Arc<Engine>,
+    from: u64,
+    digest: &str,
+    refs: BlobRefs,
+) -> Result<(), BlobFetchError> {
+    let blobs = engine.host.blobs();
+    if let Some(all) = blobs.add_refs_if_present(digest, &refs).map_err(BlobFetchError::Blob)? {
+        return compact_blob_refs(engine, digest, &all).map_err(BlobFetchError::Blob);
+    }
+    let permit = blobs.acquire_fetch_permit(digest).await;
+    // The previous holder of the permit may have fetched the blob already.
+    if blobs.add_refs_if_present(digest, &refs).map_err(BlobFetchError::Blob)?.is_some() {
+        return Ok(());
+    }
+    let (engine, digest) = (engine.clone(), digest.to_owned());
+    let fetching = tokio::spawn(async move {
+        let _permit = permit;
+        tokio::select! {
+            fetched = download_blob(&engine, from, &digest, &refs) => fetched,
+            () = tokio::time::sleep(FETCH_WAIT) => Err(BlobFetchError::Aborted),
+            () = engine.stop.cancelled() => Err(BlobFetchError::Aborted),
+        }
+    });
+    fetching.await.unwrap_or(Err(BlobFetchError::Aborted))
+}
+
+async fn download_blob(
+    engine: &Engine,
+    from: u64,
+    digest: &str,
+    refs: &BlobRefs,
+) -> Result<(), BlobFetchError> {
+    let mut incoming = engine.host.blobs().begin_receive(digest).map_err(BlobFetchError::Blob)?;
+    loop {
+        // Other writers may have used the free space since the start.
+        if !engine.space.has_enough_space() {
+            return Err(BlobFetchError::DiskFull);
+        }
+        let piece =
+            request_blob_piece(&engine.cluster, from, digest, incoming.received_bytes()).await;
+        let piece = piece.map_err(BlobFetchError::Remote)?;
+        incoming.append_chunk(&piece).map_err(BlobFetchError::Blob)?;
+        if piece.len() < PIECE_BYTES {
+            break;
+        }
+    }
+    let refs = refs.clone();
+    let finished = tokio::task::spawn_blocking(move || incoming.verify_and_commit(&refs)).await;
+    finished.unwrap_or(Err(BlobError::InvalidDigest)).map_err(BlobFetchError::Blob)
+}
+
+/// Returns a command's complete output. It comes from the record if it is not truncated there, and
+/// otherwise from any member whose copy matches the digest.
+///
+/// # Errors
+/// No reachable member has the output, or it is too long for one response.
+pub async fn read_full_output(
+    engine: &Arc<Engine>,
+    command: &CommandRecord,
+) -> Result<String, OutputError> {
+    let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
+    let Some(digest) = digest.filter(|_| command.truncated) else {
+        return Ok(command.output.clone());
+    };
+    for member in output_source_members(engine, command) {
+        if let Some(bytes) = read_blob(engine, member, digest).await? {
+            return Ok(String::from_utf8_lossy(&bytes).into_owned());
+        }
+    }
+    Err(missing_output_error(command))
+}
+
+/// Returns up to [`PIECE_BYTES`] of a command's output, starting at byte `from`, and whether that
+/// is the last piece. If the record holds the exact and complete output, the piece comes from
+/// there.
+///
+/// # Errors
+/// No reachable member has the output.
+pub async fn read_output_chunk(
+    engine: &Arc<Engine>,
+    command: &CommandRecord,
+    from: u64,
+) -> Result<(Vec<u8>, bool), OutputError> {
+    let is_exact = !command.truncated && command.holders.is_empty();
+    let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
+    let Some(digest) = digest.filter(|_| !is_exact) else {
+        // A truncated output without a digest was not stored.
+        let inline = if is_exact { command.output.as_bytes() } else { &[] };
+        let from = usize::try_from(from).unwrap_or(usize::MAX).min(inline.len());
+        let rest = inline.get(from..).unwrap_or_default();
+        let piece = rest.get(..PIECE_BYTES).unwrap_or(rest);
+        return Ok((piece.to_vec(), piece.len() == rest.len()));
+    };
+    if from == 0 {
+        // Pieces are not verified individually, so delete a corrupt local copy before reading the
+        // first one.
+        delete_blob_if_corrupt(engine, digest).await;
+    }
+    for member in output_source_members(engine, command) {
+        if let Some(piece) = read_blob_chunk(engine, member, digest, from).await {
+            let is_last = piece.len() < PIECE_BYTES;
+            return Ok((piece, is_last));
+        }
+    }
+    Err(missing_output_error(command))
+}
+
+/// The members to try for a command's output: this node, then the holders listed in the record,
+/// then the others.
+fn output_source_members(engine: &Engine, command: &CommandRecord) -> Vec<u64> {
+    let mut others = engine.cluster.other_members();
+    others.sort_by_key(|member| !command.holders.contains(&RaftId(*member).node()));
+    std::iter::once(engine.identity.raft_id()).chain(others).collect()
+}
+
+fn missing_output_error(command: &CommandRecord) -> OutputError {
+    OutputError::Missing(match command.holders.as_slice() {
+        [] => "no copies were made".to_owned(),
+        nodes => format!("it was on nodes {nodes:?}"),
+    })
+}
+
+/// Reads a piece of a blob from `member`, which may be this node.
+async fn read_blob_chunk(
+    engine: &Arc<Engine>,
+    member: u64,
+    digest: &str,
+    at: u64,
+) -> Option<Vec<u8>> {
+    if member == engine.identity.raft_id() {
+        return engine.host.blobs().read_chunk(digest, at).ok();
+    }
+    let piece = request_blob_piece(&engine.cluster, member, digest, at).await;
+    piece.ok().map(|piece| piece.to_vec())
+}
+
+/// Reads a complete blob from `member`. Returns `None` if a piece is missing or the digest does not
+/// match.
+async fn read_blob(
+    engine: &Arc<Engine>,
+    member: u64,
+    digest: &str,
+) -> Result<Option<Vec<u8>>, OutputError> {
+    let mut content = Vec::new();
+    loop {
+        let piece = read_blob_chunk(engine, member, digest, content.len() as u64).await;
+        let Some(piece) = piece else { return Ok(None) };
+        content.extend_from_slice(&piece);
+        if content.len() as u64 > RESPONSE_BYTES_MAX {
+            return Err(OutputError::TooLong);
+        }
+        if piece.len() < PIECE_BYTES {
+            break;
+        }
+    }
+    let is_intact = canonical::hex(&Sha256::digest(&content)) == digest;
+    if !is_intact && member == engine.identity.raft_id() {
+        delete_blob_if_corrupt(engine, digest).await;
+    }
+    Ok(is_intact.then_some(content))
+}
+
+/// Deletes this node's copy if it is corrupt. A holder of a good copy replaces it.
+pub(super) async fn delete_blob_if_corrupt(engine: &Engine, digest: &str) {
+    let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
+    let removed = tokio::task::spawn_blocking(move || blobs.remove_if_corrupt(&digest)).await;
+    if let Ok(Err(error)) = removed {
+        tracing::warn!(why = report::chain(&error), "an output cannot be read here");
+    }
+}
+
+/// Whether the job has left this node's State. A job that State has not seen yet is still in the
+/// future, so the result is false.
+pub fn is_job_archived(state: &State, job: &str) -> bool {
+    let Some((_, sequence)) = parse_job_id(job) else { return true };
+    let is_known = sequence <= state.last_job;
+    is_known && !state.jobs.contains_key(&sequence) && !state.doubts.contains_key(&sequence)
+}
+
+/// Whether `state` has already assigned all job ids and record indexes in `refs`.
+pub fn are_refs_known(state: &State, refs: &BlobRefs) -> bool {
+    let is_assigned =
+        |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);
+    refs.archived_up_to() <= state.chain.index && refs.job_ids().iter().all(is_assigned)
+}
+
+/// Requests a piece of a blob from `member`, starting at byte `at`. The last piece is shorter than
+/// `PIECE_BYTES`.
+async fn request_blob_piece(
+    cluster: &Cluster,
+    member: u64,
+    digest: &str,
+    at: u64,
+) -> Result<Bytes, RemoteError> {
+    let request = peer_rpc::get_request(format!("/blob/{digest}/{at}"));
+    cluster.request_peer_limited(member, request, peer_rpc::RESPONSE_TIMEOUT, PIECE_BYTES).await
+}
+
+/// Asks a member to fetch, verify and store one of this node's blobs, with the references `refs`.
+async fn send_store_request(
+    cluster: &Cluster,
+    member: u64,
+    digest: &str,
+    refs: &BlobRefs,
+    limit: Duration,
+) -> Result<(), RemoteError> {
+    let request = peer_rpc::post_request(format!("/blob/{digest}"), refs.to_text());
+    cluster.request_peer(member, request, limit).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[tokio::test]
+    async fn other_members_replace_a_slow_one() {
+        // 1 never answers, 2 refuses, the others keep a copy.
+        let ask = |member: u64| async move {
+            match member {
+                1 => std::future::pending().await,
+                2 => false,
+                _ => true,
+            }
+        };
+        let far = Instant::now() + Duration::from_secs(3_600);
+        let far_off = ReplicationTimeouts { slow: far, until: far };
+        let soon = ReplicationTimeouts { slow: Instant::now(), until: far };
+        let replicate = |members: &'static [u64], pace| place_replicas(members, 2, pace, ask);
+        assert_eq!(replicate(&[3, 4, 5], far_off).await, [3, 4]);
+        assert_eq!(replicate(&[2, 3, 4], far_off).await, [3, 4], "the next one does");
+        assert_eq!(replicate(&[1, 3, 4], soon).await, [3, 4], "the slow one holds nobody up");
+        assert_eq!(replicate(&[2, 5], far_off).await, [5], "nobody is left");
+        let over = ReplicationTimeouts { slow: far, until: Instant::now() };
+        assert_eq!(replicate(&[1, 1, 3], over).await, Vec::<u64>::new(), "the time is over");
+    }
+
+    #[test]
+    fn replication_ends_within_the_grace_period_of_a_stopping_job() {
+        let stops = Duration::from_micros(tiebeamd_host::STOP_GRACE_US) + replication_timeout(true);
+        let given = Duration::from_micros(tiebeam_executor::job_function_driver::STOP_GRACE_US);
+        assert!(stops < given, "{stops:?} of {given:?}");
+    }
+
+    #[test]
+    fn the_ranking_spreads_blobs_and_is_deterministic() {
+        let members: Vec<u64> = (1..=7).collect();
+        let firsts: BTreeSet<u64> =
+            (0..100).map(|n| rank_holders(&format!("{n}"), members.clone())[0]).collect();
+        assert_eq!(firsts.len(), 7);
+        let reversed = members.iter().rev().copied().collect();
+        assert_eq!(rank_holders("a", members), rank_holders("a", reversed));
+    }
+
+    #[test]
+    fn a_future_job_has_not_left_state() {
+        let state = State { last_job: 9, ..State::default() };
+        assert!(is_job_archived(&state, "11.9") && !is_job_archived(&state, "11.10"));
+        assert!(is_job_archived(&state, "no job"));
+        let known = |text| are_refs_known(&state, &BlobRefs::parse(text));
+        assert!(known("11.9\n") && known("") && !known("11.9\n11.10\n") && !known("records 1"));
+    }
+}

@@ -1,0 +1,150 @@
+//! Decides which voters may lead, and ranks them as successors of the master.
+//!
+//! Pure rules over State and reports, which `reconcile` and every leadership transfer use.
+
+use super::{Cluster, MemberReport};
+use tiebeam_core::State;
+
+/// A learner is promoted when it lags by at most this many entries.
+const LAG_MAX: u64 = 1_000;
+
+/// The path of the configuration section with the nodes' addresses, roles and affinities.
+pub fn nodes_config_path() -> tiebeam_core::Path {
+    tiebeam_core::config_path::path(&["nodes"])
+}
+
+/// A node's priority as master. A node with 0 is avoided.
+pub fn master_affinity(state: &State, node: u32) -> i64 {
+    let value = state.config.redacted_value(&State::node_path(node).child("affinity"));
+    value.and_then(|value| value.as_i64()).unwrap_or(1)
+}
+
+/// Whether a node's affinity allows it to lead. If no voter's does, every voter may lead, because
+/// there must be a master.
+pub fn affinity_allows_leading(state: &State, node: u32) -> bool {
+    master_affinity(state, node) > 0
+        || state.voters().all(|(voter, _)| master_affinity(state, voter) == 0)
+}
+
+/// Whether this node is the only voter.
+pub fn is_only_voter(state: &State, node: u32) -> bool {
+    state.voters().all(|(voter, _)| voter == node) && state.voters().next().is_some()
+}
+
+/// A voter's rank as the next master. Earlier fields weigh more.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    /// Whether the voter's affinity is above 0 and it has not reported `cannot_lead`.
+    can_lead: bool,
+    has_caught_up: bool,
+    affinity: i64,
+    applied: u64,
+}
+
+fn successor_rank(
+    state: &State,
+    node: u32,
+    near: bool,
+    report: Option<&MemberReport>,
+) -> SuccessorRank {
+    let affinity = master_affinity(state, node);
+    SuccessorRank {
+        can_lead: affinity > 0 && is_able_to_lead(report),
+        has_caught_up: near,
+        affinity,
+        applied: report.map_or(0, |report| report.applied),
+    }
+}
+
+/// Whether a member has not reported `cannot_lead`. A member that has would refuse leadership or
+/// transfer it again at once.
+fn is_able_to_lead(report: Option<&MemberReport>) -> bool {
+    report.is_none_or(|report| !report.cannot_lead)
+}
+
+/// Whether both its affinity and its last report allow a voter to become the master.
+pub fn is_eligible_leader(cluster: &Cluster, state: &State, raft_id: u64) -> bool {
+    let node = state.member_by_raft_id(raft_id).map(|(node, _)| node);
+    node.is_some_and(|node| affinity_allows_leading(state, node))
+        && is_able_to_lead(cluster.last_member_report(raft_id).as_ref())
+}
+
+/// The other online voters, best successor first. They are ranked by ability to lead, then by being
+/// caught up, by affinity and by applied index.
+pub fn ranked_successors(cluster: &Cluster, state: &State) -> Vec<u64> {
+    let others = state
+        .voters()
+        .filter(|(node, member)| *node != cluster.node_id() && cluster.is_online(member.raft_id));
+    let mut ranked: Vec<_> = others
+        .map(|(node, member)| {
+            let near = is_nearly_caught_up(cluster, state, node);
+            let report = cluster.last_member_report(member.raft_id);
+            (successor_rank(state, node, near, report.as_ref()), member.raft_id)
+        })
+        .collect();
+    ranked.sort_unstable_by(|one, other| other.cmp(one));
+    ranked.into_iter().map(|(_, raft_id)| raft_id).collect()
+}
+
+/// Whether a node is nearly caught up according to its last report. True for this node.
+pub fn is_nearly_caught_up(cluster: &Cluster, state: &State, node: u32) -> bool {
+    let member = state.members.get(&node);
+    let report = member.and_then(|member| cluster.last_member_report(member.raft_id));
+    node == cluster.node_id() || report.is_some_and(|report| is_lag_within_limit(state, &report))
+}
+
+/// Whether the report shows a complete history, and a log and history that lag by at most
+/// `LAG_MAX`.
+pub fn is_lag_within_limit(state: &State, report: &MemberReport) -> bool {
+    let log_is_current = report.applied + LAG_MAX >= state.applied;
+    let history_is_complete = report.history_from <= state.chain.floor_index.max(1)
+        && report.history_to + LAG_MAX >= state.chain.index;
+    log_is_current && history_is_complete
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tiebeam_core::Tree;
+    use tiebeam_core::replicated_state::Member;
+
+    #[test]
+    fn node_with_affinity_0_leads_only_as_a_last_resort() {
+        let member = |node: u64| Member {
+            raft_id: node << 16 | 1,
+            key_hash: String::new(),
+            voter: true,
+            joining: false,
+            since: 0,
+        };
+        let members = [(11_u32, member(11)), (12, member(12))].into_iter().collect();
+        let mut state = State { members, ..State::default() };
+        assert!(affinity_allows_leading(&state, 11) && affinity_allows_leading(&state, 12));
+        let mut never = |node: u32| {
+            let at = State::node_path(node).child("affinity");
+            state.config = state.config.set(&at, &json!(0), 1).expect("a small tree");
+            (affinity_allows_leading(&state, 11), affinity_allows_leading(&state, 12))
+        };
+        assert_eq!(never(11), (false, true));
+        assert_eq!(never(12), (true, true), "there has to be a master");
+    }
+
+    #[test]
+    fn voter_that_cannot_lead_ranks_last_despite_its_affinity() {
+        let at = State::node_path(12).child("affinity");
+        let config = Tree::new().set(&at, &json!(9), 1).expect("a small tree");
+        let state = State { config, ..State::default() };
+        let able = MemberReport { applied: 5, ..Default::default() };
+        let unable = MemberReport { cannot_lead: true, ..able };
+        let rank = |node, report| successor_rank(&state, node, true, report);
+        assert!(rank(12, Some(&able)) > rank(13, Some(&able)));
+        assert!(rank(12, Some(&unable)) < rank(13, Some(&able)));
+        assert!(rank(12, Some(&unable)) < rank(13, None), "an earlier version does not say it");
+        assert!(
+            is_able_to_lead(Some(&able))
+                && is_able_to_lead(None)
+                && !is_able_to_lead(Some(&unable))
+        );
+    }
+}

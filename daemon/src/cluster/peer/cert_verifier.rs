@@ -1,0 +1,247 @@
+//! Authenticates a peer by its certificate, inside the TLS handshake.
+//!
+//! The certificate must chain to the cluster's CA, and its URI must name a node of this cluster.
+//! That node must be a member with the same incarnation and key hash. A dialer also requires the
+//! member that it dialled. An invalid validity period is only reported, because a clock that is
+//! years off must not exclude a node permanently. A verifier serves one handshake and stores its
+//! verdict for the log.
+
+use super::connection_state::is_same_key;
+use super::tls::PeerTlsMaterial;
+use super::{PeerDirectory, PeersInner};
+use crate::local::certificate::{CertError, CertHolder, CertSummary};
+use crate::local::node_cert_checks;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use std::sync::{Arc, OnceLock};
+use tiebeam_core::membership::RaftId;
+use tiebeam_proto::time::Time;
+
+#[derive(Debug, thiserror::Error)]
+pub enum PeerRefusal {
+    /// The certificate cannot be parsed.
+    #[error("its certificate cannot be read")]
+    Malformed(#[source] CertError),
+    /// The certificate is from another CA, or is not a node certificate.
+    #[error("its certificate is no node certificate of this cluster's CA")]
+    Chain(#[source] rustls::Error),
+    /// The certificate names no node of this cluster.
+    #[error("its certificate names no node of cluster {cluster}, but {names}")]
+    Stranger {
+        /// This cluster's id.
+        cluster: String,
+        /// The names in the certificate.
+        names: String,
+    },
+    /// The node is not a member, or not with this incarnation.
+    #[error("node {node} with incarnation {incarnation} is not a member; {known}")]
+    NoMember { node: u32, incarnation: u32, known: String },
+    /// The key differs from the one that the node joined with.
+    #[error("node {node} has another key than the one it joined with")]
+    WrongKey { node: u32 },
+    /// Another member than the one that was dialled.
+    #[error("node {found} answers where node {wanted} was dialled")]
+    WrongNode {
+        /// The node that was dialled.
+        wanted: u32,
+        /// The node that answered.
+        found: u32,
+    },
+}
+
+/// An authenticated peer.
+#[derive(Clone, Debug)]
+pub struct VerifiedPeer {
+    pub raft_id: u64,
+    pub validity_problem: Option<String>,
+}
+
+/// Verifies the peer's certificate in one handshake.
+pub struct PeerCertVerifier {
+    material: Arc<PeerTlsMaterial>,
+    directory: Arc<dyn PeerDirectory>,
+    /// The member that was dialled, or `None` for an incoming connection.
+    wanted: Option<u64>,
+    verdict: OnceLock<Result<VerifiedPeer, Arc<PeerRefusal>>>,
+}
+
+impl std::fmt::Debug for PeerCertVerifier {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Verifier")
+            .field("wanted", &self.wanted)
+            .field("verdict", &self.verdict)
+            .finish_non_exhaustive()
+    }
+}
+
+impl PeerCertVerifier {
+    /// Creates a verifier that accepts only `wanted`, or any member if that is `None`.
+    pub fn new(
+        shared: &PeersInner,
+        material: Arc<PeerTlsMaterial>,
+        wanted: Option<u64>,
+    ) -> Arc<PeerCertVerifier> {
+        let directory = Arc::clone(&shared.directory);
+        Arc::new(PeerCertVerifier { material, directory, wanted, verdict: OnceLock::new() })
+    }
+
+    /// The result of the check; `None` if the handshake did not get that far.
+    pub fn verdict(&self) -> Option<Result<VerifiedPeer, Arc<PeerRefusal>>> {
+        self.verdict.get().cloned()
+    }
+
+    fn verify_and_store_verdict(
+        &self,
+        leaf: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let found = self.authenticate_member(leaf, now);
+        let answer = match &found {
+            Ok(_) => Ok(()),
+            Err(PeerRefusal::Malformed(_)) => Err(CertificateError::BadEncoding.into()),
+            Err(PeerRefusal::Chain(error)) => Err(error.clone()),
+            // The other side gets the alert `access_denied`.
+            Err(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
+        };
+        // A handshake verifies only one peer certificate, so a second verdict can be ignored.
+        let _ignored = self.verdict.set(found.map_err(Arc::new));
+        answer
+    }
+
+    fn authenticate_member(
+        &self,
+        leaf: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Result<VerifiedPeer, PeerRefusal> {
+        let summary = CertSummary::from_der(leaf).map_err(PeerRefusal::Malformed)?;
+        self.check_chain(leaf, &summary)?;
+        let cluster = self.directory.cluster_id();
+        let CertHolder::Node { node_id, incarnation } = summary.holder(&cluster) else {
+            return Err(PeerRefusal::Stranger { cluster, names: summary.sans.join(", ") });
+        };
+        let raft_id = raft_id(node_id, incarnation);
+        let members = self.directory.members();
+        let Some(member) = members.iter().find(|member| Some(member.raft_id) == raft_id) else {
+            let same = members.iter().find(|member| RaftId(member.raft_id).node() == node_id);
+            let known = match same {
+                Some(member) => {
+                    format!("that node has incarnation {}", RaftId(member.raft_id).incarnation())
+                }
+                None => "there is no such node".to_owned(),
+            };
+            return Err(PeerRefusal::NoMember { node: node_id, incarnation, known });
+        };
+        if !is_same_key(&member.key_hash, &summary.key_hash) {
+            return Err(PeerRefusal::WrongKey { node: node_id });
+        }
+        if let Some(wanted) = self.wanted.filter(|wanted| *wanted != member.raft_id) {
+            let wanted = super::PeerId::from_raft_id(wanted).node;
+            return Err(PeerRefusal::WrongNode { wanted, found: node_id });
+        }
+        Ok(VerifiedPeer {
+            raft_id: member.raft_id,
+            validity_problem: describe_validity_problem(&summary, now),
+        })
+    }
+
+    /// Only node certificates allow server authentication, so this refuses a user's.
+    fn check_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        summary: &CertSummary,
+    ) -> Result<(), PeerRefusal> {
+        let PeerTlsMaterial { roots, provider, .. } = &*self.material;
+        node_cert_checks::check_chain(leaf, summary, roots, provider).map_err(PeerRefusal::Chain)
+    }
+}
+
+/// The raft id of a node; `None` for an incarnation that does not fit.
+fn raft_id(node: u32, incarnation: u32) -> Option<u64> {
+    u16::try_from(incarnation).ok().map(|incarnation| RaftId::new(node, incarnation).0)
+}
+
+fn describe_validity_problem(summary: &CertSummary, now: UnixTime) -> Option<String> {
+    let now = Time(i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1_000_000));
+    if now > summary.not_after {
+        Some(format!("it ended at {}", summary.not_after))
+    } else if now < summary.not_before {
+        Some(format!("it begins at {}", summary.not_before))
+    } else {
+        None
+    }
+}
+
+impl ServerCertVerifier for PeerCertVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.verify_and_store_verdict(leaf, now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _leaf: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        node_cert_checks::reject_tls12()
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        node_cert_checks::check_signature(&self.material.provider, message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        node_cert_checks::signature_schemes(&self.material.provider)
+    }
+}
+
+impl ClientCertVerifier for PeerCertVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        // A peer has only one certificate, so it needs no hints to choose one.
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.verify_and_store_verdict(leaf, now).map(|()| ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _leaf: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        node_cert_checks::reject_tls12()
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        node_cert_checks::check_signature(&self.material.provider, message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        node_cert_checks::signature_schemes(&self.material.provider)
+    }
+}

@@ -1,0 +1,123 @@
+//! The wire format of the peer channel: the greeting and the frame header.
+//!
+//! The dialer sends four bytes: a letter for the connection's purpose, the version of this layout,
+//! and its own format number (big-endian). The acceptor echoes them with its own format number, or
+//! closes. With TLS 1.3, that reply is also how the dialer learns that its certificate was
+//! accepted. A frame is a five-byte header (big-endian payload length, then kind) followed by the
+//! payload. This module does no I/O.
+
+use std::time::Duration;
+
+/// This version's format number for frames and requests. A member with another number is accepted,
+/// so that a cluster can be upgraded node by node. Code that extends the format must check
+/// [`super::Peers::format`] first.
+pub const FORMAT: u16 = 1;
+/// The version of the greeting and header layout. A peer with another version is refused.
+pub const VERSION: u8 = 1;
+/// The kind of the empty frames that keep a stream alive; never delivered.
+pub const KEEPALIVE: u8 = 0;
+/// The maximum size of a frame: 64 MiB of entries plus raft's overhead.
+pub const FRAME_BYTES_MAX: usize = 65 << 20;
+/// The size of a frame header.
+pub const HEAD_BYTES: usize = 5;
+/// The interval of keepalive frames in each direction.
+pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
+/// A stream is dead after this many [`KEEPALIVE_EVERY`] intervals without a received byte.
+pub const SILENT_MAX: u32 = 5;
+/// A connection is dropped if nothing can be written to it for so long.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionPurpose {
+    /// Frames from the dialer to the acceptor.
+    Stream,
+    /// HTTP/2, the dialer being the client.
+    Requests,
+}
+
+impl ConnectionPurpose {
+    fn greeting_byte(self) -> u8 {
+        match self {
+            ConnectionPurpose::Stream => b'R',
+            ConnectionPurpose::Requests => b'H',
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Greeting {
+    pub purpose: ConnectionPurpose,
+    /// The sender's format number.
+    pub format: u16,
+}
+
+/// A greeting that this version does not support.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GreetingError {
+    /// The purpose letter is unknown.
+    #[error("it wants a connection of kind {0}, which this version does not have")]
+    Purpose(u8),
+    /// The layout version differs.
+    #[error("it speaks version {0} of the peer channel; this node speaks {VERSION}")]
+    Version(u8),
+}
+
+impl Greeting {
+    /// Its length in bytes.
+    pub const BYTES: usize = 4;
+
+    /// Encodes the greeting.
+    pub fn to_bytes(self) -> [u8; Greeting::BYTES] {
+        let [high, low] = self.format.to_be_bytes();
+        [self.purpose.greeting_byte(), VERSION, high, low]
+    }
+
+    /// Decodes the peer's greeting.
+    ///
+    /// # Errors
+    /// [`GreetingError`]. The version is checked first, because it determines the meaning of the
+    /// other bytes.
+    pub fn from_bytes(bytes: [u8; Greeting::BYTES]) -> Result<Greeting, GreetingError> {
+        let [letter, version, high, low] = bytes;
+        if version != VERSION {
+            return Err(GreetingError::Version(version));
+        }
+        let purpose = match letter {
+            b'R' => ConnectionPurpose::Stream,
+            b'H' => ConnectionPurpose::Requests,
+            other => return Err(GreetingError::Purpose(other)),
+        };
+        Ok(Greeting { purpose, format: u16::from_be_bytes([high, low]) })
+    }
+}
+
+/// Encodes a frame header. The caller must have checked the length against [`FRAME_BYTES_MAX`].
+pub fn encode_header(kind: u8, length: usize) -> [u8; HEAD_BYTES] {
+    let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
+    [a, b, c, d, kind]
+}
+
+/// Decodes the length and kind from a frame header. Returns `None` if the header is incomplete.
+pub fn decode_header(bytes: &[u8]) -> Option<(usize, u8)> {
+    let [a, b, c, d, kind] = *bytes.first_chunk::<HEAD_BYTES>()?;
+    Some((usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX), kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greetings_and_headers_round_trip() {
+        for purpose in [ConnectionPurpose::Stream, ConnectionPurpose::Requests] {
+            let greeting = Greeting { purpose, format: 0x1234 };
+            assert_eq!(Greeting::from_bytes(greeting.to_bytes()), Ok(greeting));
+        }
+        assert_eq!(Greeting::from_bytes(*b"R\x01\x00\x07").map(|read| read.format), Ok(7));
+        assert_eq!(Greeting::from_bytes(*b"X\x01\x00\x01"), Err(GreetingError::Purpose(b'X')));
+        assert_eq!(Greeting::from_bytes(*b"X\x02\x00\x01"), Err(GreetingError::Version(2)));
+        assert_eq!(encode_header(9, 258), [0, 0, 1, 2, 9]);
+        assert_eq!(decode_header(&[0, 0, 1, 2, 9, 77]), Some((258, 9)));
+        assert_eq!(decode_header(&[0, 0, 1, 2]), None);
+    }
+}

@@ -1,0 +1,154 @@
+//! The client side of requests to peers. `service/peer_handler.rs` handles them.
+
+use super::Cluster;
+use crate::cluster::peer::PeerError;
+use bytes::Bytes;
+use http::{Method, Request};
+use http_body_util::{BodyExt, Full, Limited};
+use std::time::Duration;
+
+/// Timeout for a request that the peer can answer immediately.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The size limit of a response. It fits a call's result, a file's content, or the digests of a
+/// million outputs.
+pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RemoteError {
+    /// No other member is known.
+    #[error("no other node is known")]
+    NoPeers,
+    /// The member was unreachable or did not respond.
+    #[error("the request failed")]
+    Request(#[source] PeerError),
+    /// The response body was cut off or exceeds the size limit.
+    #[error("the answer was incomplete")]
+    Body(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("there was no answer in time")]
+    Timeout,
+    /// The member responded with an error status.
+    #[error("a node answered {status}: {text}")]
+    Status { status: u16, text: String },
+}
+
+/// Builds a GET request.
+pub fn get_request(path: String) -> Request<Full<Bytes>> {
+    build_request(Method::GET, path, Bytes::new())
+}
+
+/// Builds a POST request.
+pub fn post_request(path: String, body: impl Into<Bytes>) -> Request<Full<Bytes>> {
+    build_request(Method::POST, path, body.into())
+}
+
+fn build_request(method: Method, path: String, body: Bytes) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::new(body));
+    *request.method_mut() = method;
+    // The daemon builds these paths from numbers and plain words, so they always parse.
+    *request.uri_mut() = path.parse().unwrap_or_default();
+    request
+}
+
+/// Reads a response body of at most `bytes_max` bytes. The limit guards against a faulty member.
+///
+/// # Errors
+/// The body was cut off or exceeds the limit.
+pub async fn read_limited_body<B>(
+    body: B,
+    bytes_max: usize,
+) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>>
+where
+    B: hyper::body::Body<Data = Bytes>,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    Ok(Limited::new(body, bytes_max).collect().await?.to_bytes())
+}
+
+impl Cluster {
+    /// Sends a request to a member and reads the complete response within `limit`.
+    ///
+    /// # Errors
+    /// [`RemoteError`], also for a non-success status.
+    pub async fn request_peer(
+        &self,
+        member: u64,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Bytes, RemoteError> {
+        self.request_peer_limited(member, request, limit, RESPONSE_BYTES_MAX).await
+    }
+
+    /// Sends a request to a peer, with a size limit for the response.
+    ///
+    /// # Errors
+    /// As [`Cluster::request_peer`].
+    pub async fn request_peer_limited(
+        &self,
+        member: u64,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+        bytes_max: usize,
+    ) -> Result<Bytes, RemoteError> {
+        let peers = self.peers().ok_or(RemoteError::NoPeers)?;
+        let exchange = async {
+            let answer = peers.request(member, request).await.map_err(RemoteError::Request)?;
+            let status = answer.status();
+            let body = read_limited_body(answer.into_body(), bytes_max)
+                .await
+                .map_err(RemoteError::Body)?;
+            if status.is_success() {
+                return Ok(body);
+            }
+            let text = String::from_utf8_lossy(&body).chars().take(200).collect();
+            Err(RemoteError::Status { status: status.as_u16(), text })
+        };
+        tokio::time::timeout(limit, exchange).await.unwrap_or(Err(RemoteError::Timeout))
+    }
+
+    /// The other members, the master first, then those that are online.
+    pub fn other_members(&self) -> Vec<u64> {
+        let leader = self.role.borrow().leader;
+        let state = self.applied.state();
+        let mut others: Vec<u64> = state.members.values().map(|member| member.raft_id).collect();
+        others.retain(|raft_id| *raft_id != self.raft_id);
+        others.sort_by_key(|raft_id| (Some(*raft_id) != leader, !self.is_online(*raft_id)));
+        others
+    }
+
+    /// Sends a GET request to each member in turn until one succeeds.
+    ///
+    /// # Errors
+    /// The last member's error, if all fail.
+    pub async fn get_from_any_peer(
+        &self,
+        path: String,
+        limit: Duration,
+    ) -> Result<Bytes, RemoteError> {
+        let mut last = RemoteError::NoPeers;
+        for member in self.other_members() {
+            match self.request_peer(member, get_request(path.clone()), limit).await {
+                Ok(body) => return Ok(body),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// The master, if it is another node.
+    pub fn remote_master(&self) -> Option<u64> {
+        let leader = self.role.borrow().leader?;
+        (leader != self.raft_id).then_some(leader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn response_body_is_read_up_to_the_limit() {
+        let body = || Full::new(Bytes::from_static(b"12345"));
+        assert_eq!(read_limited_body(body(), 5).await.unwrap(), "12345");
+        assert!(read_limited_body(body(), 4).await.is_err());
+    }
+}

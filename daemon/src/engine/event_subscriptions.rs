@@ -1,0 +1,271 @@
+//! Event subscriptions for clients that poll, each with its filter and cursor.
+//!
+//! The events are stored in `AppliedState`. `rpc_methods/event_subscriptions.rs` matches them to subscriptions.
+
+use crate::state::job_progress::ProgressUpdate;
+use serde_json::Value;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tiebeam_core::apply_effects::{Event, EventBody};
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// Longest time that a call waits for events, in seconds.
+pub const POLL_S: u64 = 300;
+/// The limit of polled subscriptions per user.
+const PER_USER_MAX: usize = 64;
+
+/// A subscription expires if it is not polled for this long. A long poll counts from its start.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * POLL_S);
+
+/// The maximum number of job ids in a filter.
+const JOBS_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct SubscriptionFilter {
+    jobs: JobSelector,
+    kinds: BTreeSet<String>,
+    /// Events are delivered after this cursor. `None` means only future events.
+    pub since: Option<(u64, u32)>,
+    /// Whether events name their job's parent, and a job in the filter includes its child jobs.
+    pub parts: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum JobSelector {
+    All,
+    Mine,
+    Named(BTreeSet<String>),
+}
+
+const KINDS: [&str; 7] = ["stage", "command", "progress", "config", "node", "cluster", "master"];
+
+impl SubscriptionFilter {
+    /// Parses the argument of `subscribe`.
+    ///
+    /// # Errors
+    /// A key is unknown or its value is invalid. The error names the key.
+    pub fn parse(value: &Value) -> Result<SubscriptionFilter, RpcError> {
+        let mut filter = SubscriptionFilter {
+            jobs: JobSelector::Mine,
+            kinds: BTreeSet::new(),
+            since: None,
+            parts: false,
+        };
+        let wrong = |field: &str, must: &str| {
+            let text = format!("`{field}` must be {must}");
+            RpcError::new(ErrorCode::InvalidArguments, text).field(field)
+        };
+        let object = match value {
+            Value::Null => return Ok(filter),
+            Value::Object(object) => object,
+            _ => return Err(wrong("filter", "a map")),
+        };
+        for (key, value) in object {
+            match key.as_str() {
+                "jobs" => {
+                    filter.jobs = parse_jobs(value)
+                        .ok_or_else(|| wrong("jobs", "\"mine\", \"all\" or a list of job ids"))?;
+                }
+                "kinds" => {
+                    filter.kinds = parse_kinds(value).ok_or_else(|| {
+                        wrong("kinds", &format!("a list of {}", KINDS.join(", ")))
+                    })?;
+                }
+                "parts" => {
+                    filter.parts = value.as_bool().ok_or_else(|| wrong("parts", "a boolean"))?
+                }
+                "since" if value.is_null() => {}
+                "since" => {
+                    let cursor = value.as_str().and_then(parse_cursor);
+                    filter.since =
+                        Some(cursor.ok_or_else(|| wrong("since", "the cursor of an event"))?);
+                }
+                other => {
+                    let shown: String =
+                        other.chars().filter(|c| !c.is_control()).take(64).collect();
+                    return Err(wrong(&shown, "left out: keys are jobs, kinds, parts and since"));
+                }
+            }
+        }
+        Ok(filter)
+    }
+
+    fn matches_kind(&self, kind: &str) -> bool {
+        self.kinds.is_empty() || self.kinds.contains(kind)
+    }
+
+    /// Whether `user`'s filter selects this job, which belongs to `owner`.
+    fn matches_job(&self, user: &str, owner: &str, job: &str) -> bool {
+        match &self.jobs {
+            JobSelector::All => true,
+            JobSelector::Mine => owner == user,
+            JobSelector::Named(ids) => self.parts || ids.contains(job),
+        }
+    }
+
+    /// Whether the filter lists one of these jobs, or is not a list of jobs. If `parts` is set,
+    /// this is the only check of the job ids.
+    pub fn matches_any_job(&self, jobs: &[String]) -> bool {
+        match &self.jobs {
+            JobSelector::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
+            _ => true,
+        }
+    }
+
+    /// Whether `user` asked for this event.
+    pub fn matches_event(&self, user: &str, event: &Event) -> bool {
+        let (kind, job) = match &event.body {
+            EventBody::Stage { job, .. } => ("stage", job),
+            EventBody::Command { job, .. } => ("command", job),
+            EventBody::Config { job, .. } => ("config", job),
+            // These events belong to no job, so only the filter's kinds select them.
+            EventBody::Node { .. } => return self.kinds.contains("node"),
+            EventBody::Cluster { .. } => return self.kinds.contains("cluster"),
+            EventBody::Master { .. } => return self.kinds.contains("master"),
+        };
+        self.matches_kind(kind) && self.matches_job(user, event.user(), job)
+    }
+
+    /// Whether `user`'s filter selects this progress update.
+    pub fn matches_progress(&self, user: &str, update: &ProgressUpdate) -> bool {
+        self.matches_kind("progress") && self.matches_job(user, &update.user, &update.job)
+    }
+}
+
+/// The maximum length of a job id.
+const ID_BYTES_MAX: usize = 64;
+
+fn parse_jobs(value: &Value) -> Option<JobSelector> {
+    match value {
+        Value::Null => Some(JobSelector::Mine),
+        Value::String(word) if word == "mine" => Some(JobSelector::Mine),
+        Value::String(word) if word == "all" => Some(JobSelector::All),
+        Value::Array(ids) if ids.len() <= JOBS_MAX => {
+            let ids = ids.iter().map(|id| id.as_str().filter(|id| id.len() <= ID_BYTES_MAX));
+            let ids = ids.map(|id| id.map(str::to_owned));
+            ids.collect::<Option<BTreeSet<_>>>().map(JobSelector::Named)
+        }
+        _ => None,
+    }
+}
+
+fn parse_kinds(value: &Value) -> Option<BTreeSet<String>> {
+    if value.is_null() {
+        return Some(BTreeSet::new());
+    }
+    let known = |kind: &Value| kind.as_str().filter(|kind| KINDS.contains(kind)).map(str::to_owned);
+    value.as_array()?.iter().map(known).collect()
+}
+
+fn parse_cursor(text: &str) -> Option<(u64, u32)> {
+    let (index, number) = text.split_once('.')?;
+    Some((index.parse().ok()?, number.parse().ok()?))
+}
+
+/// Formats a cursor for clients.
+pub fn format_cursor(cursor: (u64, u32)) -> String {
+    format!("{}.{}", cursor.0, cursor.1)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SubscriberCursor {
+    /// The position of the last delivered event.
+    pub cursor: (u64, u32),
+    /// The number of progress updates so far. Earlier updates are not delivered.
+    pub progress_count: u64,
+}
+
+/// The event subscriptions of polling clients.
+#[derive(Default)]
+pub struct Subscriptions {
+    inner: Mutex<SubscriptionTable>,
+}
+
+#[derive(Default)]
+struct SubscriptionTable {
+    by_id: HashMap<String, Subscription>,
+}
+
+#[derive(Clone)]
+struct Subscription {
+    user: String,
+    filter: SubscriptionFilter,
+    at: SubscriberCursor,
+    last_used: Instant,
+}
+
+impl Subscriptions {
+    fn table(&self) -> MutexGuard<'_, SubscriptionTable> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a subscription for this user and returns its id.
+    ///
+    /// # Errors
+    /// The user has too many subscriptions.
+    pub fn add(
+        &self,
+        user: &str,
+        filter: SubscriptionFilter,
+        at: SubscriberCursor,
+    ) -> Result<String, RpcError> {
+        let mut table = self.table();
+        table.by_id.retain(|_, subscription| subscription.last_used.elapsed() < IDLE_TIMEOUT);
+        if table.by_id.values().filter(|s| s.user == user).count() >= PER_USER_MAX {
+            let text = format!("you have {PER_USER_MAX} subscriptions already");
+            return Err(RpcError::new(ErrorCode::TooBusy, text).hint("end some with unsubscribe"));
+        }
+        // Ids start at a random number, so that an id from an earlier process never matches another
+        // client's subscription.
+        let number =
+            crate::local::keys::cluster_key::random_bytes::<8>().map_err(|_| rng_error())?;
+        let id = format!("s{}", tiebeam_proto::canonical::hex(&number));
+        let subscription =
+            Subscription { user: user.to_owned(), filter, at, last_used: Instant::now() };
+        table.by_id.insert(id.clone(), subscription);
+        Ok(id)
+    }
+
+    /// The filter and the cursor of this user's subscription.
+    ///
+    /// # Errors
+    /// There is no such subscription.
+    pub fn find(
+        &self,
+        user: &str,
+        id: &str,
+    ) -> Result<(SubscriptionFilter, SubscriberCursor), RpcError> {
+        let mut table = self.table();
+        let found = table.by_id.get_mut(id).filter(|subscription| subscription.user == user);
+        let unknown = || {
+            RpcError::new(ErrorCode::InvalidArguments, "there is no such subscription")
+                .field("id")
+                .hint("subscribe again, with `since` set to the last cursor")
+        };
+        let found = found.ok_or_else(unknown)?;
+        found.last_used = Instant::now();
+        Ok((found.filter.clone(), found.at))
+    }
+
+    /// Stores the position up to which a subscription has been read.
+    pub fn advance_cursor(&self, id: &str, at: SubscriberCursor) {
+        if let Some(stored) = self.table().by_id.get_mut(id) {
+            stored.at = at;
+            stored.last_used = Instant::now();
+        }
+    }
+
+    /// Removes a subscription and returns whether it existed.
+    ///
+    /// # Errors
+    /// The user has no subscription with this id.
+    pub fn remove(&self, user: &str, id: &str) -> Result<bool, RpcError> {
+        self.find(user, id)?;
+        Ok(self.table().by_id.remove(id).is_some())
+    }
+}
+
+fn rng_error() -> RpcError {
+    RpcError::new(ErrorCode::Internal, "the system gave no random number")
+}

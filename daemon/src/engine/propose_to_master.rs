@@ -1,0 +1,25 @@
+//! Proposes this node's own entries through the master, which may be local or remote.
+
+use super::Engine;
+use crate::cluster::peer_rpc;
+use tiebeam_core::raft_proposal::{Body, Header, Proposal};
+
+/// Proposes this node's own entry through the master. Returns false if the entry may not be in the
+/// log, so that the caller retries.
+pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
+    if engine.is_master() {
+        return engine.proposer.propose(body).await.is_ok();
+    }
+    let Some(master) = engine.cluster.remote_master() else { return false };
+    let header = Header { wall: engine.proposer.wall_now(), elapsed_us: 0, proposer: 0 };
+    let bytes = Proposal { header, body }.encode();
+    let request = peer_rpc::post_request("/propose".to_owned(), bytes);
+    let mut role = engine.role.clone();
+    tokio::select! {
+        response = engine.cluster.request_peer(master, request, peer_rpc::RESPONSE_TIMEOUT) => {
+            response.is_ok()
+        }
+        // A hung master never responds, so stop waiting when the leader changes.
+        _ = role.wait_for(|role| role.leader != Some(master)) => false,
+    }
+}

@@ -1,0 +1,183 @@
+//! Records of jobs and revisions, from State while a job is live and from the history afterwards.
+
+use super::Engine;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_proto::outcome::UNFINISHED;
+use tiebeam_proto::record::{Archived, JobRecord, TreeRecord};
+use tiebeam_proto::report;
+use tiebeam_proto::{ErrorCode, RpcError, jobfile};
+use tiebeamd_store::history::HistoryError;
+
+/// The history of this node is damaged or has a gap where the answer would be.
+#[derive(Debug, thiserror::Error)]
+#[error("this node's history cannot be read here; history_verify and `tiebeamd check` say where")]
+pub struct HistoryUnreadable;
+
+impl Engine {
+    /// The record of a job, live or archived, and whether it reached its last stage; `None` if
+    /// there is no such job.
+    ///
+    /// # Errors
+    /// The history cannot tell whether there is one.
+    pub fn job_record(
+        &self,
+        id: &str,
+    ) -> Result<Option<(Arc<JobRecord>, bool)>, HistoryUnreadable> {
+        let state = self.applied.state();
+        if let Some(job) = state.live_job(id) {
+            return Ok(Some((job.record.clone(), job.has_ended())));
+        }
+        Ok(self.archived_job_record(id)?.map(|record| (record, true)))
+    }
+
+    /// The record of an archived job; `None` if there is no such job.
+    ///
+    /// # Errors
+    /// The history cannot tell whether there is one.
+    pub fn archived_job_record(
+        &self,
+        id: &str,
+    ) -> Result<Option<Arc<JobRecord>>, HistoryUnreadable> {
+        if tiebeam_core::live_job::parse_job_id(id).is_none() {
+            return Ok(None);
+        }
+        let floor = self.applied.state().chain.floor_index.max(1);
+        let found = lookup_checking_gaps(
+            || !self.history.gaps(floor).is_empty(),
+            || {
+                self.history.job_record(id).map_err(|error| {
+                    tracing::error!(job = id, error = %report::chain(&error), "history");
+                    HistoryUnreadable
+                })
+            },
+        )?;
+        let Some(archived) = found else { return Ok(None) };
+        parse_record(&archived).map(Some).ok_or(HistoryUnreadable)
+    }
+}
+
+/// Looks up a record, and distinguishes "never existed" from "may be in a gap". Gaps must be
+/// checked before the lookup. A gap that is filled in between then yields the record, and a gap
+/// that opens later removes no records.
+fn lookup_checking_gaps<T>(
+    has_gap: impl FnOnce() -> bool,
+    lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadable>,
+) -> Result<Option<T>, HistoryUnreadable> {
+    let may_be_missed = has_gap();
+    match lookup()? {
+        None if may_be_missed => Err(HistoryUnreadable),
+        found => Ok(found),
+    }
+}
+
+fn parse_record(archived: &Archived) -> Option<Arc<JobRecord>> {
+    serde_json::from_slice(&archived.canonical).ok().map(Arc::new)
+}
+
+/// Records of jobs that created a revision and have no commit timestamp yet, newest first.
+pub(super) fn uncommitted_records(state: &State) -> Vec<Arc<JobRecord>> {
+    let jobs = state.uncommitted.iter().filter_map(|sequence| state.jobs.get(sequence));
+    let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();
+    records.sort_by_key(|record| std::cmp::Reverse(record.result.result_revision));
+    records
+}
+
+/// Records of jobs that made a revision below `below`, newest first, at most `limit`.
+///
+/// # Errors
+/// The history cannot be read.
+pub fn list_revision_records(
+    engine: &Engine,
+    below: Option<u64>,
+    limit: usize,
+) -> Result<Vec<Arc<JobRecord>>, HistoryError> {
+    let state = engine.applied.state();
+    let below = below.unwrap_or(u64::MAX);
+    let wanted = |record: &Arc<JobRecord>| record.result.result_revision < Some(below);
+    let mut records: Vec<_> =
+        uncommitted_records(&state).into_iter().filter(wanted).take(limit).collect();
+    let lowest = records.last().and_then(|record| record.result.result_revision);
+    let mut upto = Some(lowest.unwrap_or(below).saturating_sub(1));
+    while let Some(from) = upto
+        && records.len() < limit
+    {
+        let page = engine.history.revision_page(from, None, None, limit - records.len())?;
+        records.extend(page.records.iter().filter_map(|(_, archived)| parse_record(archived)));
+        upto = page.next;
+    }
+    records.dedup_by_key(|record| record.result.result_revision);
+    Ok(records)
+}
+
+/// The record of the job that made a revision.
+///
+/// # Errors
+/// The history cannot be read.
+pub fn find_revision_record(
+    engine: &Engine,
+    revision: u64,
+) -> Result<Option<Arc<JobRecord>>, HistoryError> {
+    let live = uncommitted_records(&engine.applied.state());
+    if let Some(record) = live.into_iter().find(|r| r.result.result_revision == Some(revision)) {
+        return Ok(Some(record));
+    }
+    Ok(engine.history.revision_record(revision)?.as_ref().and_then(parse_record))
+}
+
+/// The configuration at a revision that has a full tree in the history (every
+/// [`TREE_EVERY`](tiebeam_core::apply::retention::TREE_EVERY)).
+///
+/// # Errors
+/// The history cannot be read.
+pub fn full_config_tree(
+    engine: &Engine,
+    revision: u64,
+) -> Result<Option<TreeRecord>, HistoryError> {
+    engine.history.full_config_at(revision)
+}
+
+/// The addenda that were appended after the job's record was final.
+pub fn job_addenda(engine: &Engine, id: &str) -> Vec<Value> {
+    let found = engine.history.job_addenda(id).unwrap_or_default();
+    found.iter().filter_map(|archived| serde_json::from_slice(&archived.canonical).ok()).collect()
+}
+
+/// A job's file, rendered from the history, or from State while the job is live.
+///
+/// # Errors
+/// The record cannot be written.
+pub fn render_job_file(engine: &Engine, id: &str, record: &JobRecord) -> Result<String, RpcError> {
+    let internal = || RpcError::new(ErrorCode::Internal, "the record cannot be written");
+    if let Ok(Some(archived)) = engine.history.job_record(id) {
+        let value = serde_json::from_slice(&archived.canonical).map_err(|_| internal())?;
+        return Ok(jobfile::render(&value, &job_addenda(engine, id), Some(&archived.link)));
+    }
+    let mut value = serde_json::to_value(record).map_err(|_| internal())?;
+    if record.outcome.is_none() {
+        value["result"] = json!({"result_code": UNFINISHED});
+    }
+    Ok(jobfile::render(&value, &[], None))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    #[test]
+    fn record_is_found_if_its_gap_fills_during_the_lookup() {
+        // The record is in a gap, which is filled right after whichever closure runs first.
+        let filled = Cell::new(false);
+        let (has_gap, lookup) =
+            (|| !filled.replace(true), || Ok(filled.replace(true).then_some(7)));
+        assert!(matches!(lookup_checking_gaps(has_gap, lookup), Ok(Some(7))));
+        assert!(matches!(lookup_checking_gaps(|| true, || Ok(None::<u8>)), Err(HistoryUnreadable)));
+        assert!(matches!(lookup_checking_gaps(|| false, || Ok(None::<u8>)), Ok(None)));
+        assert!(matches!(lookup_checking_gaps(|| true, || Ok(Some(7))), Ok(Some(7))));
+        assert!(
+            lookup_checking_gaps(|| false, || Err::<Option<u8>, _>(HistoryUnreadable)).is_err()
+        );
+    }
+}

@@ -1,0 +1,152 @@
+//! Results of volatile reads. They have no history record, and stay in this master's memory for 5
+//! minutes. Their ids are `<node>.v<number>`.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tiebeam_proto::ResultObject;
+
+/// The lifetime of a result.
+const RESULT_TTL: Duration = Duration::from_secs(300);
+/// The maximum number of results in each of the two queues.
+const RESULTS_MAX: usize = 1_000;
+/// The size of the id range that is reserved for each run of the daemon.
+const IDS_PER_RUN: u64 = 1_000_000_000;
+/// The limit of JSON bytes per queue. A thousand copies of the full configuration would take
+/// gigabytes.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
+
+/// The in-memory store for the results of volatile reads.
+pub struct VolatileResults {
+    node: u32,
+    inner: Mutex<StoredResults>,
+}
+
+#[derive(Default)]
+struct StoredResults {
+    last: u64,
+    /// Results of `job_start`, which their callers have not fetched yet.
+    undelivered: VolatileQueue,
+    /// Results of `job_exec`, which their callers have already received.
+    delivered: VolatileQueue,
+}
+
+#[derive(Default)]
+struct VolatileQueue {
+    bytes: usize,
+    results: VecDeque<VolatileEntry>,
+}
+
+struct VolatileEntry {
+    created: Instant,
+    user: String,
+    id: String,
+    /// The result object as JSON, which needs far less memory than the parsed form.
+    json: Vec<u8>,
+}
+
+impl VolatileResults {
+    /// An empty table for a node that started in this term. Ids are issued only by a leader, so
+    /// each restart has a later term, and no id is reused.
+    pub fn new(node: u32, term: u64) -> VolatileResults {
+        let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
+        VolatileResults {
+            node,
+            inner: Mutex::new(StoredResults { last, ..StoredResults::default() }),
+        }
+    }
+
+    fn lock_results(&self) -> MutexGuard<'_, StoredResults> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The next id.
+    pub fn next_id(&self) -> String {
+        let mut stored = self.lock_results();
+        stored.last += 1;
+        format!("{}.v{}", self.node, stored.last)
+    }
+
+    /// Stores a result of `user`, and evicts the oldest ones if necessary. Results that were
+    /// already `delivered` have their own queue, so they never evict a result that its caller has
+    /// yet to fetch.
+    pub fn insert(&self, user: &str, result: &ResultObject, delivered: bool) {
+        // A result that cannot be serialized could not be returned either.
+        let Ok(json) = serde_json::to_vec(result) else { return };
+        let (user, id) = (user.to_owned(), result.result_jobid.clone());
+        let entry = VolatileEntry { created: Instant::now(), user, id, json };
+        let mut stored = self.lock_results();
+        match delivered {
+            true => stored.delivered.push_and_evict(entry),
+            false => stored.undelivered.push_and_evict(entry),
+        }
+    }
+
+    /// The result with this id, if it is this user's.
+    pub fn find(&self, user: &str, id: &str) -> Option<ResultObject> {
+        let stored = self.lock_results();
+        let fits = |one: &&VolatileEntry| {
+            one.id == id && one.user == user && one.created.elapsed() <= RESULT_TTL
+        };
+        let mut all = stored.undelivered.results.iter().chain(&stored.delivered.results);
+        serde_json::from_slice(&all.find(fits)?.json).ok()
+    }
+}
+
+impl VolatileQueue {
+    fn push_and_evict(&mut self, entry: VolatileEntry) {
+        self.bytes += entry.json.len();
+        self.results.push_back(entry);
+        while self.results.len() > RESULTS_MAX
+            || self.bytes > QUEUE_BYTES_MAX
+            || self.results.front().is_some_and(|oldest| oldest.created.elapsed() > RESULT_TTL)
+        {
+            let Some(oldest) = self.results.pop_front() else { break };
+            self.bytes -= oldest.json.len();
+        }
+    }
+}
+
+/// Whether an id belongs to a volatile read.
+pub fn is_volatile_id(id: &str) -> bool {
+    id.split_once(".v").is_some_and(|(node, number)| {
+        [node, number].iter().all(|part| {
+            !part.is_empty() && part.len() < 20 && part.bytes().all(|byte| byte.is_ascii_digit())
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_proto::Outcome;
+
+    #[test]
+    fn ids_are_not_reused_after_a_restart() {
+        let first = |term| VolatileResults::new(11, term).next_id();
+        assert_eq!(first(1), "11.v1", "a new cluster");
+        assert_ne!(first(2), first(3));
+        assert!(is_volatile_id(&first(1_000_000)));
+    }
+
+    #[test]
+    fn delivered_results_do_not_evict_undelivered_ones() {
+        let results = VolatileResults::new(11, 1);
+        let result = |bytes: usize| {
+            let mut result = ResultObject::finished(&results.next_id(), Outcome::Ok, None);
+            result.result_output = Some("x".repeat(bytes).into());
+            result
+        };
+        let started = result(10);
+        results.insert("alice", &started, false);
+        for _ in 0..5 {
+            results.insert("bob", &result(QUEUE_BYTES_MAX / 4), true);
+        }
+        assert_eq!(results.find("alice", "11.v1"), Some(started));
+        assert_eq!(results.find("bob", "11.v1"), None, "it is hers");
+        let stored = results.lock_results();
+        assert!(stored.delivered.bytes <= QUEUE_BYTES_MAX, "{}", stored.delivered.bytes);
+        let ids: Vec<&str> = stored.delivered.results.iter().map(|one| one.id.as_str()).collect();
+        assert_eq!(ids, ["11.v4", "11.v5", "11.v6"], "the newest that fit");
+    }
+}

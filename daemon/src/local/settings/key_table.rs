@@ -1,0 +1,288 @@
+//! The keys of the settings file, each with its help, its environment variable, and whether SIGHUP
+//! reloads it.
+//!
+//! The commented file, the environment variable names and the reload are all derived from this
+//! table. A test checks that it matches [`super::Settings`].
+
+/// The syntax of a value in an environment variable or flag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingKind {
+    /// A string.
+    Text,
+    /// A string, where an empty one means "not set".
+    Optional,
+    /// `true` or `false`, nothing else.
+    Bool,
+    /// Decimal digits.
+    Number,
+    /// Comma-separated entries. An empty string is an empty list.
+    List,
+}
+
+/// The description of one key in the settings file.
+#[derive(Clone, Copy, Debug)]
+pub struct SettingKey {
+    /// `section.name`, or only the name for a top-level key.
+    pub path: &'static str,
+    pub kind: SettingKind,
+    /// Whether SIGHUP can change the value. Otherwise a change needs a restart.
+    pub reloadable: bool,
+    /// The help text, in lines of at most 85 characters.
+    pub doc: &'static [&'static str],
+}
+
+const fn setting_key(
+    path: &'static str,
+    kind: SettingKind,
+    reloadable: bool,
+    doc: &'static [&'static str],
+) -> SettingKey {
+    SettingKey { path, kind, reloadable, doc }
+}
+
+/// All keys, in the order of the file.
+pub const KEYS: &[SettingKey] = &[
+    setting_key(
+        "listen",
+        SettingKind::Text,
+        false,
+        &[
+            "ADDRESS:PORT where clients and other nodes connect. All traffic uses TLS on this \
+                port.",
+            "0.0.0.0 and [::] mean every address, and require `advertise` to be set.",
+        ],
+    ),
+    setting_key(
+        "advertise",
+        SettingKind::Optional,
+        false,
+        &["HOST:PORT announced to clients and other nodes, if it differs from `listen`."],
+    ),
+    setting_key(
+        "rpc.on_follower",
+        SettingKind::Text,
+        true,
+        &[
+            "How this node handles a call while it is not the master: `redirect` answers 302",
+            "with the master's address, and `forward` passes the call on to the master.",
+        ],
+    ),
+    setting_key(
+        "rpc.origins",
+        SettingKind::List,
+        true,
+        &[
+            "Origins (SCHEME://HOST[:PORT]) whose web pages may call this node. By default there",
+            "are none, so requests that a browser sends for such pages are refused.",
+        ],
+    ),
+    setting_key(
+        "rpc.hosts",
+        SettingKind::List,
+        true,
+        &["Names, without a port, accepted in `Host` besides the nodes' addresses and names."],
+    ),
+    setting_key(
+        "metrics.listen",
+        SettingKind::Optional,
+        false,
+        &["ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback \
+            only."],
+    ),
+    setting_key(
+        "console.enabled",
+        SettingKind::Bool,
+        true,
+        &["Whether this node serves /console/ to browsers."],
+    ),
+    setting_key(
+        "console.idle_s",
+        SettingKind::Number,
+        true,
+        &["Seconds without a click or a key press after which a console session ends."],
+    ),
+    setting_key(
+        "images.listen",
+        SettingKind::Optional,
+        false,
+        &["ADDRESS:PORT of a plain HTTP listener from which BMCs fetch firmware images."],
+    ),
+    setting_key(
+        "images.advertise",
+        SettingKind::Optional,
+        true,
+        &["IP:PORT announced to BMCs, if they reach that listener through NAT."],
+    ),
+    setting_key(
+        "images.folder",
+        SettingKind::Optional,
+        true,
+        &["The only directory on this machine from which firmware_image_load may read."],
+    ),
+    setting_key(
+        "exec.enabled",
+        SettingKind::Bool,
+        true,
+        &["Whether jobs may start programs on this node at all."],
+    ),
+    setting_key(
+        "exec.allow",
+        SettingKind::List,
+        true,
+        &["The programs that may be started, as absolute paths. Nothing else is ever started."],
+    ),
+    setting_key(
+        "exec.users",
+        SettingKind::List,
+        true,
+        &[
+            "The operating system users that programs may run as. The first one is the default.",
+            "Nothing runs as uid 0 unless `root` is named here.",
+        ],
+    ),
+    setting_key(
+        "exec.output_bytes_max",
+        SettingKind::Text,
+        true,
+        &["Maximum output kept per command. Further output is dropped and counted."],
+    ),
+    setting_key(
+        "log.level",
+        SettingKind::Text,
+        true,
+        &["The minimum level of the daemon's own log: error, warn, info, debug or trace."],
+    ),
+    setting_key(
+        "log.format",
+        SettingKind::Text,
+        false,
+        &["The format of log lines on standard error: `text` or `json`."],
+    ),
+    setting_key(
+        "history.bytes_max",
+        SettingKind::Text,
+        true,
+        &["Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are \
+            deleted."],
+    ),
+    setting_key(
+        "disk.free_bytes_min",
+        SettingKind::Text,
+        true,
+        &[
+            "If the data directory has less free space than this, jobs that change something are",
+            "refused as too_busy. Reads still work, and running jobs can finish.",
+        ],
+    ),
+    setting_key(
+        "disk.free_percent_min",
+        SettingKind::Number,
+        true,
+        &["The same limit as a percentage of the file system. The larger of the two applies."],
+    ),
+    setting_key(
+        "disk.reserve_bytes",
+        SettingKind::Text,
+        true,
+        &[
+            "Size of the file `reserve` in the data directory, or 0 for none. When free space \
+                falls",
+            "below half this size, the reserve is released to finish work and truncate the log.",
+        ],
+    ),
+    setting_key(
+        "unix_socket.group",
+        SettingKind::Text,
+        false,
+        &["The operating system group that may connect to tiebeam.sock."],
+    ),
+    setting_key(
+        "unix_socket.remote_root",
+        SettingKind::Bool,
+        true,
+        &["Whether root on another node's socket counts as the cluster's `root` on this node."],
+    ),
+    setting_key(
+        "peer.listen",
+        SettingKind::Optional,
+        false,
+        &["ADDRESS:PORT of a second port, for nodes only. (Not supported in this version.)"],
+    ),
+    setting_key(
+        "peer.addresses",
+        SettingKind::List,
+        false,
+        &[
+            "NODE=HOST:PORT of nodes that have moved, for use when there is no master to run",
+            "node_modify. Remove the entries once the configuration has the new addresses.",
+        ],
+    ),
+    setting_key(
+        "raft.tick_ms",
+        SettingKind::Number,
+        false,
+        &["Length of one tick of the replicated log in milliseconds. Must be the same on all \
+            nodes."],
+    ),
+    setting_key(
+        "raft.election_ticks",
+        SettingKind::Number,
+        false,
+        &["Ticks without hearing from the master before a node starts an election. At least 3 \
+            heartbeats."],
+    ),
+    setting_key(
+        "raft.heartbeat_ticks",
+        SettingKind::Number,
+        false,
+        &["Ticks between two heartbeats from the master."],
+    ),
+];
+
+impl SettingKey {
+    /// The key's environment variable: `TIEBEAMD_<SECTION>_<KEY>`.
+    pub fn env_var(&self) -> String {
+        format!("{}{}", super::load::PREFIX, self.path.replace('.', "_").to_uppercase())
+    }
+
+    /// The key's JSON pointer (RFC 6901) into the serialized settings.
+    pub fn json_pointer(&self) -> String {
+        format!("/{}", self.path.replace('.', "/"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Settings, *};
+    use serde_json::Value;
+    use std::collections::BTreeSet;
+
+    fn leaves(prefix: &str, value: &Value, into: &mut BTreeSet<String>) {
+        for (name, value) in value.as_object().expect("a section") {
+            let path = format!("{prefix}{name}");
+            match value {
+                Value::Object(_) => leaves(&format!("{path}."), value, into),
+                _ => assert!(into.insert(path)),
+            }
+        }
+    }
+
+    #[test]
+    fn the_table_has_every_key_once_and_no_other() {
+        let mut expected = BTreeSet::new();
+        leaves("", &serde_json::to_value(Settings::default()).expect("json"), &mut expected);
+        let listed: BTreeSet<String> = KEYS.iter().map(|key| key.path.to_owned()).collect();
+        assert_eq!(listed, expected);
+        assert_eq!(KEYS.len(), expected.len(), "a key stands twice");
+        let variables: BTreeSet<String> = KEYS.iter().map(SettingKey::env_var).collect();
+        assert_eq!(variables.len(), KEYS.len(), "two keys with one variable");
+    }
+
+    #[test]
+    fn every_key_is_documented_in_lines_that_fit() {
+        for key in KEYS {
+            assert!(!key.doc.is_empty(), "{}", key.path);
+            assert!(key.doc.iter().all(|line| line.len() <= 85), "{}", key.path);
+        }
+    }
+}

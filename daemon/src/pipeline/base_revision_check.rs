@@ -1,0 +1,37 @@
+//! Enforces `base_revision`, so that a change applies only to the configuration that its preview
+//! showed.
+
+use super::job_environment::{JobRunContext, JobWorld};
+use crate::engine::Engine;
+use std::sync::Arc;
+use tiebeam_core::{Path, State};
+use tiebeam_executor::job_admission::AdmittedCall;
+use tiebeam_jobs::world_traits::History;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+fn stale_revision_error(why: String) -> RpcError {
+    RpcError::new(ErrorCode::Conflict, why).field("base_revision").hint("make a new preview")
+}
+
+/// Refuses a call if a path that it locks has changed since its base revision, or if another job is
+/// about to change it.
+pub(super) fn check_base_revision(
+    engine: &Arc<Engine>,
+    call: &AdmittedCall,
+    state: &State,
+    has_conflict: bool,
+) -> Result<(), RpcError> {
+    let Some(base) = call.kwargs.base_revision else { return Ok(()) };
+    if has_conflict {
+        return Err(stale_revision_error("another job is changing the same place".to_owned()));
+    }
+    let world = JobWorld::new(engine.clone(), JobRunContext { nonce: String::new(), live: None });
+    let base_tree =
+        world.config_at_revision(base).map_err(|error| stale_revision_error(error.to_string()))?;
+    let mut paths = call.locks.iter().filter_map(|lock| Path::parse(&lock.path).ok());
+    let changed =
+        paths.find(|path| base_tree.redacted_value(path) != state.config.redacted_value(path));
+    changed.map_or(Ok(()), |place| {
+        Err(stale_revision_error(format!("{place} has changed since revision {base}")))
+    })
+}

@@ -1,0 +1,289 @@
+//! The node's agent: drives [`tiebeam_executor::agent`] with this node's host, keys and channel to
+//! the master. It decides nothing itself.
+
+use crate::background::output_replication::replicate;
+use crate::engine::Engine;
+use crate::engine::propose_to_master::propose_via_master;
+use crate::local::keys::cluster_key::random_bytes;
+use crate::pipeline::stop_and_key_waits::wait_for_cluster_key;
+use crate::pipeline::stop_and_key_waits::wait_for_job_stop;
+use crate::state::task_supervisor;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::feature_level;
+use tiebeam_core::live_job::{Command, parse_job_id};
+use tiebeam_core::raft_proposal::Body;
+use tiebeam_executor::command_agent::{ActionResult, AgentAction, CommandAgent, CommandTracker};
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeam_executor::job_function_driver;
+use tiebeam_jobs::CommandRequest;
+use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, FenceResult, HostError, ProgramOrigin};
+
+/// The interval for polling whether this node has caught up.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval for deleting old journals.
+const SWEEP_EVERY: Duration = Duration::from_secs(3600);
+
+/// The agent, shared with the tasks that track commands.
+type SharedAgent = Arc<Mutex<CommandAgent>>;
+
+fn lock(agent: &SharedAgent) -> MutexGuard<'_, CommandAgent> {
+    agent.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs this node's commands until the node stops.
+pub async fn run_command_agent(engine: Arc<Engine>) {
+    let agent = Arc::new(Mutex::new(CommandAgent::new(engine.identity.node_id, NoFaults)));
+    let mut due = engine.applied.watch_running_jobs();
+    loop {
+        let caught_up = engine.cluster.is_caught_up();
+        let term = engine.role.borrow().term;
+        for tracker in lock(&agent).track_new_commands(&engine.applied.state(), caught_up, term) {
+            let task = track_command(engine.clone(), agent.clone(), tracker);
+            tokio::spawn(task_supervisor::stop_on_panic("command-runner", task));
+        }
+        tokio::select! {
+            _ = due.changed() => {}
+            // Catching up sends no notification, so it is polled.
+            () = tokio::time::sleep(POLL_INTERVAL), if !caught_up => {}
+            () = engine.stop.cancelled() => return,
+        }
+    }
+}
+
+async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: CommandTracker) {
+    loop {
+        let next = tracker.next_action(&engine.applied.state());
+        if next == AgentAction::Leave {
+            break;
+        }
+        let result = tokio::select! {
+            result = perform_agent_action(&engine, &tracker, next) => Some(result),
+            () = wait_for_job_stop(&engine, tracker.command_id().0), if tracker.can_be_stopped() => {
+                None
+            }
+            () = engine.stop.cancelled(), if tracker.can_resume_later() => return,
+        };
+        match result {
+            Some(result) => tracker.on_result(result),
+            None => tracker.begin_stopping(),
+        }
+    }
+    lock(&agent).untrack(&tracker);
+    if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
+        // The command's outcome became indeterminate while it was tracked, so the agent must check
+        // it again.
+        engine.applied.notify_work_due();
+    }
+}
+
+/// Performs one action for a command and returns its result.
+async fn perform_agent_action(
+    engine: &Engine,
+    tracker: &CommandTracker,
+    next: AgentAction,
+) -> ActionResult {
+    let (id, (_, key)) = (tracker.job_id(), tracker.command_id());
+    let failed = |error: HostError| ActionResult::Failed(error.format_with_sources());
+    let warned = |what: &str, error: HostError| {
+        tracing::warn!(job = id, key, error = %error.format_with_sources(), "cannot {what}");
+        ActionResult::Failed(error.format_with_sources())
+    };
+    match next {
+        AgentAction::Query => {
+            engine.host.status(id, key).await.map_or_else(failed, ActionResult::State)
+        }
+        AgentAction::Start => match tracker.command() {
+            Some(command) => start_command(engine, tracker, command).await,
+            None => ActionResult::Sealed,
+        },
+        AgentAction::Wait => match engine.host.wait(id, key).await {
+            Ok(end) => ActionResult::Ended(Box::new(replicate_output(engine, tracker, end).await)),
+            Err(error) => failed(error),
+        },
+        AgentAction::Fence(why) => {
+            let fenced = engine.host.fence(id, key, tracker.epoch(), &why).await;
+            let never = |fence| ActionResult::Fenced(fence == FenceResult::Refused);
+            fenced.map_or_else(|error| warned("fence", error), never)
+        }
+        AgentAction::Stop => {
+            let stopped = engine.host.stop(id, key).await;
+            stopped.map_or_else(|error| warned("stop", error), |()| ActionResult::Done)
+        }
+        AgentAction::Report(mut ended) => {
+            let ran = ended.record.started.is_some();
+            ended.record.clock_offset_us = ran.then(|| clock_offset_from_master(engine)).flatten();
+            if !ended.record.output.is_empty() {
+                ended.record.salt = output_salt(engine);
+            }
+            ActionResult::Reported(propose_via_master(engine, Body::CommandEnded(ended)).await)
+        }
+        AgentAction::Sleep(us) => {
+            tokio::time::sleep(Duration::from_micros(us)).await;
+            ActionResult::Done
+        }
+        AgentAction::Leave => ActionResult::Done,
+    }
+}
+
+/// A random salt, so that an erased output cannot be guessed from its hash. `None` below level
+/// `RECORDED`, where the cluster would drop the salt.
+fn output_salt(engine: &Engine) -> Option<String> {
+    let is_supported = engine.applied.state().feature_level >= feature_level::RECORDED;
+    let random = is_supported.then(random_bytes::<16>)?.ok()?;
+    Some(tiebeam_proto::canonical::hex(&random))
+}
+
+/// By how many microseconds this node's wall clock is ahead of the master's, if there is one.
+fn clock_offset_from_master(engine: &Engine) -> Option<i64> {
+    let leader = engine.role.borrow().leader?;
+    let (master, _) = engine.applied.state().member_by_raft_id(leader)?;
+    engine.cluster.clocks.offset_from_node_us(master)
+}
+
+/// Replicates an output that is too large for the record to other members, before the command is
+/// reported as ended.
+async fn replicate_output(
+    engine: &Engine,
+    tracker: &CommandTracker,
+    end: CommandEnd,
+) -> CommandEnd {
+    let sequence = tracker.command_id().0;
+    let is_stopping = job_function_driver::should_stop_commands(
+        &engine.applied.state(),
+        sequence,
+        engine.applied.cluster_time_us(),
+    );
+    let holders = match end.output_sha256.as_deref().filter(|_| end.blob) {
+        Some(digest) => {
+            replicate::replicate_output(
+                engine,
+                tracker.job_id(),
+                digest,
+                replicate::replication_timeout(is_stopping),
+            )
+            .await
+        }
+        None => Vec::new(),
+    };
+    CommandEnd { holders, ..end }
+}
+
+async fn start_command(
+    engine: &Engine,
+    tracker: &CommandTracker,
+    command: &Command,
+) -> ActionResult {
+    wait_for_cluster_key(&engine.keys.cluster, &command.spec).await;
+    let Some(mut start) = build_command_start(engine, tracker.job_id(), command).await else {
+        return ActionResult::Sealed;
+    };
+    if command.terms.expires
+        && let Err(why) = super::device_request_deadline::apply_master_deadline(
+            engine,
+            tracker.command_id(),
+            &mut start.spec,
+        )
+        .await
+    {
+        return ActionResult::StartFailed(why.to_owned());
+    }
+    match engine.host.start(start).await {
+        Ok(()) | Err(HostError::Unknown { .. }) => ActionResult::Started,
+        Err(error) => ActionResult::StartFailed(error.format_with_sources()),
+    }
+}
+
+async fn build_command_start(engine: &Engine, id: &str, command: &Command) -> Option<CommandStart> {
+    let opened = engine.keys.cluster.open(&command.spec).ok()?;
+    let request: CommandRequest = serde_json::from_slice(opened.expose()).ok()?;
+    let mut spec = CommandSpec::new(request.argv.iter().map(String::as_str));
+    spec.env = request.env.clone();
+    spec.cwd = request.cwd.as_ref().map(PathBuf::from);
+    spec.user = request.user.clone();
+    spec.stdin = zeroize::Zeroizing::new(request.stdin.clone().into_bytes());
+    spec.timeout_us = Some(request.timeout_s.saturating_mul(1_000_000));
+    let limit = engine.settings.load().exec.output_bytes_max.0;
+    spec.output_bytes_max = request.output_bytes_max.map_or(limit, |wanted| wanted.min(limit));
+    spec.secrets =
+        request.secret_env_values().map(|text| zeroize::Zeroizing::new(text.to_owned())).collect();
+    spec.stdin_is_secret = true;
+    spec.leave_running = request.leave;
+    let authority = match request.act {
+        Some(act) => {
+            super::probe_dispatch::prepare_device_action_command(engine, *act, &mut spec).await;
+            ProgramOrigin::BuiltIn
+        }
+        None if request.own => ProgramOrigin::Declared,
+        None => ProgramOrigin::Caller,
+    };
+    Some(CommandStart {
+        job: id.to_owned(),
+        key: command.key.clone(),
+        epoch: command.epoch,
+        digest: command.digest.clone(),
+        origin: authority,
+        spec,
+    })
+}
+
+/// Periodically deletes the old command journals of archived jobs. Journals of jobs in doubt are
+/// retained, because an empty journal counts as proof that the command never ran.
+pub async fn prune_command_journals(engine: Arc<Engine>) {
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(SWEEP_EVERY) => {}
+            () = engine.stop.cancelled() => return,
+        }
+        let sweeper = engine.clone();
+        let swept = tokio::task::spawn_blocking(move || {
+            let now_us = crate::local::wall_clock::wall_now().0;
+            sweeper.host.prune_journals(now_us, |job| archived_at_us(&sweeper, job))
+        });
+        if let Ok(Err(error)) = swept.await {
+            tracing::warn!(error = %error.format_with_sources(), "cannot sweep the command journal");
+        }
+    }
+}
+
+/// The time at which a job was archived, in microseconds. It is the time of the job's last stage
+/// or, if the record is gone, of the last write to its journals.
+///
+/// Returns `None` if the job is live or one of its commands is still in doubt. Such a journal must
+/// stay, because an empty journal counts as proof that the command never ran.
+fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
+    if !has_final_outcome(&engine.applied.state(), job) {
+        return None;
+    }
+    let Some(archived) = engine.history.job_record(job).ok()? else {
+        // A record can be pruned or truncated before its journals are old enough to delete.
+        return engine.host.last_journal_write_us(job);
+    };
+    let record: tiebeam_proto::record::JobRecord =
+        serde_json::from_slice(&archived.canonical).ok()?;
+    record.stages.committed.or(record.stages.finished).map(|time| time.0)
+}
+
+/// Whether a job has ended in this node's State, with no command left in doubt.
+fn has_final_outcome(state: &State, job: &str) -> bool {
+    parse_job_id(job).is_some() && replicate::is_job_archived(state, job)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_core::fixture;
+
+    #[test]
+    fn only_journals_of_ended_jobs_may_be_deleted() {
+        let mut state = fixture::single_node_state();
+        let call = fixture::config_set_submission(&state);
+        fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
+        assert!(!has_final_outcome(&state, "11.1"), "it is live");
+        assert!(!has_final_outcome(&state, "11.2"), "it is to come");
+        state.jobs.remove(&1);
+        assert!(has_final_outcome(&state, "11.1"));
+    }
+}

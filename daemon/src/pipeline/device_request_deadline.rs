@@ -1,0 +1,60 @@
+//! Asks the master how much time a device request has left, just before a node sends it.
+
+use crate::cluster::peer_rpc;
+use crate::engine::Engine;
+use std::time::Duration;
+use tiebeam_executor::command_agent::CommandId;
+use tiebeam_executor::device_request_expiry::remaining_send_time_us;
+use tiebeamd_host::CommandSpec;
+use tiebeamd_probe::action_deadline::{DEADLINE_VAR, uptime};
+
+/// Timeout for the master's response. A hung master has been replaced by then.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay before the master is asked again.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// A command's remaining time in microseconds, or `None` if this node is not the master.
+pub async fn remaining_time_on_master(engine: &Engine, command: (u64, &str)) -> Option<u64> {
+    let state = engine.linearizable_state().await.ok()?;
+    engine
+        .is_master()
+        .then(|| remaining_send_time_us(&state, command, engine.applied.cluster_time_us()))
+}
+
+async fn fetch_remaining_send_time(engine: &Engine, (job, key): &CommandId) -> Option<u64> {
+    let Some(master) = engine.cluster.remote_master() else {
+        return remaining_time_on_master(engine, (*job, key)).await;
+    };
+    let question = peer_rpc::get_request(format!("/time-left/{job}/{key}"));
+    serde_json::from_slice(
+        &engine.cluster.request_peer(master, question, RESPONSE_TIMEOUT).await.ok()?,
+    )
+    .ok()
+}
+
+/// Sets a probe command's deadline and timeout to the remaining time that the master reports. The
+/// time counts from when the query was sent, because the response may have been delayed.
+///
+/// # Errors
+/// The reason why the request must not be sent to the device.
+pub async fn apply_master_deadline(
+    engine: &Engine,
+    name: &CommandId,
+    spec: &mut CommandSpec,
+) -> Result<(), &'static str> {
+    let latest = uptime() + Duration::from_micros(spec.timeout_us.unwrap_or(0));
+    while uptime() < latest && !engine.stop.is_cancelled() {
+        let queried_at = uptime();
+        match fetch_remaining_send_time(engine, name).await {
+            Some(0) => return Err("its time was over, or its job was to stop"),
+            Some(left_us) => {
+                let end = queried_at + Duration::from_micros(left_us);
+                spec.env.insert(DEADLINE_VAR.to_owned(), end.as_millis().to_string());
+                spec.timeout_us = Some(left_us);
+                return Ok(());
+            }
+            None => tokio::time::sleep(RETRY_DELAY).await,
+        }
+    }
+    Err("no master said how much of its time was left")
+}

@@ -1,0 +1,150 @@
+//! Handles a job's requests to a node's image store.
+
+use crate::background::image_replication::{self, with_image_store};
+use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
+use crate::engine::{Engine, probe_process};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tiebeam_devices::firmware::image_store_protocol::{
+    ImageRequest, ImportRequest, ImportResult, LOAD_S, TransferAttempt, TransferState,
+};
+use tiebeam_devices::network_address::Address;
+use tiebeam_proto::report;
+use tiebeamd_store::firmware_images::TransferMark;
+use tokio::io::AsyncWriteExt;
+
+/// Sends a request to a member's image store.
+///
+/// # Errors
+/// A message that gives the member's error, or says that it did not respond.
+pub async fn send_image_request(
+    engine: &Engine,
+    node: u32,
+    image_request: ImageRequest,
+) -> Result<Value, String> {
+    if node == engine.identity.node_id {
+        return handle_image_request(engine, image_request).await;
+    }
+    let member =
+        engine.applied.state().members.get(&node).ok_or("the node is not in the cluster")?.raft_id;
+    let is_long = matches!(image_request, ImageRequest::Load(_) | ImageRequest::Keep(_));
+    let request = peer_rpc::post_request("/errand".to_owned(), json!(image_request).to_string());
+    let limit = if is_long { Duration::from_secs(LOAD_S) } else { RESPONSE_TIMEOUT };
+    let goes_offline = async {
+        while engine.sleep_unless_stopped(Duration::from_secs(1)).await
+            && !engine.cluster.is_offline(node)
+        {}
+    };
+    let answer = tokio::select! {
+        answer = engine.cluster.request_peer(member, request, limit) => answer,
+        () = goes_offline => return Err("it does not answer".to_owned()),
+    };
+    serde_json::from_slice(&answer.map_err(|error| report::chain(&error))?)
+        .map_err(|error| error.to_string())?
+}
+
+/// Handles a request to this member's image store.
+///
+/// # Errors
+/// A message that gives the reason for the failure.
+pub async fn handle_image_request(engine: &Engine, request: ImageRequest) -> Result<Value, String> {
+    let serves = engine.settings.load().images.listen.is_some();
+    let done = match request {
+        ImageRequest::Load(import) => {
+            import_images(engine, *import).await.map(|loaded| json!(loaded))
+        }
+        ImageRequest::Keep(file) => {
+            image_replication::ensure_local_copy(engine, &file).await.and(Ok(json!(serves)))
+        }
+        ImageRequest::Locate(bmc) => {
+            address_for_bmc(engine, &bmc).await.map(|address| json!(address))
+        }
+        ImageRequest::Count(attempt) => {
+            query_or_close_transfer(engine, attempt, false).await.map(|state| json!(state))
+        }
+        ImageRequest::Close(attempt) => {
+            query_or_close_transfer(engine, attempt, true).await.map(|state| json!(state))
+        }
+    };
+    done.map_err(|error| error.to_string())
+}
+
+/// The name of the marker files for a transfer attempt. It includes the cluster's incarnation,
+/// because a restored cluster may reuse job ids.
+pub fn transfer_mark_name(
+    engine: &Engine,
+    TransferAttempt { job, nth }: TransferAttempt,
+) -> String {
+    format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
+}
+
+async fn query_or_close_transfer(
+    engine: &Engine,
+    attempt: TransferAttempt,
+    closes: bool,
+) -> io::Result<TransferState> {
+    let name = transfer_mark_name(engine, attempt);
+    with_image_store(engine, move |image_store| {
+        if closes {
+            image_store.write_transfer_mark(&name, TransferMark::Closed)?;
+        }
+        Ok(
+            match (
+                image_store.has_transfer_mark(&name, TransferMark::Asked)?,
+                image_store.has_transfer_mark(&name, TransferMark::Whole)?,
+            ) {
+                (_, true) => TransferState::Whole,
+                (true, _) => TransferState::Part,
+                _ => TransferState::Nothing,
+            },
+        )
+    })
+    .await
+}
+
+/// The IP address and port at which a BMC reaches this node's image listener. BMCs often have no
+/// DNS, and see a different address than clients do.
+async fn address_for_bmc(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
+    let settings = engine.settings.load().images.clone();
+    let own = settings
+        .advertise
+        .or(settings.listen)
+        .ok_or_else(|| io::Error::other("it has no images.listen"))?;
+    if !own.ip().is_unspecified() {
+        return Ok(own);
+    }
+    // Connecting a UDP socket sends nothing. It only selects the local address from the routing
+    // table.
+    let socket = tokio::net::UdpSocket::bind((own.ip(), 0)).await?;
+    socket.connect((bmc.host.as_str(), own.port())).await?;
+    Ok(SocketAddr::new(socket.local_addr()?.ip().to_canonical(), own.port()))
+}
+
+async fn import_images(engine: &Engine, mut request: ImportRequest) -> io::Result<ImportResult> {
+    super::probe_dispatch::decrypt_credentials(engine, &mut request.logins).await;
+    request.folder.clone_from(&engine.settings.load().images.folder);
+    let inbox = image_replication::new_staging_dir(engine).await?;
+    let mut child = probe_process::spawn_probe(
+        engine.host.daemon_binary_path(),
+        tiebeamd_probe::LOAD,
+        &inbox.0,
+    )?;
+    let request_json = zeroize::Zeroizing::new(serde_json::to_vec(&request)?);
+    child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(&request_json).await?;
+    let ended = child.wait_with_output().await?;
+    let loaded = serde_json::from_slice(&ended.stdout)
+        .unwrap_or(Err(format!("the reader ended with {}", ended.status)));
+    let loaded: ImportResult = loaded.map_err(io::Error::other)?;
+    with_image_store(engine, move |image_store| {
+        let digests =
+            loaded.images.iter().filter_map(|(_, fields)| fields["file"]["sha256"].as_str());
+        BTreeSet::from_iter(digests)
+            .into_iter()
+            .try_for_each(|digest| image_store.commit_staged(&inbox, digest))?;
+        Ok(loaded)
+    })
+    .await
+}

@@ -1,0 +1,612 @@
+//! The daemon's implementation of [`tiebeam_jobs::World`] and its traits.
+
+use super::child_job;
+use super::job_log_entries::{memoize_job_value, propose_job_entry};
+use super::node_command::{self, log_internal_error};
+use crate::background::certificates::served_certificate;
+use crate::background::health;
+use crate::cluster::master_succession;
+use crate::engine::Engine;
+use crate::engine::{history_scan, record_lookup};
+use crate::local::secret_wrapper::Secret;
+use crate::pipeline::stop_and_key_waits::wait_for_job_stop;
+use crate::state::job_progress::ProgressUpdate;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tiebeam_core::apply::cluster_recovery::GAP;
+use tiebeam_core::apply::history_truncation::TREE_EVERY;
+use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::membership::NodeState;
+use tiebeam_core::path_lock::Lock;
+use tiebeam_core::raft_proposal::{AcquireLock, Body};
+use tiebeam_core::{Path, State, Tree, tree_diff};
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::firmware::image_store_protocol::ImageRequest;
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
+use tiebeam_executor::node_command_steps::{recorded_value, unrequested_recorded_command};
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::reader::HistoryReadFn;
+use tiebeam_jobs::world_traits::{
+    CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DaemonInstance, DebugArchive,
+    DebugRequest, DerivedSecret, SealedSecret, World,
+};
+use tiebeam_jobs::world_traits::{Clock, Cluster, Devices, History, Secrets};
+use tiebeam_proto::canonical;
+use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinError;
+
+/// The maximum number of changes that `tree_at` undoes. A full tree is at most `TREE_EVERY`
+/// revisions away, or twice that if the newest one still waits for its commit timestamp.
+const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
+
+/// Allows one scan of the whole history at a time. Such a scan takes a blocking thread for minutes,
+/// and logins need the same few threads.
+static FULL_SCAN: Semaphore = Semaphore::const_new(1);
+
+/// Limits concurrent scans of `what_happened` and `config_log` to half the cores, at most 4. The
+/// minimum is 2, so that one long scan does not block all others.
+static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    Semaphore::new((cores / 2).clamp(2, 4))
+});
+
+/// A member has an election timeout and this margin to take over leadership.
+const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug)]
+pub struct JobRunContext {
+    /// The seed of the commitments' salts.
+    pub nonce: String,
+    /// Present for a job that is in State and may run commands.
+    pub live: Option<LiveJob>,
+}
+
+/// A job that is in State.
+#[derive(Clone, Debug)]
+pub struct LiveJob {
+    pub sequence: u64,
+    pub id: String,
+    /// Becomes true when the scheduler stops waiting for the job's commands.
+    pub given_up: watch::Receiver<bool>,
+}
+
+/// The `World` through which one run of a job function reaches the daemon.
+pub struct JobWorld {
+    engine: Arc<Engine>,
+    facts: JobRunContext,
+}
+
+impl JobWorld {
+    pub fn new(engine: Arc<Engine>, facts: JobRunContext) -> JobWorld {
+        JobWorld { engine, facts }
+    }
+
+    /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
+    /// it has no side effects whatever its function requests.
+    fn require_live_job(&self) -> Result<LiveJob, JobError> {
+        if self.own_job().is_some_and(|job| job.record.is_preview()) {
+            return Err(JobError::failed("a dry run has no commands and no child jobs"));
+        }
+        let none = || {
+            JobError::failed("a job that is done in one log entry has no commands or child jobs")
+        };
+        self.facts.live.clone().ok_or_else(none)
+    }
+
+    /// Waits, or returns `None` once the job is being stopped. A cancel then need not wait for the
+    /// grace period of commands.
+    fn await_unless_stopped<T: Send + 'static>(
+        &self,
+        wait: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, Option<T>> {
+        let (engine, live) = (self.engine.clone(), self.facts.live.clone());
+        Box::pin(async move {
+            let Some(LiveJob { sequence, .. }) = live else { return Some(wait.await) };
+            tokio::select! {
+                done = wait => Some(done),
+                () = wait_for_job_stop(&engine, sequence) => {
+                    // Yield, because a job function that counts its sleeps runs through all
+                    // remaining ones without pausing.
+                    tokio::task::yield_now().await;
+                    None
+                }
+            }
+        })
+    }
+}
+
+impl World for JobWorld {
+    fn clock(&self) -> &dyn Clock {
+        self
+    }
+
+    fn secrets(&self) -> &dyn Secrets {
+        self
+    }
+
+    fn history(&self) -> &dyn History {
+        self
+    }
+
+    fn cluster(&self) -> &dyn Cluster {
+        self
+    }
+
+    fn devices(&self) -> &dyn Devices {
+        self
+    }
+
+    fn run_command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        Box::pin(async move { node_command::run_node_command(&engine, live?, request).await })
+    }
+
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
+        self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
+    }
+
+    fn try_acquire_lock(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        Box::pin(async move {
+            let job = live?.sequence;
+            propose_job_entry(&engine, job, Body::Acquire(AcquireLock { job, lock })).await
+        })
+    }
+
+    fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+        let live = self.facts.live.as_ref()?;
+        unrequested_recorded_command(&self.engine.applied.state(), live.sequence, asked)
+    }
+
+    fn recorded_value(&self, key: &str) -> Option<Value> {
+        let live = self.facts.live.as_ref()?;
+        recorded_value(&self.engine.applied.state(), live.sequence, key)
+    }
+
+    fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
+        let (engine, live, key) = (self.engine.clone(), self.facts.live.clone(), key.to_owned());
+        Box::pin(async move {
+            let live = live.ok_or_else(|| {
+                JobError::failed("a job that is done in one entry is never run again")
+            })?;
+            memoize_job_value(&engine, live.sequence, key, value).await
+        })
+    }
+
+    fn run_child(&self, child: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
+    }
+
+    fn latest_state(&self) -> Arc<State> {
+        self.engine.applied.state()
+    }
+
+    fn master_at_submission(&self) -> u32 {
+        let live = self.facts.live.as_ref();
+        let id = live.and_then(|live| tiebeam_core::live_job::parse_job_id(&live.id));
+        id.map_or(self.engine.identity.node_id, |(node, _)| node)
+    }
+
+    fn report_progress(&self, percent: u8, text: &str) {
+        let Some(LiveJob { id, .. }) = &self.facts.live else { return };
+        let state = self.engine.applied.state();
+        let Some(job) = state.live_job(id) else { return };
+        let (job, user) = (id.clone(), job.record.user.to_string());
+        self.engine.metrics.progress.record_update(ProgressUpdate {
+            job,
+            user,
+            percent,
+            text: text.to_owned(),
+        });
+    }
+}
+
+impl Clock for JobWorld {
+    fn now(&self) -> Time {
+        self.engine.proposer.wall_now()
+    }
+
+    fn suspect_offset_us(&self) -> Option<i64> {
+        self.engine.cluster.clocks.suspect_offset_us(&self.engine.applied.state())
+    }
+
+    fn clock_error_us(&self) -> i64 {
+        self.engine.cluster.clocks.own_clock_error_us(&self.engine.applied.state())
+    }
+
+    fn expiry_clock(&self) -> Now {
+        self.engine.now_for_expiry()
+    }
+
+    fn cluster_time_us(&self) -> u64 {
+        self.engine.applied.cluster_time_us()
+    }
+
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
+        let wait =
+            self.await_unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));
+        Box::pin(async move {
+            wait.await;
+        })
+    }
+}
+
+impl Secrets for JobWorld {
+    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let password = Arc::new(Secret::new(password));
+            let hashed = engine.auth.password_service().hash(password).await;
+            hashed.map_err(|error| JobError::Failed(error.to_string()))
+        })
+    }
+
+    fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
+        crate::auth::check_imported_hash(hash).map_err(|error| JobError::Failed(error.to_string()))
+    }
+
+    fn seal(&self, path: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
+        let keys = &self.engine.keys.cluster;
+        let text =
+            keys.seal(&plain).map_err(|error| log_internal_error("seal a secret", &error))?;
+        let digest = keys
+            .secret_commitment(&self.facts.nonce, path.as_str(), &plain)
+            .map_err(|error| log_internal_error("commit to a secret", &error))?;
+        Ok(SealedSecret { text, digest })
+    }
+
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
+        let keys = &self.engine.keys.cluster;
+        let nonce = self.facts.nonce.clone();
+        let secret = keys.derive_one_time_secret(purpose, subject, &nonce);
+        let hash = secret.map(|secret| crate::local::keys::hash_one_time_secret(secret.expose()));
+        DerivedSecret { hash: hash.unwrap_or_default(), nonce }
+    }
+
+    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {
+        let keys = &self.engine.keys.cluster;
+        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
+        // A removed node still has the older keys, so a secret under one of them must be sealed
+        // again.
+        keys.uses_newest_key(sealed) && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
+    }
+
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+        served_certificate::validate_certificate(&self.engine, offer)
+    }
+
+    fn certificates(&self) -> Value {
+        served_certificate::describe_certificates(&self.engine)
+    }
+
+    fn ca_fingerprint(&self) -> Result<String, JobError> {
+        let facts = served_certificate::describe_certificates(&self.engine);
+        let found = facts["authority"]["fingerprint"].as_str();
+        let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
+        found.ok_or_else(|| JobError::failed("the CA certificate cannot be read"))
+    }
+}
+
+impl History for JobWorld {
+    fn first_job_of(&self, user: &str) -> u64 {
+        self.engine.first_owned_job(user)
+    }
+
+    fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+        record_lookup::find_revision_record(&self.engine, revision)
+            .map_err(|error| log_internal_error("read the history", &error))
+    }
+
+    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        let off_us = self.clock_error_us();
+        Box::pin(async move {
+            let read = run_blocking_with_permit(&SCANS, move || {
+                reading(&history_scan::HistoryScanner::new(&engine, off_us))
+            })
+            .await;
+            read.unwrap_or_else(|_| Err(JobError::failed("the search was stopped")))
+        })
+    }
+
+    fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> {
+        let found = self
+            .engine
+            .job_record(id)
+            .map_err(|error| log_internal_error("read the history", &error))?;
+        Ok(found.map(|(record, _)| Seen::read(&canonical::of_sorted(&*record))))
+    }
+
+    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
+        history_scan::find_previous_success(&self.engine, job)
+            .map_err(|error| log_internal_error("read the history", &error))
+    }
+
+    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
+        let state = self.engine.applied.state();
+        let unknown = || {
+            let newest = state.revision;
+            let text = format!(
+                "unknown_revision: revision {revision} is not kept; the newest is {newest}"
+            );
+            JobError::Failed(text)
+        };
+        if revision == 0 || revision > state.revision {
+            return Err(unknown());
+        }
+        let (mut tree, mut at) = self.nearest_full_config(&state, revision)?;
+        let mut steps = 0;
+        while at > revision {
+            let records = record_lookup::list_revision_records(&self.engine, Some(at + 1), 256)
+                .map_err(|error| log_internal_error("read the history", &error))?;
+            for record in &records {
+                if record.result.result_revision != Some(at) || steps > UNDO_STEPS_MAX {
+                    return Err(unknown());
+                }
+                if at == revision {
+                    break;
+                }
+                tree = tree_diff::revert_changes(&tree, &record.change, at)?;
+                at = previous_revision(at, record);
+                steps += 1;
+            }
+            if records.is_empty() {
+                return Err(unknown());
+            }
+        }
+        // A revision in the gap before a new incarnation never existed.
+        if at == revision { Ok(tree) } else { Err(unknown()) }
+    }
+
+    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let verified =
+                run_blocking_with_permit(&FULL_SCAN, move || health::verify_history(&engine)).await;
+            verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
+        })
+    }
+
+    fn job_record(&self, job: &str) -> Option<Arc<JobRecord>> {
+        Some(self.engine.job_record(job).ok()??.0)
+    }
+
+    fn job_progress_text(&self, job: &str) -> Option<String> {
+        Some(self.engine.metrics.progress.latest_for_job(job)?.1)
+    }
+}
+
+impl Cluster for JobWorld {
+    fn master_and_term(&self) -> (u32, u64) {
+        (self.engine.identity.node_id, self.engine.role.borrow().term)
+    }
+
+    fn node_facts(&self, node: u32) -> Value {
+        health::node_facts(&self.engine, node)
+    }
+
+    fn node_state(&self, node: u32) -> NodeState {
+        self.engine.cluster.node_liveness(node)
+    }
+
+    fn seen_since(&self, node: u32, since_us: u64) -> bool {
+        let elapsed = Duration::from_micros(self.cluster_time_us().saturating_sub(since_us));
+        let raft_id = self.latest_state().members.get(&node).map(|member| member.raft_id);
+        let ago = raft_id.and_then(|raft_id| self.engine.cluster.since_last_contact(raft_id));
+        node == self.engine.identity.node_id || ago.is_some_and(|ago| ago < elapsed)
+    }
+
+    fn node_boot_time(&self, node: u32) -> Option<String> {
+        health::node_facts(&self.engine, node)["booted"].as_str().map(str::to_owned)
+    }
+
+    fn health(&self) -> Value {
+        health::health_report(&self.engine)
+    }
+
+    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool> {
+        let engine = self.engine.clone();
+        let wait = async move {
+            let limit = std::time::Duration::from_secs(timeout_s);
+            if node == engine.identity.node_id {
+                let wait = engine.published.wait_for(revision);
+                return tokio::time::timeout(limit, wait).await.is_ok();
+            }
+            let published = || {
+                let state = engine.applied.state();
+                let member = state.members.get(&node)?.raft_id;
+                engine.cluster.last_member_report(member).map(|report| report.published)
+            };
+            let wait = async {
+                while published() < Some(revision) {
+                    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+                }
+            };
+            tokio::time::timeout(limit, wait).await.is_ok()
+        };
+        let wait = self.await_unless_stopped(wait);
+        Box::pin(async move { wait.await.unwrap_or(false) })
+    }
+
+    fn daemon_instance(
+        &self,
+        node: u32,
+        ending: String,
+    ) -> BoxFuture<'static, Option<DaemonInstance>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            super::daemon_restart_request::query_or_restart_daemon(&engine, node, ending).await
+        })
+    }
+
+    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
+        let (engine, job) =
+            (self.engine.clone(), self.require_live_job().map(|live| live.id).unwrap_or_default());
+        Box::pin(async move {
+            crate::background::notification_feeds::send_test_notification(&engine, &name, &job)
+                .await
+        })
+    }
+
+    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> {
+        self.engine.retry_errors.errors_of_kind(kind).remove(subject)
+    }
+
+    fn is_caught_up(&self, node: u32) -> bool {
+        master_succession::is_nearly_caught_up(
+            &self.engine.cluster,
+            &self.engine.applied.state(),
+            node,
+        )
+    }
+
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, to) = (self.engine.clone(), to.to_vec());
+        Box::pin(async move { transfer_leadership(&engine, &to).await })
+    }
+
+    fn collect_debug(
+        &self,
+        request: DebugRequest,
+    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
+        let engine = self.engine.clone();
+        let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
+        Box::pin(async move {
+            crate::background::health::support_archive::collect_archive(&engine, &job, request)
+                .await
+        })
+    }
+}
+
+impl Devices for JobWorld {
+    fn send_probe_request(
+        &self,
+        node: u32,
+        survey: DeviceSurvey,
+    ) -> BoxFuture<'static, SurveyResult> {
+        let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
+        let pending = self.await_unless_stopped(async move {
+            tokio::select! {
+                found = super::probe_dispatch::probe_from_node(&engine, node, survey) => Some(found),
+                // On shutdown, abort only for a waiting caller. A live job continues under the next
+                // master instead.
+                () = engine.stop.cancelled(), if !is_live => None,
+            }
+        });
+        let stopped = || Err(CheckFailureKind::Late.into_failure("the probe was stopped"));
+        Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
+    }
+
+    fn image_request(
+        &self,
+        node: u32,
+        request: ImageRequest,
+    ) -> BoxFuture<'static, Result<Value, String>> {
+        let engine = self.engine.clone();
+        let done = self.await_unless_stopped(async move {
+            super::firmware_image_requests::send_image_request(&engine, node, request).await
+        });
+        Box::pin(async move { done.await.ok_or("the job was stopped")? })
+    }
+}
+
+impl JobWorld {
+    /// The nearest complete configuration at or above a revision: a stored full tree, or the
+    /// current configuration.
+    fn nearest_full_config(&self, state: &State, revision: u64) -> Result<(Tree, u64), JobError> {
+        // The first revision of a new incarnation also has a full tree.
+        for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
+            if full >= state.revision {
+                continue;
+            }
+            let found = record_lookup::full_config_tree(&self.engine, full);
+            let found = found.map_err(|error| log_internal_error("read the history", &error))?;
+            if let Some(record) = found {
+                let tree = Tree::new().set(&Path::root(), &record.tree.config, full)?;
+                return Ok((tree, full));
+            }
+        }
+        Ok((state.config.clone(), state.revision))
+    }
+}
+
+/// Does long blocking work under a permit. The permit moves into the task, which continues even if
+/// the caller stops waiting.
+async fn run_blocking_with_permit<T: Send + 'static>(
+    permits: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let permit = permits.acquire().await;
+    let work = move || {
+        let done = work();
+        drop(permit);
+        done
+    };
+    tokio::task::spawn_blocking(work).await
+}
+
+/// The revision before the one that this record created. A new incarnation leaves a gap in the
+/// numbers.
+fn previous_revision(revision: u64, record: &JobRecord) -> u64 {
+    if revision.is_multiple_of(GAP) { record.scheduling.base_revision } else { revision - 1 }
+}
+
+/// Transfers leadership to the first of these nodes that accepts it, or to the best successor if
+/// `to` is empty. The candidates are tried twice, because a new voter may not be ready to lead yet.
+///
+/// # Errors
+/// No candidate took over.
+pub async fn transfer_leadership(engine: &Engine, to: &[u32]) -> Result<(), JobError> {
+    let state = engine.applied.state();
+    let voter = |node: &u32| state.members.get(node).filter(|m| m.voter).map(|m| m.raft_id);
+    let candidates: Vec<u64> = match to {
+        [] => master_succession::ranked_successors(&engine.cluster, &state),
+        named => named.iter().filter_map(voter).collect(),
+    };
+    let mut role = engine.role.clone();
+    for next in candidates.iter().chain(&candidates) {
+        engine.proposer.transfer_leadership(Some(*next));
+        let stepped_down = role.wait_for(|role| !role.leads);
+        // Raft ignores a second transfer to the same member until the first one has timed out.
+        let wait = engine.cluster.election_timeout() + HAND_OVER_MARGIN;
+        if tokio::time::timeout(wait, stepped_down).await.is_ok() {
+            return Ok(());
+        }
+    }
+    Err(JobError::failed(
+        "no voter took the leadership over: see node_state for who is online, and node_list for \
+         affinities (0 never leads)",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_one_history_verification_runs_at_a_time() {
+        let (go_on, waits) = std::sync::mpsc::channel::<()>();
+        let (begun, begins) = tokio::sync::oneshot::channel();
+        let first = tokio::spawn(run_blocking_with_permit(&FULL_SCAN, move || {
+            let _ = begun.send(());
+            let _ = waits.recv();
+        }));
+        begins.await.unwrap();
+        let second = tokio::spawn(run_blocking_with_permit(&FULL_SCAN, || ()));
+        assert!(FULL_SCAN.try_acquire().is_err(), "the second one waits");
+        drop(go_on);
+        first.await.unwrap().unwrap();
+        second.await.unwrap().unwrap();
+    }
+}

@@ -1,0 +1,43 @@
+//! Runs a job function once to produce a plan.
+
+use super::job_environment::JobWorld;
+use crate::engine::Engine;
+use crate::pipeline::job_environment::JobRunContext;
+use futures_util::FutureExt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::raft_proposal::Plan;
+use tiebeam_jobs::{Job, JobError, Run};
+
+/// Runs the job function against `state`. This never fails, because an error or a panic becomes a
+/// failed plan.
+pub async fn run_job_function(
+    engine: &Arc<Engine>,
+    job: &'static Job,
+    user: &str,
+    params: &Params,
+    state: Arc<State>,
+    facts: JobRunContext,
+    dry_run: bool,
+) -> Plan {
+    let world = Arc::new(JobWorld::new(engine.clone(), facts));
+    let run = Run::new(user.to_owned(), params.clone(), state, world);
+    for warning in tiebeam_core::job_call_validation::non_string_warnings(&job.declaration, params)
+    {
+        run.warn(warning);
+    }
+    let function = AssertUnwindSafe((job.run)(run.clone())).catch_unwind();
+    let result = function.await.unwrap_or_else(|_| {
+        tracing::error!(job = job.declaration.name, "a job function panicked");
+        Err(JobError::failed("the job failed by a fault of the daemon; its log names the place"))
+    });
+    let mut plan = run.into_plan(result, dry_run);
+    if let Some(preview) = &mut plan.dry_run {
+        let locks = (job.declaration.locks)(&engine.applied.state(), params);
+        let locks: Vec<String> = locks.iter().map(ToString::to_string).collect();
+        preview["locks"] = serde_json::json!(locks);
+    }
+    plan
+}

@@ -1,0 +1,48 @@
+//! Proposes the entries of a running job: memoized values and intents.
+
+use super::proposal_outcome::to_proposal_outcome;
+use crate::engine::Engine;
+use serde_json::Value;
+use std::time::Duration;
+use tiebeam_core::raft_proposal::{Body, RecordedValue};
+use tiebeam_executor::node_command_steps::{self, IntentOutcome};
+use tiebeam_jobs::JobError;
+
+/// Records a value for every later run of a live job. The first recorded value wins.
+///
+/// # Errors
+/// The job has ended, or this node is not the master any more.
+pub async fn memoize_job_value(
+    engine: &Engine,
+    job: u64,
+    key: String,
+    value: Value,
+) -> Result<Value, JobError> {
+    loop {
+        if let Some(known) = node_command_steps::recorded_value(&engine.applied.state(), job, &key)
+        {
+            return Ok(known);
+        }
+        let recorded = RecordedValue { job, key: key.clone(), value: value.clone() };
+        propose_job_entry(engine, job, Body::Recorded(recorded)).await?;
+    }
+}
+
+/// Proposes an entry for a running job. The caller must check in State whether it was applied.
+///
+/// # Errors
+/// The job has ended, or this node has lost leadership.
+pub async fn propose_job_entry(engine: &Engine, job: u64, body: Body) -> Result<(), JobError> {
+    let answer = engine.proposer.propose(body).await;
+    let leadership = engine.role.borrow().leadership();
+    match node_command_steps::handle_intent_outcome(
+        &engine.applied.state(),
+        job,
+        to_proposal_outcome(&answer),
+        leadership,
+    ) {
+        IntentOutcome::RetryIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
+        IntentOutcome::Refused(refusal) => return Err(refusal.into()),
+    }
+    Ok(())
+}

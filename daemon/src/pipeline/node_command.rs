@@ -1,0 +1,127 @@
+//! Runs a job's command from the master: proposes its intent, waits for its node, and awaits the
+//! result.
+//!
+//! [`tiebeam_executor::command`] makes the decisions. This module provides the clock, the log and
+//! the waiting.
+
+use super::job_environment::LiveJob;
+use super::job_log_entries::{memoize_job_value, propose_job_entry};
+use crate::engine::Engine;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::raft_proposal::{Body, ExpireRequest, Intent};
+use tiebeam_executor::device_request_expiry;
+use tiebeam_executor::job_function_driver::should_stop_commands;
+use tiebeam_executor::node_command_steps::{self, CommandAction, NodePresence};
+use tiebeam_jobs::{CommandRequest, JobError};
+use tiebeam_proto::canonical;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::report;
+use tokio::time::Instant;
+
+/// The interval for polling a node's liveness and capacity, and a request's expiry.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs a command of a live job: it proposes the intent, and awaits the result. After the job is
+/// given up, it returns only what is already known.
+pub async fn run_node_command(
+    engine: &Arc<Engine>,
+    LiveJob { sequence, mut given_up, .. }: LiveJob,
+    request: CommandRequest,
+) -> Result<CommandRecord, JobError> {
+    let plain = serde_json::to_value(&request)
+        .map_err(|error| log_internal_error("write a command", &error))?;
+    let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
+    // The digest is keyed, because it covers `stdin` and `env`, which must not be guessable from
+    // State.
+    let digest = engine.keys.cluster.keyed_digest(&plain);
+    let (command, begun) = ((sequence, request.key.as_str()), Instant::now());
+    loop {
+        let is_given_up = *given_up.borrow_and_update();
+        let (state, node) =
+            (engine.applied.state(), node_presence(engine, sequence, &request, begun));
+        if let Some(due_us) = device_request_expiry::request_expiry_us(&state, command) {
+            expire_request_if_due(engine, command, due_us).await?;
+            continue;
+        }
+        match node_command_steps::next_command_action(&state, command, &digest, is_given_up, node) {
+            CommandAction::Ended(record) => return Ok(*record),
+            CommandAction::Refused(refusal) => return Err(refusal.into()),
+            // The command's end wakes this task. The loop then rereads State, which may have been
+            // replaced.
+            CommandAction::Await => tokio::select! {
+                _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
+                Ok(()) = given_up.changed() => {}
+                () = wait_node_timeout(engine, sequence, &request, begun) => {}
+            },
+            CommandAction::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
+            CommandAction::GiveUpNode(key) => {
+                memoize_job_value(engine, sequence, key, Value::Null).await?;
+            }
+            CommandAction::ProposeIntent
+                if request.act.is_some()
+                    && !device_request_expiry::can_take_device_request(&state, request.node) =>
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            CommandAction::ProposeIntent => {
+                let sealed = engine.keys.cluster.seal(&plain);
+                let intent = Intent {
+                    job: sequence,
+                    key: request.key.clone(),
+                    node: request.node,
+                    digest: digest.clone(),
+                    spec: sealed.map_err(|error| log_internal_error("seal a command", &error))?,
+                    deadline_us: request.timeout_s.saturating_mul(1_000_000),
+                    time: engine.proposer.wall_now(),
+                    terms: request.terms,
+                };
+                propose_job_entry(engine, sequence, Body::Intent(intent)).await?;
+            }
+        }
+    }
+}
+
+/// Proposes the request's expiry if `due_us` has passed, then sleeps for one poll interval.
+async fn expire_request_if_due(
+    engine: &Engine,
+    (job, key): (u64, &str),
+    due_us: u64,
+) -> Result<(), JobError> {
+    if engine.applied.cluster_time_us() >= due_us {
+        propose_job_entry(engine, job, Body::Expire(ExpireRequest { job, key: key.to_owned() }))
+            .await?;
+    }
+    tokio::time::sleep(POLL_INTERVAL).await;
+    Ok(())
+}
+
+/// The liveness of a command's node, which is awaited since `begun`. A job that is being stopped
+/// waits for no node, because the log will refuse its command.
+fn node_presence(
+    engine: &Engine,
+    job: u64,
+    request: &CommandRequest,
+    begun: Instant,
+) -> NodePresence {
+    let state = engine.applied.state();
+    let online = !engine.cluster.is_offline(request.node)
+        || should_stop_commands(&state, job, engine.applied.cluster_time_us());
+    let waited_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+    NodePresence::from_wait(online, waited_us, request.timeout_s.saturating_mul(1_000_000))
+}
+
+/// Resolves when the command's node is offline and the command's timeout has elapsed.
+async fn wait_node_timeout(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) {
+    tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
+    while node_presence(engine, job, request, begun) != NodePresence::TimedOut {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Logs an internal error, and returns a job error that points to the log.
+pub fn log_internal_error(what: &str, error: &dyn std::error::Error) -> JobError {
+    tracing::error!(error = %report::chain(error), "cannot {what}");
+    JobError::Failed(format!("cannot {what}"))
+}

@@ -1,0 +1,99 @@
+//! Routes surveys and actions to a node's probe. That node decrypts the secrets, and its own
+//! settings decide which programs run.
+
+use super::stop_and_key_waits::wait_for_cluster_key;
+use crate::cluster::peer_rpc;
+use crate::engine::{Engine, probe_process};
+use std::time::Duration;
+use tiebeam_devices::action_request::{DeviceAction, DeviceRequest, UpdateRequest};
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{
+    DeviceCredentials, DeviceSurvey, ExecGrant, ProbeRequest, SurveyResult,
+};
+use tiebeam_devices::site_program::{ProgramLocation, SiteProgram};
+use tiebeam_proto::report;
+use tiebeamd_host::CommandSpec;
+use zeroize::Zeroizing;
+
+/// Runs a survey on the given node, locally or through a peer request.
+///
+/// # Errors
+/// The node is unreachable or could not run the survey.
+pub async fn probe_from_node(engine: &Engine, node: u32, survey: DeviceSurvey) -> SurveyResult {
+    if node == engine.identity.node_id {
+        return probe_from_local_node(engine, survey).await;
+    }
+    let failed = |why: String| {
+        CheckFailureKind::Failed.into_failure(format!("node {node} could not run the probe: {why}"))
+    };
+    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
+    let member = member.ok_or_else(|| failed("it is not in the cluster".to_owned()))?;
+    let request = peer_rpc::post_request(
+        "/survey".to_owned(),
+        serde_json::to_vec(&survey).unwrap_or_default(),
+    );
+    let limit = Duration::from_secs(survey.timeout_s) + probe_process::TIMEOUT_MARGIN;
+    let answer = engine.cluster.request_peer(member, request, limit).await;
+    let answer = answer.map_err(|error| failed(report::chain(&error)))?;
+    serde_json::from_slice(&answer).map_err(|error| failed(error.to_string()))?
+}
+
+/// Runs a survey with this node's probe.
+///
+/// # Errors
+/// The probe could not run the survey.
+pub async fn probe_from_local_node(engine: &Engine, mut survey: DeviceSurvey) -> SurveyResult {
+    decrypt_credentials(engine, &mut survey.logins).await;
+    let grants =
+        survey.programs.iter().map(|(name, one)| (name.clone(), authorize_program(engine, one)));
+    let grants = grants.collect();
+    engine.probe.request(ProbeRequest { number: 0, survey, grants }).await
+}
+
+/// Decrypts device credentials in place. A secret that cannot be decrypted becomes empty, so only
+/// the checks that need it fail.
+pub(super) async fn decrypt_credentials(engine: &Engine, logins: &mut DeviceCredentials) {
+    for login in logins.values_mut() {
+        wait_for_cluster_key(&engine.keys.cluster, &login.secret).await;
+        let opened = engine.keys.cluster.open(&login.secret).ok();
+        let secret = opened.and_then(|json| serde_json::from_slice(json.expose()).ok());
+        login.secret = secret.unwrap_or_default();
+    }
+}
+
+fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<ExecGrant, String> {
+    let granted = match program.on {
+        ProgramLocation::Member => engine.host.policy().authorize_check_program(&program.argv),
+        ProgramLocation::Device => engine.host.policy().check_enabled().and(Ok(Default::default())),
+    };
+    let node = engine.identity.node_id;
+    let (program, account) =
+        granted.map_err(|error| format!("node {node}: {}", error.format_with_sources()))?;
+    Ok(ExecGrant { program, account })
+}
+
+/// Fills in `spec` so that it runs an act: the daemon's executable as a probe, with the act on its
+/// stdin.
+pub async fn prepare_device_action_command(
+    engine: &Engine,
+    mut act: DeviceAction,
+    spec: &mut CommandSpec,
+) {
+    decrypt_credentials(engine, &mut act.logins).await;
+    if let DeviceRequest::Program { program, .. } = &act.to {
+        act.grant = Some(authorize_program(engine, program));
+    }
+    if let DeviceRequest::Update(UpdateRequest::Upload(upload)) = &mut act.to {
+        let (image_store, digest) = (engine.image_store.clone(), upload.file.sha256.clone());
+        let checked = tokio::task::spawn_blocking(move || image_store.verified_path(&digest)).await;
+        upload.copy = checked.ok().flatten();
+    }
+    let program = engine.host.daemon_binary_path().to_string_lossy();
+    spec.argv =
+        [&program, tiebeamd_probe::SUBCOMMAND, tiebeamd_probe::ACT].map(String::from).into();
+    spec.cwd = Some(probe_process::create_device_action_dir(&engine.data).await);
+    spec.env = probe_process::probe_environment();
+    spec.stdin = Zeroizing::new(serde_json::to_vec(&act).unwrap_or_default());
+    // List the passwords explicitly, because the output filter would not find them inside the JSON.
+    spec.secrets = act.logins.into_values().map(|login| Zeroizing::new(login.secret)).collect();
+}

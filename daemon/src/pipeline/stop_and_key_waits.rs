@@ -1,0 +1,38 @@
+//! Async waits of jobs and commands for changes of State.
+
+use crate::engine::Engine;
+use crate::local::keys::{ClusterKeys, KeyError};
+use std::time::Duration;
+use tiebeam_executor::job_function_driver;
+
+/// Timeout for a missing cluster key to arrive.
+const KEY_WAIT: Duration = Duration::from_secs(10);
+
+/// Waits up to `KEY_WAIT` for the cluster key that opens `sealed`. A node that was offline may
+/// first have to fetch the key for a command or a job's parameters.
+pub async fn wait_for_cluster_key(keys: &ClusterKeys, sealed: &str) {
+    let until = tokio::time::Instant::now() + KEY_WAIT;
+    while let Err(KeyError::UnknownKey(_)) = keys.open(sealed)
+        && tokio::time::Instant::now() < until
+    {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Resolves when the job must stop its commands and child jobs, for example after a cancel or at
+/// its deadline.
+pub async fn wait_for_job_stop(engine: &Engine, sequence: u64) {
+    let mut due = engine.applied.watch_running_jobs();
+    loop {
+        let (state, clock_us) = (engine.applied.state(), engine.applied.cluster_time_us());
+        if job_function_driver::should_stop_commands(&state, sequence, clock_us) {
+            return;
+        }
+        let deadline_us = state.jobs.get(&sequence).map_or(0, |job| job.deadline_us);
+        let left = Duration::from_micros(deadline_us.saturating_sub(clock_us));
+        tokio::select! {
+            _ = due.changed() => {}
+            () = tokio::time::sleep(left) => {}
+        }
+    }
+}

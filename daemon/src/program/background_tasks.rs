@@ -1,0 +1,75 @@
+//! The list of a node's background loops. Each has a name and runs under the supervisor, so none
+//! can end unnoticed.
+
+use crate::background::certificates::{renewal, served_certificate};
+use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
+use crate::background::{
+    cluster_yaml, disk_space_monitor, event_detection, history_retention, image_replication,
+    notification_feeds, observation_sender, output_replication,
+};
+use crate::controllers;
+use crate::engine::Engine;
+use crate::pipeline::{command_agent, scheduler};
+use crate::state::raft_thread::ToRaft;
+use crate::state::task_supervisor;
+use futures_util::FutureExt;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+
+/// Starts a loop that has to run until the node stops.
+pub fn spawn_supervised(
+    engine: &Engine,
+    name: &'static str,
+    task: impl Future<Output = ()> + Send + 'static,
+) {
+    tokio::spawn(task_supervisor::supervise_until_stopped(name, engine.stop.clone(), task));
+}
+
+/// Starts the loops that every node runs. `ssl_revision` is the revision of the certificates being
+/// served.
+pub fn spawn_background_loops(
+    engine: &Arc<Engine>,
+    raft: &Sender<ToRaft>,
+    ssl_revision: Option<u64>,
+) {
+    tokio::spawn(task_supervisor::stop_on_panic(
+        "catch-up",
+        membership_loop::wait_until_caught_up(engine.clone()),
+    ));
+    let snapshots = snapshot_install::fetch_snapshots(
+        engine.cluster.clone(),
+        engine.data.clone(),
+        raft.clone(),
+        engine.stop.clone(),
+    );
+    let loops = [
+        ("scheduler", scheduler::run_scheduler(engine.clone()).boxed()),
+        ("controllers", controllers::run_controllers(engine.clone()).boxed()),
+        ("agent", command_agent::run_command_agent(engine.clone()).boxed()),
+        ("journal-cleanup", command_agent::prune_command_journals(engine.clone()).boxed()),
+        ("membership", membership_loop::run_membership_loop(engine.clone(), raft.clone()).boxed()),
+        ("member-facts", membership_loop::poll_member_facts(engine.clone()).boxed()),
+        (
+            "history-progress",
+            membership_loop::broadcast_durable_ranges(engine.clone(), raft.clone()).boxed(),
+        ),
+        ("history-backfill", history_backfill::run_backfill(engine.clone()).boxed()),
+        ("snapshot-download", snapshots.boxed()),
+        ("output-repair", output_replication::blob_repair::run_blob_repair(engine.clone()).boxed()),
+        ("image-repair", image_replication::run_image_replication(engine.clone()).boxed()),
+        ("certificate-renewal", renewal::run_renewal_loop(engine.clone()).boxed()),
+        (
+            "certificate-reload",
+            served_certificate::watch_ssl_section(engine.clone(), ssl_revision).boxed(),
+        ),
+        ("config-file", cluster_yaml::run_config_publisher(engine.clone()).boxed()),
+        ("observations", observation_sender::run_observation_sender(engine.clone()).boxed()),
+        ("events", event_detection::run_event_detection(engine.clone()).boxed()),
+        ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
+        ("retention", history_retention::enforce_retention(engine.clone()).boxed()),
+        ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),
+    ];
+    for (name, task) in loops {
+        spawn_supervised(engine, name, task);
+    }
+}

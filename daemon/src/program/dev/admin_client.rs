@@ -1,0 +1,154 @@
+//! The jobs that `dev` runs as `admin` to set its cluster up.
+
+use crate::local::secret_wrapper::Secret;
+use crate::program::join::pinned_https::{self, DialError, PinnedRequest, PinnedResponse};
+use crate::service::joining::token::CaPin;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Timeout for finding a master.
+const MASTER_WAIT: Duration = Duration::from_secs(30);
+/// Pause between two tries.
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+pub enum AdminCallError {
+    /// A file cannot be read.
+    #[error("cannot read {}", .0.display())]
+    Read(PathBuf, #[source] std::io::Error),
+    /// The CA file contains no certificate.
+    #[error("{} holds no certificate", .0.display())]
+    Authority(PathBuf),
+    /// No node answered.
+    #[error("no node answers")]
+    Dial(#[source] DialError),
+    /// No node is the master.
+    #[error("there is no master")]
+    NoMaster,
+    /// The password of admin was changed.
+    #[error("admin cannot log in with the password in {}: write the new one there", .0.display())]
+    Login(PathBuf),
+    /// The job did not succeed.
+    #[error("{job}: {text}")]
+    Job {
+        /// The job's name.
+        job: String,
+        text: String,
+    },
+}
+
+/// A client that runs jobs as `admin`.
+pub struct AdminClient {
+    addresses: Vec<String>,
+    pin: CaPin,
+    login: Secret<String>,
+    password_file: PathBuf,
+}
+
+impl AdminClient {
+    /// Creates a client that calls whichever of these nodes is the master.
+    pub fn new(
+        addresses: Vec<String>,
+        ca: &Path,
+        file: &Path,
+    ) -> Result<AdminClient, AdminCallError> {
+        let read = |path: &Path| {
+            std::fs::read_to_string(path)
+                .map_err(|error| AdminCallError::Read(path.to_owned(), error))
+        };
+        let authority = || AdminCallError::Authority(ca.to_owned());
+        let summaries = crate::local::certificate::summaries_from_pem(&read(ca)?);
+        let summaries = summaries.map_err(|_| authority())?;
+        let pin = summaries.first().and_then(|one| CaPin::from_fingerprint(&one.fingerprint));
+        let password = Secret::new(read(file)?);
+        let line = password.expose().lines().next().unwrap_or_default();
+        let login = format!("Basic {}", STANDARD.encode(format!("admin:{line}")));
+        Ok(AdminClient {
+            addresses,
+            pin: pin.ok_or_else(authority)?,
+            login: Secret::new(login),
+            password_file: file.to_owned(),
+        })
+    }
+
+    /// Runs a job, waits for it to finish, and returns its output.
+    pub async fn run_job(&self, job: &str, params: Value) -> Result<Value, AdminCallError> {
+        self.run_job_with_reason(job, params, None).await
+    }
+
+    pub async fn run_job_with_reason(
+        &self,
+        job: &str,
+        params: Value,
+        reason: Option<&str>,
+    ) -> Result<Value, AdminCallError> {
+        let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
+            "params": [job, {"params": params, "reason": reason}]});
+        let reply = self.send_to_master(&call).await?;
+        match reply.status {
+            401 => Err(AdminCallError::Login(self.password_file.clone())),
+            _ => parse_job_output(job, &reply.body),
+        }
+    }
+
+    /// Sends the call to each node in turn until the master responds.
+    async fn send_to_master(&self, call: &Value) -> Result<PinnedResponse, AdminCallError> {
+        let until = Instant::now() + MASTER_WAIT;
+        let mut last = None;
+        while Instant::now() < until {
+            for address in &self.addresses {
+                let post = PinnedRequest {
+                    address,
+                    pin: &self.pin,
+                    path: "/",
+                    authorization: Some(self.login.expose().clone()),
+                    body: call.to_string().into(),
+                };
+                match pinned_https::post(post).await {
+                    // This node is not the master, so try the next one.
+                    Ok(reply) if [302, 503].contains(&reply.status) => {}
+                    Ok(reply) => return Ok(reply),
+                    Err(error) => last = Some(error),
+                }
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(last.map_or(AdminCallError::NoMaster, AdminCallError::Dial))
+    }
+}
+
+/// Extracts a job's output from the response to `job_exec`. A node that refuses the call responds
+/// with one line instead.
+fn parse_job_output(job: &str, body: &[u8]) -> Result<Value, AdminCallError> {
+    let answer: Value = serde_json::from_slice(body).unwrap_or_default();
+    let line = String::from_utf8_lossy(body);
+    let failed = |text: &Value| {
+        let text = text.as_str().unwrap_or(line.trim()).to_owned();
+        Err(AdminCallError::Job { job: job.to_owned(), text })
+    };
+    match &answer["result"] {
+        Value::Null => failed(&answer["error"]["message"]),
+        result if result["result_code"] == 0 => Ok(result["result_output"].clone()),
+        result => failed(&result["result_desc"]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_call_reports_the_reason() {
+        let parse =
+            |body: &str| parse_job_output("node_token", body.as_bytes()).map_err(|e| e.to_string());
+        let required = "a client certificate is required here (ssl.cert_verify)";
+        assert_eq!(parse(&format!("{required}\n")), Err(format!("node_token: {required}")));
+        let error = r#"{"error": {"message": "too busy"}}"#;
+        assert_eq!(parse(error), Err("node_token: too busy".to_owned()));
+        let done = r#"{"result": {"result_code": 0, "result_output": 7}}"#;
+        assert_eq!(parse(done), Ok(json!(7)));
+    }
+}

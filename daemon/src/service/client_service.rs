@@ -1,0 +1,316 @@
+//! Implements the front's `Service` for clients: authentication, routing and methods.
+
+use crate::auth;
+use crate::cluster::master_succession;
+use crate::engine::Engine;
+use crate::engine::login_validity::{self, store_rehashed_password};
+use crate::local::settings::OnFollower;
+use crate::pipeline::submit::format_request_source;
+use crate::service::joining::handler;
+use crate::service::rpc_methods;
+use futures_util::future::BoxFuture;
+use http::StatusCode;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Instant;
+use tiebeam_core::State;
+use tiebeam_core::membership::RaftId;
+use tiebeam_proto::{ErrorCode, Params, RpcError};
+use tiebeamd_front::service_trait::{
+    API_V1_PROTOCOL, Caller, Credentials, Events, JoinCall, LoginError, LoginStatus, MasterInfo,
+    MethodClass, RequestSource, Routing, RpcCallContext, Service, SessionCredential,
+};
+use zeroize::Zeroizing;
+
+/// The number of master changes that one call follows.
+const MOVES_MAX: u32 = 3;
+
+/// Serves client calls with the engine.
+pub struct ClientService(pub Arc<Engine>);
+
+impl ClientService {
+    fn engine(&self) -> &Engine {
+        &self.0
+    }
+}
+
+pub(super) async fn log_in(
+    engine: Arc<Engine>,
+    credentials: Credentials,
+    source: RequestSource,
+) -> Result<Arc<Caller>, LoginError> {
+    match engine.auth.login(credentials, &format_request_source(source)).await {
+        Ok(login) => {
+            store_rehashed_password(&engine, &login).await;
+            Ok(Arc::new(login.caller))
+        }
+        Err(auth::Denied::Busy) => Err(LoginError::NoMaster),
+        Err(_) => Err(LoginError::Wrong),
+    }
+}
+
+/// Runs a call locally if this node is the master, and forwards it otherwise. Retries if the master
+/// changed before anything was proposed.
+pub(super) async fn run_or_forward(
+    engine: &Arc<Engine>,
+    call: RpcCallContext,
+    method: &str,
+    mut params: Params,
+) -> Result<Value, RpcError> {
+    let mut moves = 0;
+    loop {
+        let (here, begun) = (engine.is_master(), Instant::now());
+        let given = params.clone();
+        let answer = match here {
+            true => rpc_methods::dispatch_call(engine.clone(), call.clone(), method, given).await,
+            false => {
+                crate::service::forward_to_master::call_master(engine, &call, method, given).await
+            }
+        };
+        moves += 1;
+        let is_no_master = matches!(&answer, Err(error) if error.code == ErrorCode::NoMaster);
+        if !is_no_master {
+            return answer;
+        }
+        if engine.is_master() == here || moves > MOVES_MAX {
+            let alone = crate::service::masterless_diagnosis::run_what_happened_locally(
+                engine, &call, method, params,
+            )
+            .await;
+            return alone.unwrap_or(answer);
+        }
+        crate::service::forward_to_master::reduce_timeout(method, &mut params, begun.elapsed());
+    }
+}
+
+impl Service for ClientService {
+    fn node_id(&self) -> u32 {
+        self.engine().identity.node_id
+    }
+
+    fn routing(&self) -> Routing {
+        let engine = self.engine();
+        if engine.is_master() {
+            return Routing::Here;
+        }
+        match crate::service::forward_to_master::master_address(engine) {
+            // This node is elected, but not ready until it has applied the first entry of its term.
+            _ if engine.role.borrow().leads => Routing::NoMaster,
+            Some(address) => Routing::Master { address },
+            None => Routing::NoMaster,
+        }
+    }
+
+    fn forwards_to_master(&self) -> bool {
+        self.engine().settings.load().rpc.on_follower == OnFollower::Forward
+    }
+
+    fn waits_for_master(&self) -> bool {
+        true
+    }
+
+    fn can_answer_locally(&self, method: &str, params: &Params) -> bool {
+        crate::service::masterless_diagnosis::is_what_happened_call(method, params)
+            && self.routing() == Routing::NoMaster
+    }
+
+    fn is_read_only(&self, method: &str, params: &Params) -> bool {
+        if method != "job_exec" {
+            return matches!(
+                method,
+                "job_info" | "job_result" | "job_output" | "job_history" | "job_file"
+            );
+        }
+        let level = self.engine().applied.state().feature_level;
+        let job = super::rpc_methods::requested_job_name(params)
+            .and_then(|name| tiebeam_jobs::find_job_at_level(name, level));
+        job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
+    }
+
+    fn method_names(&self) -> Vec<&'static str> {
+        rpc_methods::METHODS.iter().map(|method| method.name).collect()
+    }
+
+    fn method_class(&self, method: &str) -> MethodClass {
+        rpc_methods::find_method(method).map_or(MethodClass::Unknown, |method| method.class)
+    }
+
+    fn method_help(&self, method: &str) -> Option<String> {
+        rpc_methods::find_method(method).map(|method| method.help.to_owned())
+    }
+
+    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
+        rpc_methods::find_method(method)
+            .map(|m| m.signatures.iter().map(|form| form.to_vec()).collect())
+    }
+
+    fn openrpc_document(&self) -> Value {
+        rpc_methods::openrpc_document()
+    }
+
+    fn is_job(&self, name: &str) -> bool {
+        // Accept reserved names here, so that the call fails with their specific error.
+        tiebeam_jobs::find_job_at_level(name, self.engine().applied.state().feature_level).is_some()
+            || tiebeam_jobs::reserved_names::is_reserved_job_name(name)
+    }
+
+    fn login(
+        &self,
+        credentials: Credentials,
+        source: RequestSource,
+    ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>> {
+        Box::pin(log_in(self.0.clone(), credentials, source))
+    }
+
+    fn login_status(&self, caller: &Caller) -> LoginStatus {
+        login_validity::login_status(self.engine(), caller)
+    }
+
+    fn wait_until_revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()> {
+        let engine = self.0.clone();
+        Box::pin(async move { login_validity::wait_until_login_revoked(&engine, &caller).await })
+    }
+
+    fn call(
+        &self,
+        call: RpcCallContext,
+        method: String,
+        params: Params,
+    ) -> BoxFuture<'static, Result<Value, RpcError>> {
+        let engine = self.0.clone();
+        let class = self.method_class(&method);
+        let may_forward = self.forwards_to_master()
+            || call.source == RequestSource::Unix
+            || call.facts.protocol == API_V1_PROTOCOL
+            || call.facts.path == tiebeamd_front::web_console::RPC
+            || self.can_answer_locally(&method, &params);
+        Box::pin(async move {
+            if class != MethodClass::Master || !may_forward {
+                return rpc_methods::dispatch_call(engine, call, &method, params).await;
+            }
+            Box::pin(run_or_forward(&engine, call, &method, params)).await
+        })
+    }
+
+    fn subscribe(
+        &self,
+        caller: Arc<Caller>,
+        filter: Value,
+    ) -> BoxFuture<'static, Result<Events, RpcError>> {
+        let engine = self.0.clone();
+        Box::pin(
+            async move { rpc_methods::open_subscription(engine, caller.user.clone(), &filter) },
+        )
+    }
+
+    fn handle_join_request(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
+        Box::pin(handler::handle_join(self.0.clone(), call))
+    }
+
+    fn master(&self) -> Option<MasterInfo> {
+        let engine = self.engine();
+        let leader = engine.cluster.leader()?;
+        let node = RaftId(leader).node();
+        let entry = engine.applied.state().config.redacted_value(&State::node_path(node))?;
+        let address = entry["address"].as_str()?;
+        let (host, _) = crate::local::settings::split_host_port(address)?;
+        Some(MasterInfo { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
+    }
+
+    fn confirm_master(&self) -> BoxFuture<'static, bool> {
+        let engine = self.0.clone();
+        Box::pin(async move {
+            // A quorum must confirm the leadership within one election timeout.
+            let confirmed = engine.linearizable_state();
+            let in_time = tokio::time::timeout(engine.cluster.election_timeout(), confirmed);
+            engine.is_master() && matches!(in_time.await, Ok(Ok(_))) && engine.is_master()
+        })
+    }
+
+    fn liveness(&self) -> (bool, Value) {
+        (true, json!({"live": true, "version": env!("CARGO_PKG_VERSION")}))
+    }
+
+    fn readiness(&self) -> (bool, Value) {
+        let engine = self.engine();
+        let state = engine.applied.state();
+        let led = engine.cluster.leader().is_some();
+        let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
+        let caught_up = engine.cluster.is_caught_up();
+        // A sole voter has no peer to fill a gap from, so it reports the problem and keeps serving.
+        let alone = master_succession::is_only_voter(&state, engine.identity.node_id);
+        let ready = led && (is_complete || alone) && caught_up && !engine.stop.is_cancelled();
+        let health = crate::background::health::health_report(engine);
+        let about = json!({
+            "ready": ready,
+            "master": engine.is_master(),
+            "caught_up": caught_up,
+            "history_whole": is_complete,
+            "applied": state.applied,
+            "revision": state.revision,
+            "problems": health["problems"],
+        });
+        (ready, about)
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.engine().applied.state().applied
+    }
+
+    fn may_read_metrics(&self, caller: &Caller) -> bool {
+        let state = self.engine().applied.state();
+        caller.user == "root" || state.is_in_any_group(&caller.user, &["monitor", "root", "exaadm"])
+    }
+
+    fn metrics_text(&self) -> String {
+        crate::background::health::prometheus_metrics::render_metrics(self.engine())
+    }
+
+    /// All ports of a host share their cookies, so the name has the cluster's id.
+    fn console_cookie_name(&self) -> Option<String> {
+        self.0
+            .settings
+            .load()
+            .console
+            .enabled
+            .then(|| format!("__Host-tiebeam-{}", self.0.applied.state().cluster.id))
+    }
+
+    fn open_console_session(
+        &self,
+        proof: SessionCredential,
+        key: Zeroizing<String>,
+        source: RequestSource,
+    ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
+        Box::pin(super::console_sessions::open_session(self.0.clone(), proof, key, source))
+    }
+
+    fn download_command_output(&self, code: String) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(super::console_sessions::download_command_output(self.0.clone(), code))
+    }
+
+    fn origin_allowed(&self, origin: &str) -> bool {
+        self.engine().settings.load().rpc.origins.iter().any(|allowed| allowed == origin)
+    }
+
+    fn host_allowed(&self, host: &str) -> bool {
+        let settings = self.engine().settings.load();
+        if settings.rpc.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host)) {
+            return true;
+        }
+        // Every request passes here, so the nodes are read in place without a copy.
+        let state = self.engine().applied.state();
+        let nodes = state.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
+        let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
+        let is_member = nodes.any(|(_, node)| {
+            let address =
+                node.string_field("address").and_then(crate::local::settings::split_host_port);
+            node.string_field("name").is_some_and(|name| name.eq_ignore_ascii_case(host))
+                || address.is_some_and(|(address, _)| address.eq_ignore_ascii_case(host))
+        });
+        let metrics = settings.metrics.listen.map(|address| address.ip().to_string());
+        is_member
+            || metrics.is_some_and(|own| own == host || host.eq_ignore_ascii_case("localhost"))
+            || settings.certificate_hosts().iter().any(|own| own.eq_ignore_ascii_case(host))
+    }
+}

@@ -1,0 +1,331 @@
+//! Forwards calls from a follower to the master.
+//!
+//! A call that was never sent is retried. A call that may have arrived is retried only if it is
+//! idempotent.
+
+use crate::cluster::{Cluster, member_address, peer_rpc};
+use crate::engine::Engine;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_proto::record::RequestFacts;
+use tiebeam_proto::{ErrorCode, Params, RpcError};
+use tiebeamd_front::service_trait::{AuthMethod, Caller, RequestSource, RpcCallContext};
+use tokio::time::Instant;
+
+/// Timeout for a forwarded call to find a master.
+const MASTER_WAIT: Duration = Duration::from_secs(6);
+
+/// Delay between two attempts to reach the master.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Timeout for a forwarded call, except for methods that block by design.
+const CALL_WAIT: Duration = Duration::from_secs(12);
+
+/// During shutdown, the timeout for the master's response to a forwarded call.
+const DRAIN_WAIT: Duration = Duration::from_secs(5);
+
+/// Interval at which a stopping node repeats its request to end a forwarded call.
+const STOP_INTERVAL: Duration = Duration::from_millis(300);
+
+/// A call that a follower forwards to the master.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ForwardedCall {
+    pub method: String,
+    pub params: Params,
+    /// The caller; `None` for a login.
+    #[serde(default)]
+    pub caller: Option<ForwardedCaller>,
+    pub facts: RequestFacts,
+    /// The client's address; `None` for the unix socket.
+    #[serde(default)]
+    pub source: Option<IpAddr>,
+    /// The id by which the forwarding node ends this attempt when it shuts down; 0 for none.
+    #[serde(default)]
+    pub number: u64,
+}
+
+/// The caller as the forwarding member authenticated it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ForwardedCaller {
+    pub user: String,
+    /// `basic`, `bearer`, `certificate` or `unix`.
+    pub via: String,
+    /// The token's id, the certificate's subject, or the uid.
+    pub detail: String,
+    /// Expiry of the credential, in cluster time.
+    #[serde(default)]
+    pub expires_us: Option<u64>,
+    /// The user's credential revision that the member saw.
+    pub credential_revision: u64,
+}
+
+impl ForwardedCaller {
+    fn from_caller(caller: &Caller) -> ForwardedCaller {
+        let detail = match &caller.via {
+            AuthMethod::Basic => String::new(),
+            AuthMethod::Bearer { token_id } => token_id.clone(),
+            AuthMethod::Certificate { subject } => subject.clone(),
+            AuthMethod::Unix { uid, .. } => uid.to_string(),
+        };
+        ForwardedCaller {
+            user: caller.user.clone(),
+            via: caller.via.name().to_owned(),
+            detail,
+            expires_us: caller.expires_us,
+            credential_revision: caller.credential_revision,
+        }
+    }
+
+    /// Converts back to a `Caller`. Returns `None` if `via` or `detail` is invalid.
+    pub fn into_caller(self) -> Option<Caller> {
+        let via = match self.via.as_str() {
+            "basic" => AuthMethod::Basic,
+            "bearer" => AuthMethod::Bearer { token_id: self.detail },
+            "certificate" => AuthMethod::Certificate { subject: self.detail },
+            "unix" => AuthMethod::Unix { uid: self.detail.parse().ok()?, pid: 0 },
+            _ => return None,
+        };
+        let ForwardedCaller { user, expires_us, credential_revision, .. } = self;
+        Some(Caller { user, via, expires_us, credential_revision })
+    }
+}
+
+/// Whether a call can be repeated without repeating its effects.
+fn is_idempotent(method: &str, params: &Params) -> bool {
+    let kwargs = match params {
+        Params::Positional(list) => list.get(1),
+        Params::Named(map) => map.get("kwargs"),
+    };
+    let has_key = || {
+        kwargs.is_some_and(|kwargs| kwargs["request_id"].is_string() || kwargs["volatile"] == true)
+    };
+    match method {
+        "job_start" | "job_exec" => has_key(),
+        "job_cancel" | "user_logout" => true,
+        other => other.starts_with("job_") || other == "user_state",
+    }
+}
+
+/// Subtracts `waited` from the call's timeout parameter, so that a retry does not extend the
+/// caller's total wait.
+pub fn reduce_timeout(method: &str, params: &mut Params, waited: Duration) {
+    let name = if method == "job_exec" { "kwargs" } else { "timeout_s" };
+    let second = match params {
+        Params::Positional(list) => list.get_mut(1),
+        Params::Named(map) => map.get_mut(name),
+    };
+    let longest = match method {
+        "job_exec" => second.and_then(|kwargs| kwargs.get_mut("wait_s")),
+        "job_wait" => second,
+        _ => None,
+    };
+    if let Some(longest) = longest
+        && let Some(seconds) = longest.as_f64()
+    {
+        *longest = json!((seconds - waited.as_secs_f64()).max(0.0));
+    }
+}
+
+/// Forwards a call to the master and returns its response.
+///
+/// # Errors
+/// The master's error, `no_master` if no master was found and nothing was sent, or
+/// `outcome_unknown` if the master was lost during the call.
+pub async fn call_master(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    method: &str,
+    params: Params,
+) -> Result<Value, RpcError> {
+    let repeat = is_idempotent(method, &params);
+    let mut forwarded = ForwardedCall {
+        method: method.to_owned(),
+        params,
+        caller: call.caller.as_deref().map(ForwardedCaller::from_caller),
+        facts: (*call.facts).clone(),
+        source: match call.source {
+            RequestSource::Address(address) => Some(address),
+            RequestSource::Unix => None,
+        },
+        number: 0,
+    };
+    let mut until = Instant::now() + MASTER_WAIT;
+    loop {
+        let begun = Instant::now();
+        let attempt = forward_once(engine, call, &mut forwarded).await;
+        if method == "job_exec" && matches!(attempt, ForwardOutcome::Lost) {
+            // Time spent waiting on the lost master does not count toward the timeout for finding
+            // one.
+            until += begun.elapsed();
+        }
+        match attempt {
+            ForwardOutcome::Answered(Ok(value)) => return Ok(value),
+            ForwardOutcome::Answered(Err(error))
+                if error.code != ErrorCode::NoMaster
+                    || engine.is_master()
+                    || Instant::now() >= until =>
+            {
+                return Err(error);
+            }
+            // Do not retry while this node drains. The client can retry on another node.
+            ForwardOutcome::Lost
+                if !repeat || Instant::now() >= until || call.stop.is_cancelled() =>
+            {
+                return lost_call_response(method, repeat);
+            }
+            ForwardOutcome::Unsent if Instant::now() >= until => {
+                let text = "there is no master to take this call";
+                return Err(RpcError::new(ErrorCode::NoMaster, text));
+            }
+            _ => tokio::time::sleep(RETRY_DELAY).await,
+        }
+        reduce_timeout(method, &mut forwarded.params, begun.elapsed());
+    }
+}
+
+/// The response for a call that was lost with the master, and is not repeated.
+fn lost_call_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
+    if method == "job_wait" {
+        // As in a shutdown, a client that waits for a job asks again.
+        return Ok(json!(false));
+    }
+    let text = "the master was lost with the call: whether it took effect is not known";
+    let error = RpcError { retryable: repeat, ..RpcError::new(ErrorCode::OutcomeUnknown, text) };
+    Err(error.hint("look for the job with job_history before you call again"))
+}
+
+enum ForwardOutcome {
+    /// The master responded.
+    Answered(Result<Value, RpcError>),
+    /// The call certainly did not reach the master.
+    Unsent,
+    /// The call may have arrived, and no answer comes.
+    Lost,
+}
+
+/// Makes one attempt to forward the call.
+async fn forward_once(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    forwarded: &mut ForwardedCall,
+) -> ForwardOutcome {
+    let cluster = &engine.cluster;
+    if engine.is_master() {
+        // This node became the master meanwhile, so the service runs the call here.
+        let text = "the master moved to this node";
+        return ForwardOutcome::Answered(Err(RpcError::new(ErrorCode::NoMaster, text)));
+    }
+    let (Some(master), Some(peers)) = (cluster.remote_master(), cluster.peers()) else {
+        return ForwardOutcome::Unsent;
+    };
+    // Use a random id, because a counter could collide with a call from before this node's restart.
+    forwarded.number =
+        crate::local::keys::cluster_key::random_bytes().map_or(0, u64::from_le_bytes);
+    let body = serde_json::to_vec(forwarded).unwrap_or_default();
+    let sent = peer_rpc::post_request("/call".to_owned(), body);
+    // Blocking calls have no timeout. The peer connection detects a lost master.
+    let method = forwarded.method.as_str();
+    let waits = matches!(method, "job_exec" | "job_wait" | "events" | "system.multicall");
+    let limit = async {
+        match waits {
+            true => std::future::pending().await,
+            false => tokio::time::sleep(CALL_WAIT).await,
+        }
+    };
+    let answered = async {
+        let answer = match peers.request(master, sent).await {
+            Ok(answer) => answer,
+            Err(error) if error.is_unsent() => return ForwardOutcome::Unsent,
+            Err(_) => return ForwardOutcome::Lost,
+        };
+        let read =
+            peer_rpc::read_limited_body(answer.into_body(), peer_rpc::RESPONSE_BYTES_MAX).await;
+        let answer = read.ok().and_then(|bytes| decode_response(&bytes));
+        answer.map_or(ForwardOutcome::Lost, ForwardOutcome::Answered)
+    };
+    tokio::select! {
+        answered = answered => answered,
+        () = limit => ForwardOutcome::Lost,
+        given_up = cancel_call_on_shutdown(cluster, call, master, forwarded) => given_up,
+    }
+}
+
+/// Ends a forwarded call when this node shuts down. The master is notified, and responds as in its
+/// own shutdown.
+async fn cancel_call_on_shutdown(
+    cluster: &Cluster,
+    call: &RpcCallContext,
+    master: u64,
+    forwarded: &ForwardedCall,
+) -> ForwardOutcome {
+    call.stop.cancelled().await;
+    if forwarded.method == "job_wait" {
+        return ForwardOutcome::Answered(Ok(json!(false)));
+    }
+    let until = Instant::now() + DRAIN_WAIT;
+    while Instant::now() < until {
+        let stop = peer_rpc::post_request(format!("/call-stop/{}", forwarded.number), Bytes::new());
+        // Repeat the request regardless of the response, because it may arrive before the call
+        // does.
+        let _ = cluster.request_peer(master, stop, STOP_INTERVAL).await;
+        tokio::time::sleep(STOP_INTERVAL).await;
+    }
+    ForwardOutcome::Lost
+}
+
+/// Encodes the response to a forwarded call for the wire.
+pub fn encode_response(answer: Result<Value, RpcError>) -> Vec<u8> {
+    let answer = match answer {
+        Ok(value) => json!({"ok": value}),
+        Err(error) => json!({"error": error.to_json()}),
+    };
+    answer.to_string().into_bytes()
+}
+
+/// Parses the output of `encode_response`; `None` for anything else.
+fn decode_response(text: &[u8]) -> Option<Result<Value, RpcError>> {
+    let answer: Value = serde_json::from_slice(text).ok()?;
+    match answer.get("error") {
+        Some(error) => Some(Err(RpcError::from_json(error)?)),
+        None => Some(Ok(answer.get("ok").cloned().unwrap_or_default())),
+    }
+}
+
+/// The master's `host:port` for clients.
+pub fn master_address(engine: &Engine) -> Option<String> {
+    let leader = engine.cluster.leader()?;
+    member_address(&engine.applied.state(), leader)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_does_not_extend_the_total_wait() {
+        let left = |method: &str, params: Value| {
+            let mut params: Params = serde_json::from_value(params).unwrap();
+            reduce_timeout(method, &mut params, Duration::from_secs(20));
+            json!(params)
+        };
+        let exec = |wait_s: Value| json!(["x", {"params": {"wait_s": 60}, "wait_s": wait_s}]);
+        assert_eq!(left("job_exec", exec(json!(60))), exec(json!(40.0)));
+        assert_eq!(left("job_exec", exec(json!(5))), exec(json!(0.0)));
+        assert_eq!(left("job_exec", exec(Value::Null)), exec(Value::Null), "it has no limit");
+        let named = |seconds: Value| json!({"id": "11.1", "timeout_s": seconds});
+        assert_eq!(left("job_wait", named(json!(30))), named(json!(10.0)));
+        assert_eq!(left("job_wait", json!(["11.1"])), json!(["11.1"]));
+        assert_eq!(left("events", json!(["s1", 30])), json!(["s1", 30]), "it is not made again");
+    }
+
+    #[test]
+    fn lost_job_wait_returns_false() {
+        assert_eq!(lost_call_response("job_wait", true).ok(), Some(json!(false)));
+        let error = lost_call_response("job_exec", true).expect_err("it may have begun");
+        assert!(error.code == ErrorCode::OutcomeUnknown && error.retryable);
+    }
+}

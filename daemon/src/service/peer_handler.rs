@@ -1,0 +1,534 @@
+//! Handles peers' raft messages, reports and requests.
+//!
+//! A peer is a member whose certificate was verified. It is trusted to identify the caller of a
+//! forwarded call, but no further. It may only submit proposals that report its own results and
+//! observations.
+
+use crate::background::image_replication;
+use crate::background::output_replication::replicate;
+use crate::cluster::peer::{PeerId, PeerService};
+use crate::cluster::stop_notice::StopNotice;
+use crate::cluster::{
+    Cluster, FRAME_HISTORIES, FRAME_RAFT, FRAME_REPORT, FRAME_STOP_REASON, HistoryRangesReport,
+    MemberReport, snapshot_source,
+};
+use crate::engine::Engine;
+use crate::service::forward_to_master::ForwardedCall;
+use crate::service::forward_to_master::encode_response;
+use crate::state::metrics::RetryState;
+use crate::state::raft_thread::ToRaft;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use serde_json::Value;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, OnceLock, Weak};
+use tiebeam_core::raft_proposal::{Body, Proposal};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
+use tiebeam_replica::snapshot::{CHUNK_BYTES, snapshot_path};
+use tiebeamd_front::service_trait::{
+    AuthMethod, Caller, LoginStatus, RequestSource, RpcCallContext,
+};
+use tiebeamd_store::blobs::is_digest;
+use tiebeamd_store::blobs::job_references::{BlobRefs, TEXT_BYTES_MAX};
+
+/// The maximum size of a request body. It must hold a 1 MiB call with its metadata, or a proposal.
+const BODY_MAX: usize = 9 << 20;
+
+pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
+
+/// The daemon's side of the peer channel.
+pub struct PeerHandler {
+    cluster: Arc<Cluster>,
+    raft: Sender<ToRaft>,
+    engine: OnceLock<Weak<Engine>>,
+}
+
+impl PeerHandler {
+    /// Creates a handler without an engine. Requests get a 503 until the engine is attached.
+    pub fn new(cluster: Arc<Cluster>, raft: Sender<ToRaft>) -> PeerHandler {
+        PeerHandler { cluster, raft, engine: OnceLock::new() }
+    }
+
+    /// Attaches the engine, so that requests are served.
+    pub fn attach_engine(&self, engine: &Arc<Engine>) {
+        // This function is called only once, at the start.
+        let _ = self.engine.set(Arc::downgrade(engine));
+    }
+}
+
+impl PeerService for PeerHandler {
+    fn on_frame(&self, from: u64, kind: u8, frame: Bytes) {
+        match kind {
+            FRAME_RAFT => {
+                // The send fails only during shutdown.
+                let _ = self.raft.send(ToRaft::Message { from, bytes: frame });
+            }
+            FRAME_REPORT => match MemberReport::decode(&frame) {
+                Some(report) => self.cluster.note_report(from, report),
+                None => tracing::warn!(from, "a node's report cannot be read"),
+            },
+            FRAME_HISTORIES => match HistoryRangesReport::decode(&frame) {
+                // Ignore a former leader, whose information may be stale.
+                Some(_) if !self.cluster.is_following(from) => {}
+                Some(HistoryRangesReport(held)) => {
+                    drop(self.raft.send(ToRaft::DurableRanges(held)))
+                }
+                None => {
+                    tracing::warn!(from, "a leader's report on the nodes' histories cannot be read")
+                }
+            },
+            FRAME_STOP_REASON => match StopNotice::decode(&frame) {
+                Some(notice) => self.cluster.stop_notices.insert(from, notice),
+                None => tracing::warn!(from, "a node's stop notice cannot be read"),
+            },
+            other => tracing::debug!(from, kind = other, "a frame of a later version is dropped"),
+        }
+    }
+
+    fn on_unreachable(&self, peer: u64) {
+        let _ = self.raft.send(ToRaft::Unreachable(peer));
+    }
+
+    fn on_request(
+        &self,
+        from: PeerId,
+        request: Request<Incoming>,
+    ) -> BoxFuture<'static, PeerResponse> {
+        let engine = self.engine.get().and_then(Weak::upgrade);
+        Box::pin(async move {
+            match engine {
+                Some(engine) => route_peer_request(engine, from, request).await,
+                None => error_response(StatusCode::SERVICE_UNAVAILABLE, "this node is starting"),
+            }
+        })
+    }
+}
+
+fn plain_response(status: StatusCode, body: impl Into<Bytes>) -> PeerResponse {
+    let body = Full::new(body.into()).map_err(|never| match never {}).boxed();
+    let mut answer = Response::new(body);
+    *answer.status_mut() = status;
+    answer
+}
+
+fn error_response(status: StatusCode, why: &'static str) -> PeerResponse {
+    plain_response(status, why.as_bytes())
+}
+
+async fn route_peer_request(
+    engine: Arc<Engine>,
+    from: PeerId,
+    request: Request<Incoming>,
+) -> PeerResponse {
+    let (parts, body) = request.into_parts();
+    let body = match Limited::new(body, BODY_MAX).collect().await {
+        Ok(body) => body.to_bytes(),
+        Err(_) => return error_response(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long"),
+    };
+    let path: Vec<&str> = parts.uri.path().trim_matches('/').split('/').collect();
+    match (&parts.method, path.as_slice()) {
+        (&Method::POST, ["call"]) => handle_forwarded_call(engine, from, &body).await,
+        (&Method::POST, ["call-stop", number]) => stop_forwarded_call(&engine, from, number),
+        (&Method::POST, ["propose"]) => handle_proposal(&engine, from, &body).await,
+        (&Method::GET, ["facts"]) => {
+            let facts = crate::background::health::node_facts(&engine, engine.identity.node_id);
+            plain_response(StatusCode::OK, facts.to_string())
+        }
+        (&Method::GET, ["snapshot", index, at]) => serve_snapshot_chunk(&engine, index, at).await,
+        (&Method::GET, ["history", first, last]) => serve_history_batch(&engine, first, last).await,
+        (&Method::GET, ["blobs"]) => list_stored_outputs(&engine).await,
+        (&Method::GET, ["blob", digest, at]) => serve_output_chunk(&engine, digest, at).await,
+        (&Method::POST, ["blob", digest]) => {
+            replicate_command_output(&engine, from, digest, &body).await
+        }
+        (&Method::GET, ["debug", from, to]) => serve_debug_bundle(&engine, from, to).await,
+        (&Method::POST, ["output"]) => serve_live_output(&engine, &body).await,
+        (&Method::POST, ["survey"]) => handle_probe_request(&engine, from, &body).await,
+        (&Method::GET, ["printed", job, key, at]) if engine.cluster.is_following(from.raft_id) => {
+            let (own, at) = (engine.identity.node_id, at.parse().unwrap_or(0));
+            let piece =
+                crate::pipeline::live_output::read_chunk(&engine, own, (job, key), at).await;
+            plain_response(StatusCode::OK, piece.unwrap_or_default())
+        }
+        (&Method::POST, ["life"]) if engine.cluster.is_following(from.raft_id) => {
+            let life = crate::pipeline::daemon_restart_request::handle_restart_request(
+                &engine,
+                &String::from_utf8_lossy(&body),
+            );
+            plain_response(StatusCode::OK, serde_json::to_vec(&life).unwrap_or_default())
+        }
+        (&Method::POST, ["errand"]) => handle_image_request(&engine, from, &body).await,
+        (&Method::GET, ["image", digest, at]) => serve_image_chunk(&engine, digest, at).await,
+        (&Method::GET, ["time-left", job, key]) => {
+            serve_device_request_deadline(&engine, job, key).await
+        }
+        (&Method::GET, ["ca-key"]) => serve_ca_key(&engine, from),
+        (&Method::GET, ["cluster-key", number]) => serve_cluster_key(&engine, from, number),
+        (&Method::POST, ["certificate"]) => issue_certificate(&engine, from, &body),
+        _ => error_response(StatusCode::NOT_FOUND, "this version does not know that request"),
+    }
+}
+
+/// Handles a call that a follower forwarded.
+async fn handle_forwarded_call(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
+    let Ok(forwarded) = serde_json::from_slice::<ForwardedCall>(body) else {
+        return error_response(StatusCode::BAD_REQUEST, "the call cannot be read");
+    };
+    plain_response(
+        StatusCode::OK,
+        encode_response(run_forwarded_call(&engine, from, forwarded).await),
+    )
+}
+
+/// Makes a forwarded call return at once, because the forwarding node is shutting down.
+fn stop_forwarded_call(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
+    match number
+        .parse()
+        .is_ok_and(|number| engine.cluster.forwarded.cancel_call(from.raft_id, number))
+    {
+        true => plain_response(StatusCode::OK, Bytes::new()),
+        false => error_response(StatusCode::NOT_FOUND, "no such call runs here"),
+    }
+}
+
+async fn run_forwarded_call(
+    engine: &Arc<Engine>,
+    from: PeerId,
+    forwarded: ForwardedCall,
+) -> Result<Value, RpcError> {
+    if !engine.is_master() {
+        return Err(RpcError::new(ErrorCode::NoMaster, "this node is not the master"));
+    }
+    let ForwardedCall { method, params, caller, facts, source, number } = forwarded;
+    let caller = match caller {
+        None => None,
+        Some(stated) => {
+            let caller = stated.into_caller().ok_or_else(login_required_error)?;
+            recheck_login(engine, &caller)?;
+            Some(Arc::new(caller))
+        }
+    };
+    let stop = engine.stop.child_token();
+    let _running = engine.cluster.forwarded.register(from.raft_id, number, &stop);
+    let call = RpcCallContext {
+        caller,
+        facts: Arc::new(facts),
+        source: source.map_or(RequestSource::Unix, RequestSource::Address),
+        stop,
+    };
+    crate::service::rpc_methods::dispatch_call(engine.clone(), call, &method, params).await
+}
+
+fn login_required_error() -> RpcError {
+    RpcError::new(ErrorCode::LoginRequired, "log in again")
+}
+
+/// Checks the login again, because the forwarding node may have used an older State.
+fn recheck_login(engine: &Engine, caller: &Caller) -> Result<(), RpcError> {
+    if matches!(caller.via, AuthMethod::Unix { uid: 0, .. })
+        && !engine.settings.load().unix_socket.remote_root
+    {
+        let text = "root of another node is not trusted here (unix_socket.remote_root)";
+        return Err(RpcError::new(ErrorCode::Forbidden, text));
+    }
+    match crate::engine::login_validity::login_status(engine, caller) {
+        LoginStatus::Valid => Ok(()),
+        LoginStatus::Expired | LoginStatus::Revoked => Err(login_required_error()),
+    }
+}
+
+/// Accepts a member's own proposal: a command's result, its observations or its status.
+async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
+    let body = match Proposal::decode(body).map(|proposal| proposal.body) {
+        Ok(body @ (Body::Audit(_) | Body::Rehash(_))) => body,
+        Ok(Body::CommandEnded(ended)) if ended.record.node == from.node => {
+            Body::CommandEnded(ended)
+        }
+        Ok(Body::Notice(notice)) if notice.node() == from.node && notice.is_within_limits() => {
+            Body::Notice(notice)
+        }
+        Ok(Body::Told(report)) if report.node == from.node && report.has_valid_file_name() => {
+            Body::Told(report)
+        }
+        Ok(_) => return error_response(StatusCode::FORBIDDEN, "a node may not propose this"),
+        Err(_) => return error_response(StatusCode::BAD_REQUEST, "the proposal cannot be read"),
+    };
+    match engine.proposer.propose(body).await {
+        Ok(_) => plain_response(StatusCode::OK, Bytes::new()),
+        Err(_) => {
+            error_response(StatusCode::SERVICE_UNAVAILABLE, "it is not known to be in the log")
+        }
+    }
+}
+
+/// Verifies a snapshot file before it is sent. If the newest snapshot is corrupt, requests a new
+/// one. An idle cluster would otherwise keep offering the corrupt one.
+async fn is_snapshot_damaged(engine: &Engine, index: u64) -> bool {
+    let data = engine.data.clone();
+    let checked = tokio::task::spawn_blocking(move || {
+        (
+            snapshot_source::is_snapshot_corrupt(&data, index),
+            snapshot_source::is_newest_snapshot(&data, index),
+        )
+    });
+    let (is_damaged, is_newest) = checked.await.unwrap_or_default();
+    if is_damaged && is_newest && may_take_snapshot(&engine.metrics.snapshot_missing) {
+        tracing::error!(index, "a snapshot of this node is damaged: another one is taken");
+        engine.proposer.request_snapshot();
+    }
+    is_damaged
+}
+
+/// Whether a peer's request may trigger a snapshot. A failed snapshot is already retried
+/// periodically, and retrying on every request would fill the disk.
+fn may_take_snapshot(missing: &RetryState) -> bool {
+    missing.since_failure().is_none()
+}
+
+/// Serves a chunk of a snapshot file. The file is immutable once it has its final name.
+async fn serve_snapshot_chunk(engine: &Engine, index: &str, at: &str) -> PeerResponse {
+    let (Ok(index), Ok(at)) = (index.parse::<u64>(), at.parse::<u64>()) else {
+        return error_response(StatusCode::BAD_REQUEST, "index and offset are numbers");
+    };
+    if at == 0 && is_snapshot_damaged(engine, index).await {
+        return error_response(StatusCode::NOT_FOUND, "that snapshot is damaged here");
+    }
+    let path = engine.data.join(snapshot_path(SNAPSHOT_FOLDER, index));
+    let cluster = engine.cluster.clone();
+    let piece = tokio::task::spawn_blocking(move || -> io::Result<Vec<u8>> {
+        let file = cluster.open_snapshots.get_or_open(index, &path)?;
+        let mut piece = vec![0; CHUNK_BYTES];
+        let mut read = 0;
+        while read < piece.len() {
+            match file.read_at(&mut piece[read..], at + read as u64)? {
+                0 => break,
+                more => read += more,
+            }
+        }
+        piece.truncate(read);
+        Ok(piece)
+    });
+    match piece.await {
+        Ok(Ok(piece)) => plain_response(StatusCode::OK, piece),
+        _ => error_response(StatusCode::NOT_FOUND, "that snapshot is not here"),
+    }
+}
+
+/// Serves one batch of history records, ending at `last`.
+async fn serve_history_batch(engine: &Arc<Engine>, first: &str, last: &str) -> PeerResponse {
+    let (Ok(first), Ok(last)) = (first.parse::<u64>(), last.parse::<u64>()) else {
+        return error_response(StatusCode::BAD_REQUEST, "the range is two numbers");
+    };
+    let reader = engine.clone();
+    let page =
+        tokio::task::spawn_blocking(move || reader.history.encode_backfill_batch(first, last));
+    match page.await {
+        Ok(Ok(page)) => plain_response(StatusCode::OK, page),
+        _ => error_response(StatusCode::NOT_FOUND, "these records cannot be read here"),
+    }
+}
+
+/// Lists the digests of the command outputs stored on this node.
+async fn list_stored_outputs(engine: &Engine) -> PeerResponse {
+    let blobs = engine.host.blobs().clone();
+    match tokio::task::spawn_blocking(move || blobs.list_digests()).await {
+        Ok(Ok(list)) => plain_response(StatusCode::OK, list.join("\n")),
+        _ => error_response(StatusCode::INTERNAL_SERVER_ERROR, "the outputs cannot be listed here"),
+    }
+}
+
+/// Serves a chunk of a command output. The file is immutable once it has its final name.
+async fn serve_output_chunk(engine: &Engine, digest: &str, at: &str) -> PeerResponse {
+    let Ok(at) = at.parse::<u64>() else {
+        return error_response(StatusCode::BAD_REQUEST, "the offset is a number");
+    };
+    let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
+    match tokio::task::spawn_blocking(move || blobs.read_chunk(&digest, at)).await {
+        Ok(Ok(piece)) => plain_response(StatusCode::OK, piece),
+        _ => error_response(StatusCode::NOT_FOUND, "that output is not here"),
+    }
+}
+
+/// Fetches a command output from the requesting node, verifies it, and stores a copy.
+async fn replicate_command_output(
+    engine: &Arc<Engine>,
+    from: PeerId,
+    digest: &str,
+    body: &[u8],
+) -> PeerResponse {
+    let text = std::str::from_utf8(body).ok().filter(|text| text.len() <= TEXT_BYTES_MAX);
+    let (Some(refs), true) = (text.map(BlobRefs::parse), is_digest(digest)) else {
+        return error_response(StatusCode::BAD_REQUEST, "an output has a digest and jobs");
+    };
+    if !are_jobs_known(engine, &refs).await {
+        return error_response(StatusCode::CONFLICT, "these jobs are not known here");
+    }
+    match replicate::fetch_blob(engine, from.raft_id, digest, refs).await {
+        Ok(()) => plain_response(StatusCode::OK, Bytes::new()),
+        Err(error) => {
+            let why = tiebeam_proto::report::chain(&error);
+            tracing::warn!(node = from.node, digest, why, "no copy of an output is kept");
+            plain_response(StatusCode::INSUFFICIENT_STORAGE, why)
+        }
+    }
+}
+
+/// Whether the jobs that reference a blob exist. A blob of a nonexistent job would never be
+/// deleted. The requesting node may have applied more entries than this one, so catch up to the
+/// commit index before refusing.
+async fn are_jobs_known(engine: &Engine, refs: &BlobRefs) -> bool {
+    if replicate::are_refs_known(&engine.applied.state(), refs) {
+        return true;
+    }
+    let Ok(index) = engine.proposer.read_index().await else { return false };
+    engine.applied.wait_for_index(index).await;
+    replicate::are_refs_known(&engine.applied.state(), refs)
+}
+
+/// This node's part of the support archive.
+async fn serve_debug_bundle(engine: &Arc<Engine>, from: &str, to: &str) -> PeerResponse {
+    let (Ok(from), Ok(to)) = (from.parse(), to.parse()) else {
+        return error_response(StatusCode::BAD_REQUEST, "the times are numbers");
+    };
+    let reader = engine.clone();
+    let task = tokio::task::spawn_blocking(move || {
+        let bundle = crate::background::health::support_archive::collect_local_files(
+            &reader,
+            Time(from),
+            Time(to),
+        );
+        serde_json::to_vec(&bundle).unwrap_or_default()
+    });
+    match task.await {
+        Ok(bundle) => plain_response(StatusCode::OK, bundle),
+        Err(_) => error_response(StatusCode::INTERNAL_SERVER_ERROR, "it failed here"),
+    }
+}
+
+/// A command's output so far. The requesting node has already checked the caller's rights.
+async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
+    let Ok(wanted) = serde_json::from_slice(body) else {
+        return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
+    };
+    match crate::pipeline::live_output::read_local_tail(engine, &wanted).await {
+        Some(live) => plain_response(StatusCode::OK, serde_json::to_vec(&live).unwrap_or_default()),
+        None => error_response(StatusCode::NOT_FOUND, "no such command runs here"),
+    }
+}
+
+/// Probes devices. Only the master may request this, because it has checked the caller's rights.
+async fn handle_probe_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
+    if !engine.cluster.is_following(from.raft_id) {
+        return error_response(StatusCode::FORBIDDEN, "only the master may request probes");
+    }
+    let Ok(survey) = serde_json::from_slice(body) else {
+        return error_response(StatusCode::BAD_REQUEST, "the probe request cannot be read");
+    };
+    let found = crate::pipeline::probe_dispatch::probe_from_local_node(engine, survey).await;
+    plain_response(StatusCode::OK, serde_json::to_vec(&found).unwrap_or_default())
+}
+
+/// Responds with the microseconds left until the deadline for sending a request to a device.
+async fn serve_device_request_deadline(engine: &Engine, job: &str, key: &str) -> PeerResponse {
+    match crate::pipeline::device_request_deadline::remaining_time_on_master(
+        engine,
+        (job.parse().unwrap_or(0), key),
+    )
+    .await
+    {
+        Some(left_us) => plain_response(StatusCode::OK, left_us.to_string()),
+        None => error_response(StatusCode::SERVICE_UNAVAILABLE, "this node is not the master"),
+    }
+}
+
+/// Serves the CA's private key to a voter that does not have it yet.
+fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
+    let state = engine.applied.state();
+    let is_voter = state.members.get(&from.node).is_some_and(|member| member.voter);
+    match engine.keys.ca_private_key() {
+        Some(key) if is_voter => plain_response(StatusCode::OK, key.expose().clone()),
+        Some(_) => error_response(StatusCode::FORBIDDEN, "only voters hold the CA key"),
+        None => error_response(StatusCode::NOT_FOUND, "this node does not have it"),
+    }
+}
+
+/// Serves a cluster key to a member that lacks it. A removed node has no connection. If this node
+/// has not yet applied the removal, it does not have the new key either.
+fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
+    if engine.applied.state().member_by_raft_id(from.raft_id).is_none() {
+        return error_response(StatusCode::FORBIDDEN, "only nodes of the cluster are given keys");
+    }
+    match number.parse().ok().and_then(|number| engine.keys.cluster_keys_up_to(number)) {
+        Some(key) => plain_response(StatusCode::OK, key.to_text().expose().clone()),
+        None => error_response(StatusCode::NOT_FOUND, "this node does not have that key"),
+    }
+}
+
+/// Issues a new certificate to a member, for the key that State has on record.
+fn issue_certificate(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
+    let Ok(request) = serde_json::from_slice(body) else {
+        return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
+    };
+    match crate::background::certificates::renewal::issue_member_certificate(
+        engine,
+        from.raft_id,
+        &request,
+    ) {
+        Ok(certificate) => plain_response(StatusCode::OK, certificate),
+        Err(error) => {
+            let why = tiebeam_proto::report::chain(&error);
+            tracing::warn!(node = from.node, why, "no certificate for a node");
+            plain_response(StatusCode::CONFLICT, why)
+        }
+    }
+}
+
+async fn handle_image_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
+    let request =
+        serde_json::from_slice(body).ok().filter(|_| engine.cluster.is_following(from.raft_id));
+    let Some(request) = request else {
+        return error_response(StatusCode::FORBIDDEN, "this is no errand of the master");
+    };
+    plain_response(
+        StatusCode::OK,
+        serde_json::json!(
+            crate::pipeline::firmware_image_requests::handle_image_request(engine, request).await
+        )
+        .to_string(),
+    )
+}
+
+async fn serve_image_chunk(engine: &Engine, digest: &str, at: &str) -> PeerResponse {
+    let (digest, at) = (digest.to_owned(), at.parse().unwrap_or(u64::MAX));
+    match image_replication::with_image_store(engine, move |image_store| {
+        image_store.read_chunk(&digest, at, image_replication::PIECE_BYTES)
+    })
+    .await
+    {
+        Ok(piece) => plain_response(StatusCode::OK, piece),
+        Err(_) => error_response(StatusCode::NOT_FOUND, "that image is not here"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_requests_do_not_retry_a_failed_snapshot() {
+        let missing = RetryState::default();
+        assert!(may_take_snapshot(&missing));
+        missing.record_attempt(true);
+        assert!(!may_take_snapshot(&missing));
+        missing.record_attempt(false);
+        assert!(may_take_snapshot(&missing));
+    }
+}

@@ -1,0 +1,33 @@
+//! Adds child jobs below their parent, for `job_info`, `job_history` and events.
+
+use crate::engine::Engine;
+use serde_json::{Value, json};
+use tiebeam_core::State;
+use tiebeam_proto::record::JobRecord;
+
+/// Adds `whole` and `key` to the description of a child job.
+pub(super) fn add_parent_fields(summary: &mut Value, record: &JobRecord) {
+    if let Some((parent, key)) = record.part_of() {
+        (summary["whole"], summary["key"]) = (json!(parent), json!(key));
+    }
+}
+
+/// The live child jobs of a job, each with its own children.
+pub(super) fn live_child_summaries(engine: &Engine, state: &State, parent: &str) -> Vec<Value> {
+    let summaries = state.live_child_jobs(parent).map(|child| {
+        let record = &child.record;
+        let (percent, text) = engine.metrics.progress.latest_for_job(&record.job).unzip();
+        let mut summary =
+            json!({"job": record.job, "name": record.name, "percent": percent, "text": text});
+        summary["parts"] = json!(live_child_summaries(engine, state, &record.job));
+        add_parent_fields(&mut summary, record);
+        summary
+    });
+    summaries.collect()
+}
+
+/// The ids of a job's ancestors, starting with its parent.
+pub(super) fn ancestor_ids(engine: &Engine, job: &str) -> Vec<String> {
+    let parent = |id: &str| Some(engine.job_record(id).ok()??.0.part_of()?.0.to_owned());
+    std::iter::successors(parent(job), |id| parent(id)).collect()
+}

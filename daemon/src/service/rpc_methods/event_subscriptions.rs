@@ -1,0 +1,215 @@
+//! Events: `subscribe` and `events` for clients that poll, and the stream behind `/ws`.
+//!
+//! The subscriber's permissions are checked for each event at delivery.
+
+use super::arguments::RpcArguments;
+use super::{Method, MethodAccess, caller_name, until_revoked};
+use crate::engine::Engine;
+use crate::engine::event_subscriptions::POLL_S;
+use crate::engine::event_subscriptions::SubscriberCursor;
+use crate::engine::event_subscriptions::SubscriptionFilter;
+use crate::engine::event_subscriptions::format_cursor;
+use crate::state::job_progress::ProgressUpdate;
+use futures_util::stream;
+use serde_json::{Value, json};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::apply_effects::{Event, EventBody};
+use tiebeam_proto::RpcError;
+use tiebeamd_front::service_trait::{Events, MethodClass, RpcCallContext};
+use tokio::sync::watch;
+
+pub(super) const SUBSCRIBE: Method = Method {
+    name: "subscribe",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["filter"],
+    signatures: &[&["string"], &["string", "struct"]],
+    help: "subscribe({jobs, kinds, since}): an id for events() and unsubscribe()",
+    run: |engine, call, arguments| Box::pin(async move { subscribe(&engine, &call, &arguments) }),
+};
+
+pub(super) const UNSUBSCRIBE: Method = Method {
+    name: "unsubscribe",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id"],
+    signatures: &[&["boolean", "string"]],
+    help: "unsubscribe(id): ends a subscription",
+    run: |engine, call, arguments| Box::pin(async move { unsubscribe(&engine, &call, &arguments) }),
+};
+
+pub(super) const EVENTS: Method = Method {
+    name: "events",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id", "timeout_s"],
+    signatures: &[&["array", "string"], &["array", "string", "double"]],
+    help: "events(id[, timeout_s]): what happened since the last call; empty after the time. \
+           With a filter in place of the id, the last entry is {cursor} for the next `since`",
+    run: |engine, call, arguments| Box::pin(long_poll_events(engine, call, arguments)),
+};
+
+/// The maximum number of events read at a time.
+const PAGE_SIZE: usize = 256;
+/// The start of a new subscription: the filter's cursor, or now.
+fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCursor {
+    let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event_cursor());
+    SubscriberCursor { cursor, progress_count: engine.metrics.progress.update_count() }
+}
+
+/// The next events to deliver, and the cursor after them.
+fn next_event_page(
+    engine: &Engine,
+    user: &str,
+    filter: &SubscriptionFilter,
+    at: SubscriberCursor,
+) -> (Vec<Value>, SubscriberCursor) {
+    let page = engine.applied.events_after(at.cursor, PAGE_SIZE);
+    let viewer = engine.job_viewer(user);
+    let mut out = Vec::new();
+    if let Some((from, to)) = page.gap {
+        out.push(json!({"gap": {"from": format_cursor(from), "to": format_cursor(to)}}));
+    }
+    let here = page.gap.map_or(at.cursor, |(_, to)| to);
+    let cursor = page.events.last().map_or(here, |event| event.cursor);
+    // Membership events are public, because everyone may run node_list.
+    let is_public = |event: &Event| {
+        matches!(
+            event.body,
+            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. }
+        )
+    };
+    let may_see =
+        |event: &Event| viewer.can_see_job(event.user(), event.job_id()) || is_public(event);
+    let is_wanted = |event: &&Event| may_see(event) && filter.matches_event(user, event);
+    out.extend(page.events.iter().filter(is_wanted).map(Event::to_json));
+    let (updates, update_count) = engine.metrics.progress.updates_after(at.progress_count);
+    let is_wanted = |update: &&ProgressUpdate| {
+        viewer.can_see_job(&update.user, &update.job) && filter.matches_progress(user, update)
+    };
+    out.extend(updates.iter().filter(is_wanted).map(ProgressUpdate::to_json));
+    out.retain_mut(|event| {
+        let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {
+            return true;
+        };
+        let ancestors = super::child_jobs::ancestor_ids(engine, &job);
+        ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
+        filter.matches_any_job(&[job]) || filter.matches_any_job(&ancestors)
+    });
+    (out, SubscriberCursor { cursor, progress_count: update_count })
+}
+
+/// Waits for events and progress updates that arrive after its creation.
+struct EventWatcher {
+    events: watch::Receiver<(u64, u32)>,
+    progress: watch::Receiver<u64>,
+}
+
+impl EventWatcher {
+    fn from_now(engine: &Engine) -> EventWatcher {
+        let progress = engine.metrics.progress.watch_update_count();
+        EventWatcher { events: engine.applied.watch_event_cursor(), progress }
+    }
+
+    /// Waits for a new event or progress update. Returns `None` once a sender has closed.
+    async fn changed(&mut self) -> Option<()> {
+        tokio::select! {
+            changed = self.events.changed() => changed.ok(),
+            changed = self.progress.changed() => changed.ok(),
+        }
+    }
+}
+
+/// Events from the filter's cursor on, or from now on.
+fn event_stream(engine: Arc<Engine>, user: String, filter: SubscriptionFilter) -> Events {
+    let at = initial_cursor(&engine, &filter);
+    let start = (engine, user, filter, at, VecDeque::<Value>::new());
+    Box::pin(stream::unfold(start, |(engine, user, filter, mut at, mut ready)| async move {
+        let mut watcher = EventWatcher::from_now(&engine);
+        loop {
+            if let Some(event) = ready.pop_front() {
+                return Some((event, (engine, user, filter, at, ready)));
+            }
+            if !engine.applied.state().is_user_enabled(&user) {
+                return None;
+            }
+            let (events, next) = next_event_page(&engine, &user, &filter, at);
+            ready.extend(events);
+            if next == at && ready.is_empty() {
+                watcher.changed().await?;
+            }
+            at = next;
+        }
+    }))
+}
+
+/// The stream of a `/ws` subscription with this filter.
+///
+/// # Errors
+/// The filter is invalid.
+pub fn open_subscription(
+    engine: Arc<Engine>,
+    user: String,
+    filter: &Value,
+) -> Result<Events, RpcError> {
+    Ok(event_stream(engine, user, SubscriptionFilter::parse(filter)?))
+}
+
+fn subscribe(engine: &Engine, call: &RpcCallContext, a: &RpcArguments) -> Result<Value, RpcError> {
+    let filter = SubscriptionFilter::parse(a.value_at(0))?;
+    let at = initial_cursor(engine, &filter);
+    Ok(json!(engine.subscriptions.add(caller_name(call), filter, at)?))
+}
+
+fn unsubscribe(
+    engine: &Engine,
+    call: &RpcCallContext,
+    a: &RpcArguments,
+) -> Result<Value, RpcError> {
+    Ok(json!(engine.subscriptions.remove(caller_name(call), a.required_string(0)?)?))
+}
+
+async fn long_poll_events(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let (user, id) = (
+        caller_name(&call),
+        (!a.value_at(0).is_object()).then(|| a.required_string(0)).transpose()?,
+    );
+    let seconds = a.seconds_or_default(1, 30, POLL_S)?;
+    let (filter, mut at) = match id {
+        Some(id) => engine.subscriptions.find(user, id)?,
+        None => SubscriptionFilter::parse(a.value_at(0))
+            .map(|filter| (filter.clone(), initial_cursor(&engine, &filter)))?,
+    };
+    let _waits = engine.wait_limits.acquire(user)?;
+    let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
+    let mut watcher = EventWatcher::from_now(&engine);
+    let mut revoked = std::pin::pin!(until_revoked(&engine, &call));
+    let mut found = loop {
+        let (found, next) = next_event_page(&engine, user, &filter, at);
+        let moved = next != at;
+        at = next;
+        if !found.is_empty() {
+            break found;
+        }
+        if moved {
+            continue;
+        }
+        tokio::select! {
+            _ = watcher.changed() => {}
+            () = tokio::time::sleep_until(until) => break found,
+            () = call.stop.cancelled() => break found,
+            () = &mut revoked => break found,
+        }
+    };
+    match id {
+        Some(id) => engine.subscriptions.advance_cursor(id, at),
+        None => found.push(json!({"cursor": format_cursor(at.cursor)})),
+    }
+    Ok(json!(found))
+}

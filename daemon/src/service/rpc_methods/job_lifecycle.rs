@@ -1,0 +1,460 @@
+//! The RPC methods of a job's lifecycle: start, wait, result, exec, info, cancel and file.
+
+use super::arguments::RpcArguments;
+use super::{
+    Method, MethodAccess, caller_name, child_jobs, command_output, until_revoked_or_isolated,
+};
+use crate::cluster::CommitWaitGuard;
+use crate::engine::Engine;
+use crate::engine::unrecorded_read_results;
+use crate::pipeline::{job_result, live_output, submit};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::ApplyResult;
+use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::raft_proposal::{Body, Cancel};
+use tiebeam_proto::limits::WAIT_SECONDS;
+use tiebeam_proto::outcome::UNFINISHED;
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
+use tiebeamd_front::service_trait::{MethodClass, RpcCallContext};
+
+const START_ARGUMENTS: &[&str] = &["name", "kwargs"];
+
+pub(super) const JOB_START: Method = Method {
+    name: "job_start",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: START_ARGUMENTS,
+    signatures: &[&["string", "string"], &["string", "string", "struct"]],
+    help: "job_start(name[, kwargs]): the id of a new job, durable before it is returned",
+    run: |engine, call, arguments| Box::pin(job_start(engine, call, arguments)),
+};
+
+pub(super) const JOB_EXEC: Method = Method {
+    name: "job_exec",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: START_ARGUMENTS,
+    signatures: &[&["struct", "string"], &["struct", "string", "struct"]],
+    help: "job_exec(name[, kwargs]): start, wait and result in one call",
+    run: |engine, call, arguments| Box::pin(job_exec(engine, call, arguments)),
+};
+
+pub(super) const JOB_WAIT: Method = Method {
+    name: "job_wait",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id", "timeout_s"],
+    signatures: &[&["boolean", "string"], &["boolean", "string", "double"]],
+    help: "job_wait(id[, timeout_s]): true once the job has ended, false after the time",
+    run: |engine, call, arguments| Box::pin(job_wait(engine, call, arguments)),
+};
+
+pub(super) const JOB_FINISHED: Method = Method {
+    name: "job_finished",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id"],
+    signatures: &[&["boolean", "string"]],
+    help: "job_finished(id): whether the job has ended, at once",
+    run: |engine, call, arguments| {
+        Box::pin(async move { job_finished(&engine, &call, &arguments) })
+    },
+};
+
+pub(super) const JOB_RESULT: Method = Method {
+    name: "job_result",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id"],
+    signatures: &[&["struct", "string"]],
+    help: "job_result(id): the result object; result_code is 5 while the job runs",
+    run: |engine, call, arguments| Box::pin(job_result(engine, call, arguments)),
+};
+
+pub(super) const JOB_INFO: Method = Method {
+    name: "job_info",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id"],
+    signatures: &[&["struct", "string"]],
+    help: "job_info(id): the record so far: stages with times, commands, who, why; in `live` the \
+           last 8 KiB that each command which runs has printed",
+    run: |engine, call, arguments| Box::pin(job_info(engine, call, arguments)),
+};
+
+pub(super) const JOB_CANCEL: Method = Method {
+    name: "job_cancel",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id"],
+    signatures: &[&["string", "string"]],
+    help: "job_cancel(id): \"cancelled\", \"stopping\" or \"too_late\"",
+    run: |engine, call, arguments| Box::pin(job_cancel(engine, call, arguments)),
+};
+
+pub(super) const JOB_FILE: Method = Method {
+    name: "job_file",
+    class: MethodClass::Master,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id", "command"],
+    signatures: &[&["string", "string"], &["string", "string", "string"]],
+    help: "job_file(id): everything that is kept of the job, as YAML; job_file(id, command): the \
+        complete output of that command, from whichever node has it",
+    run: |engine, call, arguments| Box::pin(job_file(engine, call, arguments)),
+};
+
+/// `job_file` and `job_info` wait this long for the final record. A change is marked committed a
+/// few milliseconds after its caller gets the response.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
+
+async fn job_start(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let kwargs = Kwargs::parse(a.value_at(1))?;
+    if kwargs.wait_ms.is_some() {
+        return Err(RpcError::new(ErrorCode::InvalidParameter, "`wait_s` is for job_exec only")
+            .field("wait_s")
+            .hint("job_start returns at once; wait with job_wait"));
+    }
+    if kwargs.volatile {
+        let _waits = engine.wait_limits.acquire(caller_name(&call))?;
+        let result =
+            submit::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs).await?;
+        engine.volatile.insert(&result_owner_key(&engine, &call), &result, false);
+        return Ok(json!(result.result_jobid));
+    }
+    Ok(json!(submit::start_job_by_name(&engine, &call, a.required_string(0)?, kwargs).await?.id))
+}
+
+async fn job_exec(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let kwargs = Kwargs::parse(a.value_at(1))?;
+    let wait = kwargs.wait_ms.map(Duration::from_millis);
+    let waits = engine.wait_limits.acquire(caller_name(&call))?;
+    if kwargs.volatile {
+        let result =
+            submit::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs).await?;
+        engine.volatile.insert(&result_owner_key(&engine, &call), &result, true);
+        return result_to_json(result);
+    }
+    let _awaits = CommitWaitGuard::begin(&engine.cluster);
+    // Collect these warnings now. Admission converts numbers in lists to strings, so the job itself
+    // cannot detect them.
+    let declaration =
+        tiebeam_jobs::find_job_or_internal(a.required_string(0)?).map(|job| &job.declaration);
+    let numbers = declaration
+        .map(|job| tiebeam_core::job_call_validation::non_string_warnings(job, &kwargs.params));
+    let started = submit::start_job_by_name(&engine, &call, a.required_string(0)?, kwargs).await?;
+    let until = wait.map(|wait| tokio::time::Instant::now() + wait);
+    let record = match started.record {
+        Some(record) => Some(record),
+        None => wait_for_job(&engine, &call, &started.id, wait).await,
+    };
+    let answer = match (record, until) {
+        (None, _) => None,
+        (Some(record), None) => Some(wait_for_committed_result(&engine, &call, &record).await),
+        (Some(record), Some(until)) => {
+            // The caller's deadline also limits the wait for lagging nodes.
+            let committed = wait_for_committed_result(&engine, &call, &record);
+            tokio::time::timeout_at(until, committed).await.ok()
+        }
+    };
+    drop(waits);
+    let mut answer = answer.unwrap_or_else(|| ResultObject::unfinished(&started.id));
+    for warning in numbers.into_iter().flatten() {
+        if !answer.result_warnings.contains(&warning) {
+            answer.result_warnings.push(warning);
+        }
+    }
+    result_to_json(answer)
+}
+
+/// The log index of a job's change, if the change is not yet marked committed.
+fn pending_change_index(engine: &Engine, id: &str) -> Option<u64> {
+    tiebeam_executor::commit_wait::uncommitted_change_index(&engine.applied.state(), id)
+}
+
+/// Waits until the change of an ended job is committed, and returns the job's result. A node that
+/// loses leadership meanwhile cannot confirm the commit, and reports the job as unfinished.
+async fn wait_for_committed_result(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    record: &JobRecord,
+) -> ResultObject {
+    let mut answer = job_result::job_result_for_user(engine, caller_name(call), record, true);
+    if record.result.result_revision.is_none() {
+        return answer;
+    }
+    let Some(index) = pending_change_index(engine, &record.job) else {
+        // The change is already marked committed. Reload the record, which lists the nodes that did
+        // not apply it in time.
+        let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
+        return reloaded.map_or(answer, |record| {
+            job_result::job_result_for_user(engine, caller_name(call), &record, true)
+        });
+    };
+    match engine.cluster.wait_committed(index).await {
+        Some(progress) => {
+            let pending = progress.pending.into_iter().map(|(node, _)| node);
+            answer.result_nodes_pending = pending.collect();
+        }
+        None => return ResultObject::unfinished(&record.job),
+    }
+    answer
+}
+
+/// Whether an ended job has no change that still waits to be committed.
+fn is_change_committed(engine: &Engine, id: &str) -> bool {
+    pending_change_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
+}
+
+fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
+    // The output can be the whole configuration, so it is moved and not copied.
+    let output = result.result_output.take();
+    let mut json = serde_json::to_value(result)
+        .map_err(|_| RpcError::new(ErrorCode::Internal, "the result cannot be written as JSON"))?;
+    if let Some(output) = output {
+        json["result_output"] = output;
+    }
+    Ok(json)
+}
+
+/// The owner key for the caller's volatile results. It distinguishes the account from a deleted one
+/// of the same name.
+fn result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
+    let user = caller_name(call);
+    let created = tiebeam_core::account_identity::account_creation_revision(
+        &engine.applied.state().config,
+        user,
+    );
+    format!("{user} {}", created.unwrap_or(0))
+}
+
+/// Waits for a job to end and returns its record. Returns `None` on timeout, if the node drains or
+/// is removed, or if the caller's login is revoked.
+async fn wait_for_job(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    id: &str,
+    wait: Option<Duration>,
+) -> Option<Arc<JobRecord>> {
+    let (_, sequence) = parse_job_id(id)?;
+    let end = engine.applied.wait_for_job_end(sequence);
+    let limit = async {
+        match wait {
+            Some(wait) => tokio::time::sleep(wait).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        // Poll the job's end first. A job may revoke its own caller's login, and the caller must
+        // still get the result.
+        biased;
+        _ = end => {}
+        () = limit => {}
+        () = call.stop.cancelled() => {}
+        () = until_revoked_or_isolated(engine, call) => return None,
+    }
+    engine.job_record(id).ok()?.and_then(|(record, ended)| ended.then_some(record))
+}
+
+async fn job_wait(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let id = a.required_string(0)?;
+    let seconds = a.seconds_or_default(1, WAIT_SECONDS.1, WAIT_SECONDS.0)?;
+    if unrecorded_read_results::is_volatile_id(id) {
+        return cached_volatile_result(&engine, &call, id).map(|_| json!(true));
+    }
+    let (_, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    if ended && is_change_committed(&engine, id) {
+        return Ok(json!(true));
+    }
+    let _waits = engine.wait_limits.acquire(caller_name(&call))?;
+    let limit = Duration::from_secs_f64(seconds);
+    let until = tokio::time::Instant::now() + limit;
+    if wait_for_job(&engine, &call, id, Some(limit)).await.is_none() {
+        return Ok(json!(false));
+    }
+    let Some(index) = pending_change_index(&engine, id) else { return Ok(json!(true)) };
+    let committed = tokio::time::timeout_at(until, engine.cluster.wait_committed(index)).await;
+    Ok(json!(matches!(committed, Ok(Some(_)))))
+}
+
+fn cached_volatile_result(
+    engine: &Engine,
+    call: &RpcCallContext,
+    id: &str,
+) -> Result<ResultObject, RpcError> {
+    engine
+        .volatile
+        .find(&result_owner_key(engine, call), id)
+        .ok_or_else(|| RpcError::unknown_job_id(id))
+}
+
+fn job_finished(
+    engine: &Engine,
+    call: &RpcCallContext,
+    a: &RpcArguments,
+) -> Result<Value, RpcError> {
+    let id = a.required_string(0)?;
+    if unrecorded_read_results::is_volatile_id(id) {
+        return cached_volatile_result(engine, call, id).map(|_| json!(true));
+    }
+    let (_, ended) = job_result::visible_job_record(engine, caller_name(call), id)?;
+    Ok(json!(ended && is_change_committed(engine, id)))
+}
+
+async fn job_result(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let id = a.required_string(0)?;
+    if unrecorded_read_results::is_volatile_id(id) {
+        return result_to_json(cached_volatile_result(&engine, &call, id)?);
+    }
+    let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    audit_job_read(&engine, &call, &record);
+    result_to_json(match ended && is_change_committed(&engine, id) {
+        true => wait_for_committed_result(&engine, &call, &record).await,
+        false => ResultObject::unfinished(id),
+    })
+}
+
+/// Records that an auditor read another user's job.
+pub(super) fn audit_job_read(engine: &Engine, call: &RpcCallContext, record: &JobRecord) {
+    let user = caller_name(call);
+    let is_auditor = engine.applied.state().is_in_any_group(user, &["auditor"]);
+    if is_auditor && !engine.job_viewer(user).owns_job(&record.user, &record.job) {
+        engine.auth.audit_record_read(
+            user,
+            &submit::format_request_source(call.source),
+            &record.job,
+        );
+    }
+}
+
+async fn job_info(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let id = a.required_string(0)?;
+    let (mut record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    audit_job_read(&engine, &call, &record);
+    let ended = ended && is_change_committed(&engine, id);
+    if ended && pending_change_index(&engine, id).is_some() {
+        // The job's caller was told that it is committed, so wait until the record agrees.
+        wait_for_archived_record(&engine, id).await;
+        record = job_result::visible_job_record(&engine, caller_name(&call), id)?.0;
+    }
+    let mut info = json!(*record);
+    let state = engine.applied.state();
+    let stage = match state.live_job(id) {
+        Some(job) => job.stage.name(),
+        None if record.stages.committed.is_some() => "committed",
+        None => "finished",
+    };
+    info["stage"] = json!(stage);
+    info["ended"] = json!(ended);
+    if record.outcome.is_none() {
+        // Match `job_result`, which reports `UNFINISHED` until the job has an outcome.
+        info["result"] = json!({"result_code": UNFINISHED});
+    }
+    if let (false, Some((percent, text))) = (ended, engine.metrics.progress.latest_for_job(id)) {
+        info["progress"] = json!({"percent": percent, "text": text});
+    }
+    if !ended {
+        let live = live_output::job_output_tails(&engine, id).await;
+        if !live.is_empty() {
+            info["live"] = Value::Object(live);
+        }
+    }
+    child_jobs::add_parent_fields(&mut info, &record);
+    let children = child_jobs::live_child_summaries(&engine, &state, id);
+    if !children.is_empty() {
+        info["parts"] = json!(children);
+    }
+    let addenda = crate::engine::record_lookup::job_addenda(&engine, id);
+    if !addenda.is_empty() {
+        info["addenda"] = json!(addenda);
+    }
+    Ok(info)
+}
+
+async fn job_cancel(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let id = a.required_string(0)?;
+    let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    let state = engine.applied.state();
+    let user = caller_name(&call);
+    // An auditor reads every job's record and does nothing else.
+    let may_cancel = engine.job_viewer(user).owns_job(&record.user, &record.job)
+        || state.can_cancel_any_job(user);
+    if !may_cancel {
+        engine.auth.audit_denial(user, &submit::format_request_source(call.source), "job_cancel");
+        return Err(RpcError::new(
+            ErrorCode::Forbidden,
+            "only its user, root and exaadm may cancel a job",
+        ));
+    }
+    let Some((_, sequence)) = parse_job_id(id).filter(|_| !ended) else {
+        return Ok(json!("too_late"));
+    };
+    let cancel = Cancel {
+        job: sequence,
+        user: user.to_owned(),
+        time: engine.proposer.wall_now(),
+        late: false,
+    };
+    match engine.proposer.propose(Body::Cancel(cancel)).await {
+        Ok(ApplyResult::Cancel(outcome)) => Ok(json!(outcome)),
+        Ok(_) => {
+            Err(RpcError::new(ErrorCode::Internal, "the log gave an answer that does not fit"))
+        }
+        Err(error) => Err(error.to_rpc_error(true)),
+    }
+}
+
+/// Waits up to `ARCHIVE_WAIT` for the record of an ended job to reach the history.
+async fn wait_for_archived_record(engine: &Engine, id: &str) {
+    if let Some((_, sequence)) = parse_job_id(id) {
+        let _ =
+            tokio::time::timeout(ARCHIVE_WAIT, engine.applied.wait_until_archived(sequence)).await;
+    }
+}
+
+async fn job_file(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    a: RpcArguments,
+) -> Result<Value, RpcError> {
+    let id = a.required_string(0)?;
+    let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    audit_job_read(&engine, &call, &record);
+    if ended {
+        // If the wait times out, the file is returned without its chain link.
+        wait_for_archived_record(&engine, id).await;
+    }
+    match a.value_at(1) {
+        Value::Null => {
+            crate::engine::record_lookup::render_job_file(&engine, id, &record).map(Value::String)
+        }
+        _ => command_output::read_full_output(&engine, &record, a.required_string(1)?).await,
+    }
+}

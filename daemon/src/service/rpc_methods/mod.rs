@@ -1,0 +1,186 @@
+//! The table of RPC methods, each with its routing, rights and help.
+//!
+//! The API server derives `system.*` and `rpc.discover` from this table. To add a method, add a row
+//! here and one to the tests' security table, which fails otherwise.
+
+pub mod arguments;
+mod child_jobs;
+mod command_output;
+mod event_subscriptions;
+mod job_catalogue;
+mod job_history;
+mod job_lifecycle;
+mod login;
+mod web_console;
+
+use crate::engine::{Engine, login_validity};
+use arguments::RpcArguments;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_proto::{ErrorCode, Params, RpcError};
+use tiebeamd_front::service_trait::{MethodClass, RpcCallContext};
+
+pub use event_subscriptions::open_subscription;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MethodAccess {
+    /// Any user who is logged in. The method checks rights for each object.
+    LoggedIn,
+    /// No login is required, because the method authenticates the caller itself.
+    Everybody,
+}
+
+/// The handler of a method.
+pub type MethodFn =
+    fn(Arc<Engine>, RpcCallContext, RpcArguments) -> BoxFuture<'static, Result<Value, RpcError>>;
+
+/// The declaration of an RPC method.
+pub struct Method {
+    pub name: &'static str,
+    pub class: MethodClass,
+    pub right: MethodAccess,
+    /// The argument names, in positional order.
+    pub arguments: &'static [&'static str],
+    /// Result type and argument types, in XML-RPC's names, one list per form.
+    pub signatures: &'static [&'static [&'static str]],
+    pub help: &'static str,
+    pub run: MethodFn,
+}
+
+/// Every method, in the order of names.
+pub static METHODS: &[Method] = &[
+    web_console::CONSOLE_CODE,
+    web_console::CONSOLE_VALUE,
+    event_subscriptions::EVENTS,
+    job_lifecycle::JOB_CANCEL,
+    job_catalogue::JOB_DESC,
+    job_lifecycle::JOB_EXEC,
+    job_lifecycle::JOB_FILE,
+    job_lifecycle::JOB_FINISHED,
+    job_catalogue::JOB_HELP,
+    job_history::JOB_HISTORY,
+    job_lifecycle::JOB_INFO,
+    job_catalogue::JOB_LIST,
+    command_output::JOB_OUTPUT,
+    job_lifecycle::JOB_RESULT,
+    job_lifecycle::JOB_START,
+    job_lifecycle::JOB_WAIT,
+    event_subscriptions::SUBSCRIBE,
+    event_subscriptions::UNSUBSCRIBE,
+    login::USER_INIT,
+    login::USER_LOGIN,
+    login::USER_LOGOUT,
+    login::USER_STATE,
+];
+
+/// Looks up a method by name.
+pub fn find_method(name: &str) -> Option<&'static Method> {
+    METHODS.iter().find(|method| method.name == name)
+}
+
+/// Runs a method.
+///
+/// # Errors
+/// The error to return to the client.
+pub async fn dispatch_call(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    name: &str,
+    params: Params,
+) -> Result<Value, RpcError> {
+    let method = find_method(name).ok_or_else(|| {
+        RpcError::new(ErrorCode::UnknownMethod, "there is no such method")
+            .hint("system.listMethods lists the methods")
+    })?;
+    if method.right == MethodAccess::LoggedIn && call.caller.is_none() {
+        return Err(RpcError::new(ErrorCode::LoginRequired, "log in first"));
+    }
+    if method.class == MethodClass::Master && !engine.is_master() {
+        return Err(RpcError::new(ErrorCode::NoMaster, "this node is not the master"));
+    }
+    let arguments = RpcArguments::from_params(method.name, method.arguments, params)?;
+    (method.run)(engine, call, arguments).await
+}
+
+/// The caller's name, for a method that needs a login.
+pub(crate) fn caller_name(call: &RpcCallContext) -> &str {
+    call.caller.as_ref().map_or("", |caller| caller.user.as_str())
+}
+
+/// A waiting call polls at this interval for a hung disk, which causes no event.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Resolves when the caller's login is revoked, so that a waiting call can return.
+pub(crate) async fn until_revoked(engine: &Engine, call: &RpcCallContext) {
+    match &call.caller {
+        Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// As [`until_revoked`], and also soon after this node was removed, or lost its leadership because
+/// its disk hangs. The node then gets no updates, so a waiting call would never end.
+pub(crate) async fn until_revoked_or_isolated(engine: &Engine, call: &RpcCallContext) {
+    let is_member = || engine.applied.state().members.contains_key(&engine.cluster.node_id());
+    let hangs = || engine.metrics.log_stalls.active_for().is_some() && !engine.role.borrow().leads;
+    let cut_off = async {
+        while is_member() && !hangs() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = until_revoked(engine, call) => {}
+        () = cut_off => {}
+    }
+}
+
+/// The OpenRPC document of `rpc.discover`.
+pub fn openrpc_document() -> Value {
+    let methods: Vec<Value> = METHODS
+        .iter()
+        .map(|method| {
+            let params: Vec<Value> = method
+                .arguments
+                .iter()
+                .map(|name| serde_json::json!({"name": name, "schema": {}}))
+                .collect();
+            serde_json::json!({
+                "name": method.name,
+                "description": method.help,
+                "params": params,
+                "result": {"name": "result", "schema": {}},
+            })
+        })
+        .collect();
+    serde_json::json!({
+        "openrpc": "1.2.6",
+        "info": {"title": "Tiebeam", "version": env!("CARGO_PKG_VERSION")},
+        "methods": methods,
+    })
+}
+
+/// The job that a call of `job_exec` or `job_start` names.
+pub fn requested_job_name(params: &Params) -> Option<&str> {
+    let name = match params {
+        Params::Positional(list) => list.first(),
+        Params::Named(map) => map.get("name"),
+    };
+    name?.as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_are_sorted_and_documented() {
+        assert!(METHODS.windows(2).all(|pair| pair[0].name < pair[1].name));
+        for method in METHODS {
+            assert!(!method.help.is_empty() && !method.signatures.is_empty(), "{}", method.name);
+            let longest = method.signatures.iter().map(|form| form.len()).max().unwrap_or(0);
+            assert_eq!(longest, method.arguments.len() + 1, "{}", method.name);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The methods of the web console. `console_code` issues a one-time code for a login or download
+//! link. `console_value` parses the input of a form field.
+
+use super::arguments::RpcArguments;
+use super::{Method, MethodAccess};
+use crate::background::certificates::served_certificate;
+use crate::engine::Engine;
+use crate::engine::login_codes::LoginCodeGrant;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tiebeam_proto::yaml::{self, YamlError};
+use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeamd_front::service_trait::{AuthMethod, MethodClass, RpcCallContext};
+
+pub(super) const CONSOLE_CODE: Method = Method {
+    name: "console_code",
+    class: MethodClass::Here,
+    right: MethodAccess::LoggedIn,
+    arguments: &["id", "command"],
+    signatures: &[&["struct"], &["struct", "string", "string"]],
+    help: "console_code([id, command]): {code, url, fingerprint}; the code is valid once on this \
+        node, for a login to the console or for the download of that command's output",
+    run: |engine, call, arguments| {
+        Box::pin(async move { issue_console_code(&engine, call, &arguments) })
+    },
+};
+
+pub(super) const CONSOLE_VALUE: Method = Method {
+    name: "console_value",
+    class: MethodClass::Here,
+    right: MethodAccess::LoggedIn,
+    arguments: &["text", "strings"],
+    signatures: &[&["struct", "string"], &["struct", "string", "array"]],
+    help: "console_value(text[, strings]): {value, warnings}; reads a value as the command line \
+        does. Words at and below the JSON pointers in `strings` stay strings",
+    run: |_, _, arguments| Box::pin(async move { parse_form_value(&arguments) }),
+};
+
+/// The maximum number of JSON pointers in `strings`. No job parameter needs more.
+const POINTERS_MAX: usize = 64;
+
+fn parse_form_value(a: &RpcArguments) -> Result<Value, RpcError> {
+    let invalid = |field, why: String| RpcError::new(ErrorCode::InvalidArguments, why).field(field);
+    let text = a.required_string(0)?;
+    let strings =
+        Option::<Vec<String>>::deserialize(a.value_at(1)).ok().map(Option::unwrap_or_default);
+    let strings = strings.filter(|pointers| pointers.len() <= POINTERS_MAX).ok_or_else(|| {
+        invalid("strings", format!("`strings` is a list of {POINTERS_MAX} JSON pointers at most"))
+    })?;
+    let unreadable = |error: YamlError| invalid("text", error.to_string());
+    let mut node = yaml::read_value(text).map_err(unreadable)?;
+    node.keep_strings(&strings);
+    let value = node.to_value().map_err(unreadable)?;
+    let mut warnings = node.ambiguous_numbers(text, &strings);
+    let first_line = text.lines().next().unwrap_or_default();
+    if value == text && first_line.split_once(": ").is_some_and(|(key, _)| !key.contains(' ')) {
+        warnings.push("this is kept as a string; write a map in braces: {key: value}".to_owned());
+    }
+    Ok(json!({"value": value, "warnings": warnings}))
+}
+
+fn issue_console_code(
+    engine: &Engine,
+    call: RpcCallContext,
+    a: &RpcArguments,
+) -> Result<Value, RpcError> {
+    let settings = engine.settings.load();
+    let output = if a.value_at(0).is_null() {
+        None
+    } else {
+        Some((a.required_string(0)?.to_owned(), a.required_string(1)?.to_owned()))
+    };
+    let is_local_root =
+        call.caller.as_ref().is_some_and(|one| matches!(one.via, AuthMethod::Unix { uid: 0, .. }));
+    if !settings.console.enabled || is_local_root && !settings.unix_socket.remote_root {
+        let why = "console.enabled is false on this node, or for root unix_socket.remote_root";
+        return Err(RpcError::new(ErrorCode::Forbidden, why));
+    }
+    let url_prefix = if output.is_some() { "save/" } else { "#code=" };
+    let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
+    let code = engine.codes.issue(LoginCodeGrant { call, output }).ok_or_else(too_many)?;
+    let certificate = &served_certificate::describe_certificates(engine)["clients"];
+    let url = format!("https://{}/console/{url_prefix}{code}", settings.advertised_address());
+    Ok(json!({"code": code, "url": url, "fingerprint": certificate["fingerprint"]}))
+}

@@ -1,0 +1,408 @@
+//! The apply thread. It owns State, applies committed entries in order, dispatches their effects,
+//! and responds to the proposers.
+//!
+//! For each batch, archived records go to the history first. Then the new State is published to
+//! `AppliedState`, and then events and responses are sent. This order lets a caller read its own
+//! write, and ensures that a job that has left State is found in the history.
+
+use super::raft_thread::ToRaft;
+use super::replica_threads::ReplicaError;
+use super::snapshotter::Snapshotter;
+use super::{ApplyBatch, ProposalWaiter, ToApply, exit_fatally, exit_on_panic};
+use crate::state::applied_state::AppliedState;
+use crate::state::metrics::{Metrics, OutcomeLabel};
+use crate::state::proposer::{ElapsedCounter, ProposalResult, ProposeError};
+use crate::state::raft_role::RaftRole;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender};
+use tiebeam_core::apply_effects::{ApplyResult, Effect, Event, EventBody};
+use tiebeam_core::membership::MemberRole;
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::raft_proposal::Proposal;
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
+use tiebeam_core::{State, live_job};
+use tiebeam_proto::chain::Head;
+use tiebeam_proto::{Outcome, Stage};
+use tiebeam_replica::membership::{RaftMemberChange, decode_change};
+use tiebeam_replica::{Entry, EntryKind};
+use tiebeamd_store::history::HistoryHandle;
+use tokio::sync::{oneshot, watch};
+
+/// The apply thread's State and the receivers of its effects.
+pub struct Applier {
+    /// This node's id.
+    pub own: u32,
+    /// The State, which only this thread modifies.
+    pub state: State,
+    pub applied: Arc<AppliedState>,
+    pub history: HistoryHandle,
+    pub metrics: Arc<Metrics>,
+    /// Tracks the elapsed time that cluster time has not yet counted.
+    pub elapsed: Arc<ElapsedCounter>,
+    pub snapshotter: Snapshotter,
+    /// The current leader, as this node knows it.
+    pub role: watch::Receiver<RaftRole>,
+}
+
+#[derive(Default)]
+struct BatchEffects {
+    responses: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
+    events: Vec<Event>,
+    ended_jobs: Vec<u64>,
+    ended_commands: Vec<(u64, String)>,
+    due: bool,
+    /// The log indexes of membership changes, and whether State accepted each.
+    conf: Vec<(u64, bool)>,
+}
+
+impl Applier {
+    /// Processes the queue until the raft thread exits.
+    pub fn run_apply_loop(
+        mut self,
+        queue: &Receiver<ToApply>,
+        raft: &Sender<ToRaft>,
+        applied: &AtomicU64,
+    ) {
+        while let Ok(work) = queue.recv() {
+            let term = self.state.term;
+            let conf = match work {
+                ToApply::Batch(batch) => self.apply_batch(batch),
+                ToApply::Install(state) => {
+                    self.install_snapshot(*state);
+                    Vec::new()
+                }
+                ToApply::Snapshot => {
+                    self.snapshotter.start_snapshot(&self.state);
+                    continue;
+                }
+            };
+            if conf.is_empty() && term == self.state.term {
+                // Do not wake the raft thread. It reads this index the next time that it runs.
+                applied.store(self.state.applied, Ordering::Release);
+                continue;
+            }
+            // The sends fail only during shutdown. The remaining batches are applied anyway.
+            for (index, accepted) in conf {
+                let _ = raft.send(ToRaft::ConfApplied { index, accepted });
+            }
+            let _ = raft.send(ToRaft::Applied(self.state.applied));
+        }
+    }
+
+    /// Replaces State with a snapshot. The skipped records become a gap in the history.
+    fn install_snapshot(&mut self, state: State) {
+        let head = Head { index: state.chain.index, hash: state.chain.head };
+        if let Err(error) = self.history.skip_to(head) {
+            exit_fatally("the history cannot go on behind a snapshot", &error);
+        }
+        self.history.set_retention_floor(state.chain.floor_index);
+        self.history.hide_read_jobs_below(state.chain.reads_below);
+        self.history.set_second_chain_start(state.chain.proof.first, state.chain.proof.begin);
+        // Discard the elapsed time, which the skipped entries have already counted.
+        self.elapsed.take_elapsed_us();
+        let before: Vec<u64> = self.state.jobs.keys().copied().collect();
+        let ended: Vec<u64> =
+            before.iter().filter(|id| !state.jobs.contains_key(*id)).copied().collect();
+        self.state = state;
+        self.applied.publish(self.state.clone());
+        self.applied.reset_events(self.state.applied);
+        self.applied.notify_job_ends(&ended);
+        // Commands of running jobs may have ended too, so their waiters check again.
+        self.applied.notify_command_ends(&[], &before);
+        self.applied.notify_work_due();
+        self.applied.run_batch_callback();
+        self.snapshotter.delete_old_snapshots();
+    }
+
+    /// Applies a batch. Returns the index of each membership change and whether it was accepted.
+    fn apply_batch(&mut self, batch: ApplyBatch) -> Vec<(u64, bool)> {
+        let mut batch_out = BatchEffects::default();
+        let mut waiters: VecDeque<ProposalWaiter> = batch.waiters.into();
+        for entry in &batch.entries {
+            let waiter = take_waiter(&mut waiters, entry, &mut batch_out);
+            // Name the index in the error, because `tiebeamd recover --skip-entry` needs it.
+            exit_on_panic(
+                || format!("entry {} cannot be applied", entry.index),
+                || self.apply_entry(entry, waiter, &mut batch_out),
+            );
+        }
+        for waiter in waiters {
+            batch_out.responses.push((waiter.reply, Err(ProposeError::Unknown)));
+        }
+        self.history.set_retention_floor(self.state.chain.floor_index);
+        self.history.hide_read_jobs_below(self.state.chain.reads_below);
+        self.applied.publish(self.state.clone());
+        self.applied.push_events(std::mem::take(&mut batch_out.events));
+        self.applied.notify_job_ends(&batch_out.ended_jobs);
+        self.applied.notify_command_ends(&batch_out.ended_commands, &batch_out.ended_jobs);
+        for (reply, answer) in batch_out.responses {
+            // The proposer may have stopped waiting.
+            let _ = reply.send(answer);
+        }
+        if batch_out.due {
+            self.applied.notify_work_due();
+        }
+        self.applied.run_batch_callback();
+        let bytes: u64 = batch.entries.iter().map(|entry| entry.payload.len() as u64).sum();
+        self.snapshotter.on_applied(&self.state, batch.entries.len() as u64, bytes);
+        batch_out.conf
+    }
+
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        waiter: Option<ProposalWaiter>,
+        batch_out: &mut BatchEffects,
+    ) {
+        let decoded;
+        let proposal: Option<&Proposal> = match (&waiter, entry.kind) {
+            // Raft replaces a conf change that it rejects with an empty entry.
+            (_, EntryKind::Empty) => None,
+            (Some(waiter), _) => Some(&waiter.proposal),
+            (None, EntryKind::Normal) => {
+                decoded = decode_proposal(entry.index, &entry.payload);
+                Some(&decoded)
+            }
+            (None, EntryKind::Conf) => {
+                let context = decode_change(&entry.payload).map(|(_, context)| context);
+                decoded = decode_proposal(entry.index, &context.unwrap_or_default());
+                Some(&decoded)
+            }
+        };
+        batch_out.events.extend(self.new_master_event(entry));
+        if proposal.is_some_and(|proposal| proposal.header.proposer != self.own) {
+            // Discard the elapsed time, which the other master's entry has already counted.
+            self.elapsed.take_elapsed_us();
+        }
+        let (answer, effects) = match decode_role_change(entry) {
+            Some(role) => {
+                let (answer, effects, accepted) =
+                    self.state.apply_conf_change(entry.index, entry.term, role, proposal);
+                batch_out.conf.push((entry.index, accepted));
+                (answer, effects)
+            }
+            None if entry.kind == EntryKind::Empty && waiter.is_some() => {
+                let (_, effects) = self.state.apply(entry.index, entry.term, None);
+                (ApplyResult::Stale, effects)
+            }
+            None => self.state.apply(entry.index, entry.term, proposal),
+        };
+        if self.state.feature_level > FEATURE_LEVEL {
+            let error = ReplicaError::Level(self.state.feature_level);
+            exit_fatally("this version is too old for its cluster", &error);
+        }
+        for effect in effects {
+            self.handle_effect(effect, batch_out);
+        }
+        if let ApplyResult::Job { id, record: Some(_) } = &answer
+            && let Some((_, sequence)) = live_job::parse_job_id(id)
+        {
+            batch_out.ended_jobs.push(sequence);
+        }
+        if let Some(waiter) = waiter {
+            batch_out.responses.push((waiter.reply, Ok(answer)));
+        }
+    }
+
+    /// Returns the new-master event for the empty entry that begins a term. The entry does not name
+    /// its leader, so there is no event when an old term is replayed.
+    fn new_master_event(&self, entry: &Entry) -> Option<Event> {
+        let role = *self.role.borrow();
+        let is_first = entry.kind == EntryKind::Empty && entry.term > self.state.term;
+        let leader = role.leader.filter(|_| is_first && role.term == entry.term)?;
+        let node = RaftId(leader).node();
+        Some(Event { cursor: (entry.index, 0), body: EventBody::Master { node, term: entry.term } })
+    }
+
+    /// Counts a job's outcome. Skips records that the history already has, which are replayed at
+    /// startup.
+    fn count_job_outcome(&self, record: u64, outcome: Option<Outcome>) {
+        let is_new = record > self.history.metrics().written.load(Ordering::Relaxed);
+        if let Some(outcome) = outcome.filter(|_| is_new) {
+            let label = OutcomeLabel { outcome: outcome.name() };
+            self.metrics.jobs.get_or_create(&label).inc();
+        }
+    }
+
+    fn handle_effect(&mut self, effect: Effect, batch_out: &mut BatchEffects) {
+        match effect {
+            Effect::Archive(archived, record) => {
+                // Publish the start of the second chain before its first record becomes visible.
+                let proof = self.state.chain.proof;
+                self.history.set_second_chain_start(proof.first, proof.begin);
+                let taken = match record {
+                    Some(record) => {
+                        self.count_job_outcome(archived.link.index, record.outcome);
+                        self.history.archive_job(archived, &record)
+                    }
+                    None => self.history.archive(archived),
+                };
+                if let Err(error) = taken {
+                    exit_fatally("the history takes no more records", &error);
+                }
+            }
+            Effect::Revision(_) | Effect::Due => batch_out.due = true,
+            Effect::Event(event) => {
+                collect_ended_work(&event, batch_out);
+                batch_out.events.push(event);
+            }
+        }
+    }
+}
+
+/// The proposal in an entry's payload.
+fn decode_proposal(index: u64, payload: &[u8]) -> Proposal {
+    Proposal::decode(payload)
+        .unwrap_or_else(|error| exit_fatally(&format!("entry {index} cannot be read"), &error))
+}
+
+/// The membership change that raft makes at this entry.
+fn decode_role_change(entry: &Entry) -> Option<(u64, MemberRole)> {
+    if entry.kind != EntryKind::Conf {
+        return None;
+    }
+    Some(match decode_change(&entry.payload) {
+        Ok((RaftMemberChange::AddVoter(id), _)) => (id, MemberRole::Voter),
+        Ok((RaftMemberChange::AddLearner(id), _)) => (id, MemberRole::Learner),
+        Ok((RaftMemberChange::Remove(id), _)) => (id, MemberRole::Removed),
+        Err(error) => exit_fatally(&format!("entry {} is no change", entry.index), &error),
+    })
+}
+
+/// Collects the job or command that the event reports as ended, so that its waiters are woken.
+fn collect_ended_work(event: &Event, batch_out: &mut BatchEffects) {
+    match &event.body {
+        EventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
+            batch_out.ended_jobs.extend(live_job::parse_job_id(job).map(|(_, sequence)| sequence));
+        }
+        EventBody::Command { job, command, result, .. } if &**result != "open" => {
+            let sequence = live_job::parse_job_id(job).map(|(_, sequence)| sequence);
+            batch_out.ended_commands.extend(sequence.map(|s| (s, command.to_string())));
+        }
+        EventBody::Stage { .. }
+        | EventBody::Command { .. }
+        | EventBody::Config { .. }
+        | EventBody::Node { .. }
+        | EventBody::Cluster { .. }
+        | EventBody::Master { .. } => {}
+    }
+}
+
+/// Takes this entry's waiter. A waiter whose proposal was overwritten in another term learns that
+/// it never took effect.
+fn take_waiter(
+    waiters: &mut VecDeque<ProposalWaiter>,
+    entry: &Entry,
+    batch_out: &mut BatchEffects,
+) -> Option<ProposalWaiter> {
+    while waiters.front().is_some_and(|waiter| waiter.index <= entry.index) {
+        let waiter = waiters.pop_front()?;
+        if waiter.index == entry.index && waiter.term == entry.term {
+            return Some(waiter);
+        }
+        batch_out.responses.push((waiter.reply, Err(ProposeError::NotMaster)));
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::{Duration, Instant};
+    use tiebeam_core::fixture;
+    use tiebeam_core::raft_proposal::{Body, Schedule};
+    use tiebeam_proto::time::Time;
+    use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
+    use tiebeam_replica::snapshot::{list_indices, snapshot_path};
+    use tiebeamd_store::history::fixture::ScratchFolder;
+    use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+
+    fn applier(folder: &ScratchFolder, history: HistoryHandle, state: State) -> Applier {
+        let (data, metrics) = (folder.path().to_owned(), Arc::<Metrics>::default());
+        let (raft, _) = std::sync::mpsc::channel();
+        let chain = (state.chain, 0);
+        Applier {
+            own: 11,
+            applied: Arc::new(AppliedState::new(state.clone())),
+            state,
+            snapshotter: Snapshotter::new(data, history.clone(), metrics.clone(), raft, chain),
+            history,
+            metrics,
+            elapsed: Arc::default(),
+            role: watch::channel(RaftRole::default()).1,
+        }
+    }
+
+    #[test]
+    fn snapshots_of_leaders_do_not_pile_up() {
+        let (folder, state) = (ScratchFolder::new(), fixture::single_node_state());
+        std::fs::create_dir(folder.path().join(SNAPSHOT_FOLDER)).unwrap();
+        for index in 1..=4 {
+            let path = folder.path().join(snapshot_path(SNAPSHOT_FOLDER, index));
+            std::fs::write(path, "fetched").unwrap();
+        }
+        let history =
+            HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        applier(&folder, history.handle.clone(), state.clone()).install_snapshot(state);
+        let left = list_indices(
+            &mut crate::local::raft_disk::DataDisk::new(folder.path()),
+            SNAPSHOT_FOLDER,
+        );
+        assert_eq!(left.unwrap(), [3, 4]);
+        history.stop().unwrap();
+    }
+
+    /// Otherwise each restart would look like a burst of jobs in the metrics.
+    #[test]
+    fn jobs_that_are_replayed_are_not_counted_again() {
+        let (folder, state) = (ScratchFolder::new(), fixture::single_node_state());
+        let payloads =
+            crate::program::recover::fixture::encode_config_changes(&state, 1, 3).into_iter();
+        let entry = |(payload, index): (Vec<u8>, u64)| Entry {
+            index,
+            term: 3,
+            kind: EntryKind::Normal,
+            payload: payload.into(),
+        };
+        let entries: Vec<Entry> = payloads.zip(state.applied + 1..).map(entry).collect();
+        let counted = || {
+            let history =
+                HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+            let mut applier = applier(&folder, history.handle.clone(), state.clone());
+            applier.apply_batch(ApplyBatch { entries: entries.clone(), waiters: Vec::new() });
+            history.stop().unwrap();
+            let label = OutcomeLabel { outcome: Outcome::Ok.name() };
+            applier.metrics.jobs.get_or_create(&label).get()
+        };
+        assert_eq!((counted(), counted()), (3, 0));
+    }
+
+    /// A job of this node continues under another master, and this node may lead again later.
+    #[test]
+    fn install_wakes_waiters_and_resets_elapsed_time() {
+        let mut state = fixture::single_node_state();
+        let mut call = fixture::config_set_submission(&state);
+        call.inputs = Some("sealed".into());
+        fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
+        fixture::apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
+        fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
+        let folder = ScratchFolder::new();
+        let history =
+            HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+        let mut applier = applier(&folder, history.handle.clone(), state.clone());
+        let mut waiter = applier.applied.wait_for_command_end(1, "run-n11");
+        assert!(waiter.try_recv().is_err(), "it runs");
+        fixture::apply_next_entry(&mut state, fixture::command_ended_entry("ok"));
+        assert!(state.jobs.contains_key(&1), "only its command has ended");
+
+        std::thread::sleep(Duration::from_millis(5));
+        let begun = Instant::now();
+        applier.install_snapshot(state);
+        let counted = applier.elapsed.take_elapsed_us();
+        assert!(u128::from(counted) <= begun.elapsed().as_micros(), "{counted}");
+        assert!(waiter.try_recv().is_ok());
+        history.stop().unwrap();
+    }
+}

@@ -1,0 +1,121 @@
+//! The progress of running jobs. It is best effort, and never replicated.
+//!
+//! Stores the latest update of each job for `job_info`, and the recent updates of all jobs, in
+//! order, for connected subscribers. `pipeline/world` writes the updates, and `methods` reads them.
+
+use serde_json::{Value, json};
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// The maximum number of jobs whose latest update is stored.
+const JOBS_MAX: usize = 1_000;
+/// The number of recent updates retained for subscribers that lag.
+const UPDATES_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProgressUpdate {
+    /// The job's id.
+    pub job: String,
+    pub user: String,
+    /// From 0 to 100.
+    pub percent: u8,
+    /// The current step.
+    pub text: String,
+}
+
+impl ProgressUpdate {
+    /// The event as a subscriber gets it.
+    pub fn to_json(&self) -> Value {
+        json!({"kind": "progress", "job": self.job, "percent": self.percent, "text": self.text})
+    }
+}
+
+#[derive(Default)]
+pub struct ProgressTracker {
+    progress_log: Mutex<ProgressLog>,
+    count: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct ProgressLog {
+    last: HashMap<String, (u8, String)>,
+    updates: VecDeque<ProgressUpdate>,
+}
+
+impl ProgressTracker {
+    fn progress_log(&self) -> MutexGuard<'_, ProgressLog> {
+        self.progress_log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a progress update.
+    pub fn record_update(&self, update: ProgressUpdate) {
+        let update = ProgressUpdate { percent: update.percent.min(100), ..update };
+        let mut progress_log = self.progress_log();
+        if progress_log.last.len() >= JOBS_MAX {
+            progress_log.last.clear();
+        }
+        progress_log.last.insert(update.job.clone(), (update.percent, update.text.clone()));
+        if progress_log.updates.len() >= UPDATES_MAX {
+            progress_log.updates.pop_front();
+        }
+        progress_log.updates.push_back(update);
+        // Increment under the lock, so that the count stays consistent with the updates.
+        self.count.send_modify(|count| *count += 1);
+    }
+
+    /// A job's last reported progress.
+    pub fn latest_for_job(&self, job: &str) -> Option<(u8, String)> {
+        self.progress_log().last.get(job).cloned()
+    }
+
+    /// The number of updates so far.
+    pub fn update_count(&self) -> u64 {
+        *self.count.borrow()
+    }
+
+    /// Subscribes to changes of the update count.
+    pub fn watch_update_count(&self) -> watch::Receiver<u64> {
+        self.count.subscribe()
+    }
+
+    /// Returns the retained updates that follow the first `consumed`, and the current count.
+    pub fn updates_after(&self, consumed: u64) -> (Vec<ProgressUpdate>, u64) {
+        let progress_log = self.progress_log();
+        let count = self.update_count();
+        let new = usize::try_from(count.saturating_sub(consumed)).unwrap_or(usize::MAX);
+        let known = progress_log.updates.len().saturating_sub(new);
+        (progress_log.updates.iter().skip(known).cloned().collect(), count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn update(job: &str, percent: u8) -> ProgressUpdate {
+        ProgressUpdate {
+            job: job.to_owned(),
+            user: "admin".to_owned(),
+            percent,
+            text: "n11".to_owned(),
+        }
+    }
+
+    #[test]
+    fn updates_are_read_once_and_the_latest_is_stored() {
+        let progress = ProgressTracker::default();
+        progress.record_update(update("11.1", 0));
+        let (updates, count) = progress.updates_after(0);
+        assert_eq!((updates, count), (vec![update("11.1", 0)], 1));
+        progress.record_update(update("11.1", 200));
+        assert_eq!(progress.updates_after(count), (vec![update("11.1", 100)], 2));
+        assert_eq!(progress.updates_after(2), (Vec::new(), 2));
+        assert_eq!(progress.latest_for_job("11.1"), Some((100, "n11".to_owned())));
+        assert_eq!(update("11.1", 5).to_json()["kind"], "progress");
+        for _ in 0..UPDATES_MAX {
+            progress.record_update(update("11.2", 1));
+        }
+        assert_eq!(progress.updates_after(0).0.len(), UPDATES_MAX, "who is far behind misses some");
+    }
+}

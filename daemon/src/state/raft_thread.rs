@@ -1,0 +1,651 @@
+//! The raft thread, which owns the raft node and does no I/O. It drains its queue into the node,
+//! and dispatches the node's outputs to the log writer, the apply thread and the peers.
+//!
+//! As in the simulation, a leader's snapshot is fetched before raft sees the offer. A node that has
+//! accepted a snapshot is unresponsive until it is durable, which could leave two of three voters
+//! without a master.
+
+#[cfg(test)]
+mod tests;
+
+use super::entry_cache::{EntryCache, is_sole_member};
+use super::log_writer::ToLog;
+use super::proposal_queue::ProposalQueue;
+use super::{ApplyBatch, ProposalWaiter, ToApply, exit_fatally};
+use crate::state::metrics::Metrics;
+use crate::state::proposer::{PendingProposal, ProposalResult, ProposeError, RaftRequest};
+use crate::state::raft_role::RaftRole;
+use bytes::Bytes;
+use protobuf::Message as _;
+use raft::eraftpb::{self, MessageType};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender};
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_replica::LogPosition;
+use tiebeam_replica::compaction::{CompactionPlanner, DurableRange, SnapshotPosition};
+use tiebeam_replica::membership::Membership;
+use tiebeam_replica::raft_node::{self as replica, Input, Node, OutgoingRaftMessage, Output};
+use tokio::sync::{oneshot, watch};
+
+/// The maximum number of messages drained into one batch.
+const DRAINED_MAX: usize = 4_096;
+/// Delay before a new commit index is sent on its own, unless new entries carry it first.
+const COMMIT_SEND_DELAY: Duration = Duration::from_millis(3);
+/// Timeout for a member to fetch an offered snapshot. The offer is repeated afterwards.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A message to the raft thread.
+pub enum ToRaft {
+    /// A proposal or read of this node.
+    Request(RaftRequest),
+    /// The write batch with this number is durable.
+    Persisted(u64),
+    /// A write to the log failed, and the log writer has stopped.
+    PersistFailed,
+    /// State has applied the entries up to this index.
+    Applied(u64),
+    /// State accepted or rejected a membership change. This precedes the `Applied` for its index.
+    ConfApplied {
+        /// The log index of the change.
+        index: u64,
+        /// Whether State accepted the change.
+        accepted: bool,
+    },
+    /// A local snapshot is durable.
+    Snapshotted {
+        /// The snapshot's log position.
+        position: LogPosition,
+        /// The membership at that position.
+        membership: Membership,
+        /// The index of the newest history record at that position.
+        record: u64,
+    },
+    /// The range of history records that each member has on disk, by raft id.
+    DurableRanges(BTreeMap<u64, DurableRange>),
+    /// A raft message from a peer.
+    Message {
+        /// The sender's raft id.
+        from: u64,
+        bytes: Bytes,
+    },
+    /// A member cannot be reached.
+    Unreachable(u64),
+    /// The snapshot that the leader offered is downloaded and durable.
+    Fetched {
+        /// The snapshot's log position.
+        position: LogPosition,
+        /// The State in the snapshot.
+        state: Box<State>,
+    },
+    /// The offered snapshot is not available from any member. The leader may offer another one.
+    SnapshotMissing(LogPosition),
+    /// Whether this node may lead. A node that lacks acknowledged history records must not.
+    Electable(bool),
+    /// This node's election priority, added to the base priority of all nodes.
+    Priority(u32),
+    /// Requests the raft node's status.
+    Status(oneshot::Sender<replica::Status>),
+    /// There are proposals in [`ProposalQueue`].
+    ProposalsQueued,
+}
+
+/// The raft thread's interface to the peers.
+pub trait Outbox: Send + Sync {
+    /// Queues a message without blocking. Returns false if the message was dropped.
+    fn send(&self, to: u64, message: Vec<u8>) -> bool;
+    /// Announces that a message to this member follows, so that other frames can be sent with it.
+    fn expect_message_to(&self, to: u64);
+    /// Starts fetching the snapshot at this position. [`ToRaft::Fetched`] or
+    /// `ToRaft::SnapshotMissing` follows, unless another snapshot is requested first.
+    fn fetch_snapshot(&self, mark: LogPosition);
+    /// Whether a member is downloading this node's snapshot at `index`, and so needs no new offer.
+    fn is_serving_snapshot(&self, index: u64) -> bool;
+    /// Whether a caller waits for the members to apply an entry. If so, the commit index is sent to
+    /// them without delay.
+    fn is_commit_awaited(&self) -> bool;
+}
+
+/// A leader's snapshot message, withheld from the raft node until the snapshot is downloaded.
+struct PendingSnapshotOffer {
+    from: u64,
+    message: Bytes,
+    term: u64,
+    position: LogPosition,
+}
+
+/// The encoded prefix of a snapshot message: protobuf field 1, the message type.
+const OFFER_PREFIX: [u8; 2] = [1 << 3, MessageType::MsgSnapshot as u8];
+
+impl PendingSnapshotOffer {
+    /// Parses a peer's message as a snapshot offer. Returns `None` for any other message.
+    fn parse(from: u64, message: &Bytes) -> Option<PendingSnapshotOffer> {
+        if !message.starts_with(&OFFER_PREFIX) {
+            return None;
+        }
+        // A malformed message is passed on to the raft node, which rejects it.
+        let read = eraftpb::Message::parse_from_bytes(message).ok()?;
+        let meta = read.get_snapshot().get_metadata();
+        let position = LogPosition { index: meta.index, term: meta.term };
+        Some(PendingSnapshotOffer { from, message: message.clone(), term: read.term, position })
+    }
+}
+
+/// The result of draining the queue.
+enum DrainResult {
+    /// The queue is empty.
+    Emptied,
+    /// The batch limit was reached, so messages may remain.
+    LimitReached,
+    /// The thread is to stop.
+    Stop,
+}
+
+/// The raft thread's initial values and shared state.
+pub struct RaftThreadOptions {
+    /// The interval between raft ticks.
+    pub tick: Duration,
+    /// Index before the first entry of the log.
+    pub floor: u64,
+    /// The newest snapshot at startup.
+    pub snapshot: SnapshotPosition,
+    /// Whether this node is the only member.
+    pub alone: bool,
+    pub metrics: Arc<Metrics>,
+    /// The queue of pending proposals.
+    pub proposals: Arc<ProposalQueue>,
+    /// The applied index, which the apply thread stores here when no message is needed.
+    pub applied: Arc<AtomicU64>,
+}
+
+/// The state of the raft thread, which owns the raft node.
+pub struct RaftThread {
+    node: Node,
+    to_log: Sender<ToLog>,
+    to_apply: SyncSender<ToApply>,
+    role: watch::Sender<RaftRole>,
+    outbox: Arc<dyn Outbox>,
+    tickets: u64,
+    proposed: HashMap<u64, PendingProposal>,
+    reads: HashMap<u64, oneshot::Sender<Result<u64, ProposeError>>>,
+    /// Keyed by index and ticket, because a re-elected node may still have waiters at the same or a
+    /// later index from an earlier term.
+    waiters: BTreeMap<(u64, u64), ProposalWaiter>,
+    proposals: Arc<ProposalQueue>,
+    /// A buffer for drained proposals, reused to avoid allocations.
+    taken: Vec<PendingProposal>,
+    /// State's applied index. `reported_applied` is the last one passed to the raft node.
+    applied: Arc<AtomicU64>,
+    reported_applied: u64,
+    /// The deadline for sending the commit index to the members, unless new entries carry it first.
+    commit_send_at: Option<Instant>,
+    entry_cache: EntryCache,
+    compaction: CompactionPlanner,
+    metrics: Arc<Metrics>,
+    /// The offer whose snapshot is being fetched.
+    offer: Option<PendingSnapshotOffer>,
+    /// The term for which a leader last transferred leadership to this node.
+    transfer_term: Option<u64>,
+    /// The downloaded State, held while the raft node processes the offer.
+    fetched: Option<Box<State>>,
+    /// The time and snapshot index of the last offer to each member. The index is 0 if a new offer
+    /// is pending.
+    offered: BTreeMap<u64, (Instant, u64)>,
+}
+
+impl RaftThread {
+    /// Creates the thread's state for `node`.
+    pub fn new(
+        node: Node,
+        to_log: Sender<ToLog>,
+        to_apply: SyncSender<ToApply>,
+        role: watch::Sender<RaftRole>,
+        outbox: Arc<dyn Outbox>,
+        options: RaftThreadOptions,
+    ) -> RaftThread {
+        let own = node.status().id;
+        RaftThread {
+            node,
+            to_log,
+            to_apply,
+            role,
+            outbox,
+            tickets: 0,
+            proposed: HashMap::new(),
+            reads: HashMap::new(),
+            waiters: BTreeMap::new(),
+            proposals: options.proposals,
+            taken: Vec::new(),
+            applied: options.applied,
+            reported_applied: 0,
+            commit_send_at: None,
+            entry_cache: EntryCache::new(options.snapshot.index, options.alone),
+            compaction: CompactionPlanner::new(own, options.floor, options.snapshot),
+            metrics: options.metrics,
+            offer: None,
+            transfer_term: None,
+            fetched: None,
+            offered: BTreeMap::new(),
+        }
+    }
+
+    /// Runs the event loop until a stop request arrives or the queue closes.
+    pub fn run_event_loop(mut self, inbox: &Receiver<ToRaft>, tick: Duration) {
+        let mut next_tick = Instant::now();
+        loop {
+            let now = Instant::now();
+            let next = self.commit_send_at.map_or(next_tick, |at| at.min(next_tick));
+            let mut wait = next.saturating_duration_since(now);
+            if now >= next_tick {
+                self.node.receive_input(Input::Tick);
+                self.retry_snapshot_offers(now);
+                next_tick = now + tick;
+                // Do not block on the queue, so that the tick's heartbeats and vote requests are
+                // sent at once.
+                wait = Duration::ZERO;
+            }
+            // Read the applied index before draining, so that the queue already holds every
+            // `ConfApplied` up to that index.
+            let applied = self.applied.load(Ordering::Acquire);
+            let drained = match inbox.recv_timeout(wait) {
+                Ok(first) => self.drain_inbox(first, inbox),
+                Err(RecvTimeoutError::Timeout) => DrainResult::Emptied,
+                Err(RecvTimeoutError::Disconnected) => DrainResult::Stop,
+            };
+            match drained {
+                DrainResult::Stop => return self.proposals.close(),
+                DrainResult::Emptied if applied > self.reported_applied => self.on_applied(applied),
+                DrainResult::Emptied | DrainResult::LimitReached => {}
+            }
+            self.process_ready();
+        }
+    }
+
+    /// Handles all queued messages, up to `DRAINED_MAX`, so that they share one write batch.
+    fn drain_inbox(&mut self, first: ToRaft, inbox: &Receiver<ToRaft>) -> DrainResult {
+        let mut next = first;
+        for _ in 0..DRAINED_MAX {
+            if matches!(next, ToRaft::Request(RaftRequest::Stop)) {
+                return DrainResult::Stop;
+            }
+            self.handle_message(next);
+            match inbox.try_recv() {
+                Ok(work) => next = work,
+                Err(_) => return DrainResult::Emptied,
+            }
+        }
+        self.handle_message(next);
+        DrainResult::LimitReached
+    }
+
+    /// Dispatches the raft node's outputs until it produces no more.
+    fn process_ready(&mut self) {
+        loop {
+            self.propose_queued();
+            let outputs = self.node.ready();
+            let is_idle = outputs.is_empty();
+            for output in outputs {
+                self.handle_output(output);
+            }
+            if is_idle && !self.send_commit_index(Instant::now()) {
+                return;
+            }
+        }
+    }
+
+    fn propose_queued(&mut self) {
+        let mut taken = std::mem::take(&mut self.taken);
+        self.proposals.drain_into(self.node.accepts_proposals(), &mut taken);
+        for proposed in taken.drain(..) {
+            let input = self.register_proposal(proposed);
+            self.node.receive_input(input);
+        }
+        self.taken = taken;
+    }
+
+    /// Sends the commit index to the members that lack it, if that is due. Returns whether it was
+    /// sent.
+    fn send_commit_index(&mut self, now: Instant) -> bool {
+        if self.node.peers_lacking_commit().next().is_none() {
+            self.commit_send_at = None;
+            return false;
+        }
+        let at = *self.commit_send_at.get_or_insert(now + COMMIT_SEND_DELAY);
+        if now < at && !self.outbox.is_commit_awaited() {
+            return false;
+        }
+        self.commit_send_at = None;
+        for to in self.node.peers_lacking_commit().collect::<Vec<_>>() {
+            self.node.receive_input(Input::SendCommit { to });
+        }
+        true
+    }
+
+    fn handle_message(&mut self, work: ToRaft) {
+        let input = match work {
+            ToRaft::ProposalsQueued => return,
+            ToRaft::Request(RaftRequest::Propose(proposed)) => {
+                self.proposals.push(*proposed);
+                return;
+            }
+            ToRaft::Request(RaftRequest::Read(reply)) => {
+                self.tickets += 1;
+                self.reads.insert(self.tickets, reply);
+                Input::Read { ticket: self.tickets }
+            }
+            ToRaft::Request(RaftRequest::Transfer(to)) => Input::Transfer { to },
+            ToRaft::Request(RaftRequest::Snapshot) => {
+                let _ = self.to_apply.send(ToApply::Snapshot);
+                return;
+            }
+            ToRaft::Request(RaftRequest::Stop) => return,
+            ToRaft::Persisted(group) => Input::Persisted { group },
+            ToRaft::PersistFailed => Input::PersistFailed,
+            ToRaft::Applied(index) => return self.on_applied(index),
+            ToRaft::ConfApplied { index, accepted } => Input::ConfApplied { index, accepted },
+            ToRaft::Snapshotted { position: mark, membership, record } => {
+                let manifest = Bytes::new();
+                self.node.receive_input(Input::SnapshotTaken {
+                    position: mark,
+                    membership,
+                    manifest,
+                });
+                self.compaction.on_snapshot_taken(SnapshotPosition { index: mark.index, record });
+                return self.compact_log();
+            }
+            ToRaft::DurableRanges(held) => {
+                self.compaction.on_durable_ranges(held);
+                return self.compact_log();
+            }
+            ToRaft::Message { from, bytes } => return self.on_peer_message(from, bytes),
+            ToRaft::Unreachable(peer) => {
+                if self.offered.contains_key(&peer) {
+                    self.reoffer_snapshot(peer, Instant::now());
+                }
+                Input::Unreachable { peer }
+            }
+            ToRaft::Fetched { position: mark, state } => {
+                return self.on_snapshot_fetched(mark, state);
+            }
+            ToRaft::SnapshotMissing(mark) => {
+                drop(self.offer.take_if(|offer| offer.position == mark));
+                return;
+            }
+            ToRaft::Electable(electable) => Input::Electable(electable),
+            ToRaft::Priority(priority) => Input::Priority(priority),
+            ToRaft::Status(reply) => {
+                // The requester may have stopped waiting.
+                let _ = reply.send(self.node.status());
+                return;
+            }
+        };
+        self.node.receive_input(input);
+    }
+
+    fn register_proposal(&mut self, mut proposed: PendingProposal) -> Input {
+        self.tickets += 1;
+        let ticket = self.tickets;
+        let payload: Bytes = std::mem::take(&mut proposed.payload).into();
+        let change = proposed.change;
+        self.proposed.insert(ticket, proposed);
+        match change {
+            Some(change) => Input::ProposeConf { ticket, change, context: payload },
+            None => Input::Propose { ticket, payload },
+        }
+    }
+
+    fn on_applied(&mut self, index: u64) {
+        self.reported_applied = self.reported_applied.max(index);
+        self.node.receive_input(Input::Applied { index });
+        if let Some(index) = self.entry_cache.evict_applied(index, !self.offered.is_empty()) {
+            self.node.receive_input(Input::Compact { index });
+        }
+    }
+
+    /// Drops the log prefix that neither a snapshot nor a member's history needs.
+    fn compact_log(&mut self) {
+        let voters = self.node.status().membership.voters;
+        if let Some(SnapshotPosition { index, .. }) = self.compaction.next_target(&voters) {
+            self.node.receive_input(Input::Compact {
+                index: self.entry_cache.evictable_by_snapshot(index),
+            });
+            // The send fails only when the node is stopping.
+            let _ = self.to_log.send(ToLog::Compact(index));
+        }
+        self.metrics.log_held_back.set_blocked_entries(self.compaction.blocked_entry_count());
+    }
+
+    /// Passes a peer's message to the raft node. A needed snapshot offer is withheld until the
+    /// snapshot is downloaded.
+    fn on_peer_message(&mut self, from: u64, bytes: Bytes) {
+        if bytes.starts_with(&[OFFER_PREFIX[0], MessageType::MsgTimeoutNow as u8]) {
+            self.transfer_term = Some(self.node.status().role.term + 1);
+        }
+        let Some(offer) =
+            PendingSnapshotOffer::parse(from, &bytes).filter(|offer| self.needs_snapshot(offer))
+        else {
+            return self.node.receive_input(Input::Message { from, bytes });
+        };
+        // Ignore further offers of the same term. The leader does not know that a download is in
+        // progress.
+        if self.offer.as_ref().is_none_or(|other| other.term < offer.term) {
+            tracing::info!(index = offer.position.index, "a snapshot is offered: it is fetched");
+            self.outbox.fetch_snapshot(offer.position);
+            self.offer = Some(offer);
+        }
+    }
+
+    fn publish_role(
+        &mut self,
+        replica::RoleReport { role, term, leader, .. }: replica::RoleReport,
+    ) {
+        let (leads, was_handed) = (role == replica::Role::Leader, self.transfer_term == Some(term));
+        self.role.send_replace(RaftRole { leads, term, leader, was_transferred: was_handed });
+        self.fail_stalled_waiters();
+    }
+
+    fn needs_snapshot(&self, offer: &PendingSnapshotOffer) -> bool {
+        let status = self.node.status();
+        offer.term >= status.role.term && offer.position.index > status.commit
+    }
+
+    /// Repeats snapshot offers that were not fetched in time. A member that has installed an
+    /// earlier snapshot than the last one offered resumes log replication. Raft would otherwise
+    /// wait for it to install the later one.
+    fn retry_snapshot_offers(&mut self, now: Instant) {
+        if self.offered.is_empty() {
+            return;
+        }
+        let status = self.node.status();
+        for peer in &status.peers {
+            if peer.in_snapshot && peer.matched >= status.floor.index {
+                self.node.receive_input(Input::SnapshotSent { peer: peer.id, delivered: false });
+            }
+        }
+        let is_late = |(_, (at, index)): &(&u64, &(Instant, u64))| {
+            now - *at > OFFER_TIMEOUT && !self.outbox.is_serving_snapshot(*index)
+        };
+        let late = self.offered.iter().filter(is_late).map(|(peer, offer)| (*peer, offer.1));
+        for (peer, index) in late.collect::<Vec<_>>() {
+            self.reoffer_snapshot(peer, now);
+            if index == 0 {
+                self.offered.remove(&peer);
+            }
+        }
+    }
+
+    /// Lets raft offer a member another snapshot, if it still needs one. The entries after the
+    /// snapshot that the member may be fetching stay in memory meanwhile.
+    fn reoffer_snapshot(&mut self, peer: u64, now: Instant) {
+        self.offered.insert(peer, (now, 0));
+        self.node.receive_input(Input::SnapshotSent { peer, delivered: false });
+    }
+
+    fn handle_output(&mut self, output: Output) {
+        match output {
+            Output::Persist(group) => {
+                // The leader will get an acknowledgement once these entries are durable.
+                if let Some(leader) = self.remote_leader().filter(|_| !group.entries.is_empty()) {
+                    self.outbox.expect_message_to(leader);
+                }
+                let _ = self.to_log.send(ToLog::Append(group));
+            }
+            Output::Send(messages) => self.send_to_peers(&messages),
+            Output::Proposed { ticket, position: mark } => {
+                if let Some(PendingProposal { proposal, reply, .. }) = self.proposed.remove(&ticket)
+                {
+                    let waiter =
+                        ProposalWaiter { index: mark.index, term: mark.term, proposal, reply };
+                    self.waiters.insert((mark.index, ticket), waiter);
+                }
+            }
+            Output::Refused { ticket, reason } => self.reject_request(ticket, reason),
+            Output::Committed(entries) => {
+                let last = entries.last().map_or(0, |entry| entry.index);
+                self.entry_cache.track_committed_entries(&entries);
+                let later = self.waiters.split_off(&(last + 1, 0));
+                let waiters = std::mem::replace(&mut self.waiters, later);
+                let waiters = waiters.into_values().collect();
+                let _ = self.to_apply.send(ToApply::Batch(ApplyBatch { entries, waiters }));
+            }
+            Output::ReadReady { ticket, index } => {
+                if let Some(reply) = self.reads.remove(&ticket) {
+                    let _ = reply.send(Ok(index));
+                }
+            }
+            Output::ReadFailed { ticket } => {
+                if let Some(reply) = self.reads.remove(&ticket) {
+                    let _ = reply.send(Err(ProposeError::NotMaster));
+                }
+            }
+            Output::Role(report) => self.publish_role(report),
+            Output::LogStalled(stalls) => {
+                tracing::warn!(stalls, "whether the disk under the log does not answer");
+                self.metrics.log_stalls.set_active(stalls);
+                self.fail_stalled_waiters();
+            }
+            Output::Halted(halt) => {
+                let why = std::io::Error::other(super::halt_reason::halt_message(halt));
+                exit_fatally("the replica halted", &why);
+            }
+            Output::MembersChanged { membership, .. } => {
+                self.entry_cache
+                    .set_sole_member(is_sole_member(&membership, self.node.status().id));
+            }
+            Output::InstallSnapshot { position: mark, .. } => {
+                tracing::info!(index = mark.index, "this node is far behind: it gets a snapshot");
+                self.install_snapshot(mark);
+            }
+            Output::SnapshotWanted { peer, .. } => {
+                // Retain the entries after the snapshot for as long as the member waits. Otherwise
+                // the snapshot would be outdated immediately under load.
+                self.offered.insert(peer, (Instant::now(), 0));
+                // A failed snapshot is already retried periodically. Retrying on every heartbeat
+                // would fill the disk.
+                if self.metrics.snapshot_missing.since_failure().is_none() {
+                    let _ = self.to_apply.send(ToApply::Snapshot);
+                }
+            }
+        }
+    }
+
+    /// The leader, if that is another member.
+    fn remote_leader(&self) -> Option<u64> {
+        let role = self.role.borrow();
+        role.leader.filter(|_| !role.leads)
+    }
+
+    /// Passes the withheld offer to the raft node once its snapshot is downloaded. The node may
+    /// ignore it, if it has caught up from the log or follows another leader.
+    fn on_snapshot_fetched(&mut self, position: LogPosition, state: Box<State>) {
+        let Some(offer) = self.offer.take_if(|offer| offer.position == position) else { return };
+        self.fetched = Some(state);
+        let message = Input::Message { from: offer.from, bytes: offer.message };
+        for output in self.node.step(message) {
+            self.handle_output(output);
+        }
+        self.fetched = None;
+    }
+
+    /// Installs the downloaded snapshot. The raft node's next write batch resets the log to start
+    /// after it.
+    fn install_snapshot(&mut self, position: LogPosition) {
+        let Some(state) = self.fetched.take() else {
+            let why = std::io::Error::other(format!("{position:?}"));
+            exit_fatally("raft took a snapshot that is not here", &why);
+        };
+        // The outcome of these proposals is unknown, because the snapshot replaces their entries.
+        let later = self.waiters.split_off(&(position.index + 1, 0));
+        let gone = std::mem::replace(&mut self.waiters, later);
+        fail_waiters(gone);
+        self.compaction.on_snapshot_installed(SnapshotPosition {
+            index: position.index,
+            record: state.chain.index,
+        });
+        let _ = self.to_apply.send(ToApply::Install(state));
+        self.entry_cache.reset(position.index);
+    }
+
+    /// Fails all pending proposals with `Unknown` if the log's disk hangs and this node has lost
+    /// leadership. No entry is applied during the stall, so they cannot complete.
+    fn fail_stalled_waiters(&mut self) {
+        if self.role.borrow().leads || self.metrics.log_stalls.active_for().is_none() {
+            return;
+        }
+        fail_waiters(std::mem::take(&mut self.waiters));
+    }
+
+    fn send_to_peers(&mut self, messages: &[OutgoingRaftMessage]) {
+        for message in messages {
+            let to = message.recipient_id();
+            let sent = self.outbox.send(to, message.encode());
+            // Raft resends lost messages, except snapshot offers. For those it waits for a delivery
+            // report.
+            if let Some(index) = message.offered_snapshot_index() {
+                match sent {
+                    true => drop(self.offered.insert(to, (Instant::now(), index))),
+                    false => {
+                        self.node.receive_input(Input::SnapshotSent { peer: to, delivered: false });
+                    }
+                }
+            }
+        }
+    }
+
+    fn reject_request(&mut self, ticket: u64, reason: replica::RaftRefusalReason) {
+        if let Some(proposed) = self.proposed.remove(&ticket) {
+            let _ = proposed.reply.send(refusal_result(reason));
+        }
+        if let Some(reply) = self.reads.remove(&ticket) {
+            let error = match reason {
+                replica::RaftRefusalReason::TooBusy => ProposeError::TooBusy,
+                _ => ProposeError::NotMaster,
+            };
+            let _ = reply.send(Err(error));
+        }
+    }
+}
+
+/// Completes each waiter with `ProposeError::Unknown`.
+fn fail_waiters(waiters: BTreeMap<(u64, u64), ProposalWaiter>) {
+    for waiter in waiters.into_values() {
+        let _ = waiter.reply.send(Err(ProposeError::Unknown));
+    }
+}
+
+/// Maps raft's refusal to a result for the proposer. A permanent refusal must not map to a
+/// transient error, or the proposer would retry forever.
+fn refusal_result(reason: replica::RaftRefusalReason) -> ProposalResult {
+    use replica::RaftRefusalReason as R;
+    match reason {
+        R::TooBusy => Err(ProposeError::TooBusy),
+        R::NotLeader { .. } | R::Transferring | R::Halted => Err(ProposeError::NotMaster),
+        // The change was based on an outdated membership or leader. Apply reports that as `Stale`
+        // too.
+        R::InvalidChange(_) | R::IsLeader => Ok(ApplyResult::Stale),
+        R::InvalidPayload => Err(ProposeError::TooLong),
+    }
+}

@@ -1,0 +1,265 @@
+//! Starts the raft, log and apply threads from a data directory, and stops them.
+
+use super::apply_thread::Applier;
+use super::entry_cache::is_sole_member;
+use super::proposal_queue::ProposalQueue;
+use super::raft_thread::{Outbox, RaftThread, RaftThreadOptions, ToRaft};
+use super::snapshotter::Snapshotter;
+use super::{exit_on_panic, log_writer};
+use crate::local::node_identity::Identity;
+use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::local::settings::Settings;
+use crate::state::applied_state::AppliedState;
+use crate::state::metrics::Metrics;
+use crate::state::proposer::{ElapsedCounter, RaftRequest, RaftRequestSink};
+use crate::state::raft_role::RaftRole;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::membership::RaftId;
+use tiebeam_core::raft_proposal::Proposal;
+use tiebeam_core::replicated_state::FEATURE_LEVEL;
+use tiebeam_core::state_snapshot::SnapshotError as StateError;
+use tiebeam_replica::compaction::SnapshotPosition;
+use tiebeam_replica::io_traits::Rng;
+use tiebeam_replica::raft_log::{Log, LogSettings};
+use tiebeam_replica::raft_node::{self as replica, Node, NodeSettings};
+use tiebeam_replica::recovery::{self, NodeStartState, RecoveryError};
+use tiebeam_replica::{Entry, EntryKind};
+use tiebeamd_store::history::HistoryHandle;
+use tokio::sync::watch;
+
+/// The capacity of the queue from the raft thread to the apply thread. The bound applies
+/// backpressure when apply lags.
+const BATCHES_MAX: usize = 64;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaError {
+    /// Snapshot or log are damaged or cannot be read.
+    #[error("snapshot and log cannot be recovered")]
+    Recover(#[source] RecoveryError),
+    /// The snapshot does not decode to a State.
+    #[error("the snapshot cannot be read")]
+    State(#[source] StateError),
+    /// The cluster's feature level is higher than this version supports.
+    #[error(
+        "the cluster has feature level {0}; this version supports levels up to {FEATURE_LEVEL}: \
+         install the newer version again"
+    )]
+    Level(u32),
+    /// The raft node cannot be created.
+    #[error("the replica cannot start")]
+    Node(#[source] replica::NodeError),
+    /// A thread cannot be started.
+    #[error("a thread cannot be started")]
+    Thread(#[source] std::io::Error),
+}
+
+pub struct RecoveredReplica {
+    data: PathBuf,
+    raft_id: u64,
+    state: State,
+    start: NodeStartState,
+    log: Log<DataDisk>,
+}
+
+pub struct ReplicaWiring {
+    pub applied: Arc<AppliedState>,
+    pub history: HistoryHandle,
+    pub metrics: Arc<Metrics>,
+    /// Tracks the elapsed time that cluster time has not yet counted.
+    pub stamp: Arc<ElapsedCounter>,
+    /// Sends raft messages to the peers.
+    pub outbox: Arc<dyn Outbox>,
+    /// The raft thread's queue, both ends.
+    pub queue: (Sender<ToRaft>, Receiver<ToRaft>),
+    /// Publishes this node's raft role.
+    pub role: watch::Sender<RaftRole>,
+}
+
+impl RecoveredReplica {
+    /// Loads the newest snapshot and the log entries after it.
+    ///
+    /// # Errors
+    /// The files are corrupt, or an I/O error occurs.
+    pub fn load(data: &Path, identity: &Identity) -> Result<RecoveredReplica, ReplicaError> {
+        let disk = DataDisk::new(data);
+        let recovered = recovery::recover(disk, LogSettings::default(), Box::new(SystemRng))
+            .map_err(ReplicaError::Recover)?;
+        for finding in &recovered.findings {
+            tracing::warn!(path = finding.path, at = finding.offset, "{}", finding.description);
+        }
+        let state =
+            tiebeam_core::state_snapshot::decode(&recovered.body).map_err(ReplicaError::State)?;
+        check_feature_level(&recovered.start)?;
+        tracing::info!(
+            snapshot = state.applied,
+            entries = recovered.start.entries.len(),
+            torn_bytes = recovered.torn_bytes,
+            "log and snapshot recovered"
+        );
+        Ok(RecoveredReplica {
+            data: data.to_owned(),
+            raft_id: identity.raft_id(),
+            state,
+            start: recovered.start,
+            log: recovered.log,
+        })
+    }
+
+    /// The State in the snapshot.
+    pub fn snapshot_state(&self) -> &State {
+        &self.state
+    }
+
+    /// The newest term that this node knew when it stopped. Any term that it leads after this start
+    /// is higher.
+    pub fn last_known_term(&self) -> u64 {
+        self.start.hard_state.term
+    }
+
+    /// Whether this node is certainly the only voter. That holds if it was at the snapshot, and the
+    /// log has no membership change.
+    pub fn is_only_voter(&self) -> bool {
+        let changes = |entry: &Entry| entry.kind == EntryKind::Conf;
+        self.start.snapshot.membership.is_only_voter(self.raft_id)
+            && !self.start.entries.iter().any(changes)
+    }
+
+    /// Starts the threads.
+    ///
+    /// # Errors
+    /// The node or a thread cannot be made.
+    pub fn spawn_threads(
+        self,
+        settings: &Settings,
+        wiring: ReplicaWiring,
+    ) -> Result<ReplicaThreads, ReplicaError> {
+        let raft = &settings.raft;
+        let node_settings = NodeSettings {
+            election_tick: raft.election_ticks as usize,
+            heartbeat_tick: raft.heartbeat_ticks as usize,
+            stall_ticks: u64::from(raft.election_ticks),
+            ..NodeSettings::new(self.raft_id, SystemRng.next_u64())
+        };
+        let alone = is_sole_member(&self.start.snapshot.membership, self.raft_id);
+        let floor = self.start.floor.index;
+        let node = Node::new(node_settings, self.start).map_err(ReplicaError::Node)?;
+        let (to_raft, from_all) = wiring.queue;
+        let (to_log, for_log) = channel();
+        let (to_apply, for_apply) = sync_channel(BATCHES_MAX);
+        let role_receiver = wiring.role.subscribe();
+        let snapshotter = Snapshotter::new(
+            self.data,
+            wiring.history.clone(),
+            wiring.metrics.clone(),
+            to_raft.clone(),
+            (self.state.chain, self.log.last_position().index),
+        );
+        let snapshot =
+            SnapshotPosition { index: self.state.applied, record: self.state.chain.index };
+        let applier = Applier {
+            own: RaftId(self.raft_id).node(),
+            state: self.state,
+            applied: wiring.applied,
+            history: wiring.history,
+            metrics: wiring.metrics,
+            elapsed: wiring.stamp,
+            snapshotter,
+            role: role_receiver.clone(),
+        };
+        let log_metrics = applier.metrics.clone();
+        let (log, writer_to_raft) = (self.log, to_raft.clone());
+        let apply_to_raft = to_raft.clone();
+        let tick = Duration::from_millis(u64::from(raft.tick_ms));
+        let metrics = log_metrics.clone();
+        let (proposals, applied) = (Arc::<ProposalQueue>::default(), Arc::<AtomicU64>::default());
+        let by_apply = applied.clone();
+        let inbox = proposals.clone();
+        let options =
+            RaftThreadOptions { tick, floor, snapshot, alone, metrics, proposals, applied };
+        let (outbox, role) = (wiring.outbox, wiring.role);
+        let threads = vec![
+            spawn_critical_thread("log", move || {
+                log_writer::run_writer_loop(log, &for_log, &writer_to_raft, &log_metrics)
+            })?,
+            spawn_critical_thread("apply", move || {
+                applier.run_apply_loop(&for_apply, &apply_to_raft, &by_apply)
+            })?,
+            spawn_critical_thread("raft", move || {
+                RaftThread::new(node, to_log, to_apply, role, outbox, options)
+                    .run_event_loop(&from_all, tick);
+            })?,
+        ];
+        Ok(ReplicaThreads { to_raft, proposals: inbox, role: role_receiver, threads })
+    }
+}
+
+/// Fails if a committed entry raises the feature level beyond this version's. Entries that may be
+/// uncommitted are checked when they are applied.
+fn check_feature_level(start: &NodeStartState) -> Result<(), ReplicaError> {
+    let commit = start.hard_state.commit;
+    let committed = start.entries.iter().filter(|entry| entry.index <= commit);
+    let highest = committed.filter_map(|entry| Proposal::peek_raised_level(&entry.payload)).max();
+    match highest.filter(|level| *level > FEATURE_LEVEL) {
+        Some(level) => Err(ReplicaError::Level(level)),
+        None => Ok(()),
+    }
+}
+
+/// Spawns a thread that exits the process if it panics.
+pub(super) fn spawn_critical_thread(
+    name: &'static str,
+    work: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, ReplicaError> {
+    let work = move || exit_on_panic(|| format!("the thread `{name}` failed"), work);
+    std::thread::Builder::new().name(name.to_owned()).spawn(work).map_err(ReplicaError::Thread)
+}
+
+/// The running threads.
+pub struct ReplicaThreads {
+    to_raft: Sender<ToRaft>,
+    proposals: Arc<ProposalQueue>,
+    role: watch::Receiver<RaftRole>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+struct RaftInbox(Sender<ToRaft>, Arc<ProposalQueue>);
+
+impl RaftRequestSink for RaftInbox {
+    fn enqueue(&self, request: RaftRequest) -> bool {
+        match request {
+            RaftRequest::Propose(proposed) => {
+                !self.1.push(*proposed) || self.0.send(ToRaft::ProposalsQueued).is_ok()
+            }
+            other => self.0.send(ToRaft::Request(other)).is_ok(),
+        }
+    }
+}
+
+impl ReplicaThreads {
+    /// A handle for sending requests to the raft thread.
+    pub fn request_sender(&self) -> impl RaftRequestSink + use<> {
+        RaftInbox(self.to_raft.clone(), self.proposals.clone())
+    }
+
+    /// Subscribes to this node's raft role.
+    pub fn watch_role(&self) -> watch::Receiver<RaftRole> {
+        self.role.clone()
+    }
+
+    /// Ends the threads in order: raft first, then the log and apply, which drain their queues.
+    pub fn stop(self) {
+        let _ = self.to_raft.send(ToRaft::Request(RaftRequest::Stop));
+        drop(self.to_raft);
+        for thread in self.threads.into_iter().rev() {
+            if thread.join().is_err() {
+                tracing::error!("a thread of the replica panicked");
+            }
+        }
+    }
+}

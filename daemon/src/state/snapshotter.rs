@@ -1,0 +1,228 @@
+//! Takes snapshots of State, so that the log before them can be dropped.
+//!
+//! A snapshot is taken every 100,000 entries or 64 MiB of log. It is taken earlier if it is cheap,
+//! which shortens the replay at startup. It is also taken when the history's floor rises, because
+//! the records below the floor can be deleted only afterwards.
+//!
+//! A separate thread writes the snapshot from a shallow copy of State, once the history is durable
+//! up to State's chain head.
+
+use super::raft_thread::ToRaft;
+use crate::local::raft_disk::DataDisk;
+use crate::state::metrics::Metrics;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_core::replicated_state::HistoryChain;
+use tiebeam_proto::report;
+use tiebeam_replica::LogPosition;
+use tiebeam_replica::membership::Membership;
+use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
+use tiebeam_replica::snapshot::{self, SNAPSHOTS_KEPT, SnapshotError, SnapshotMeta, snapshot_path};
+use tiebeamd_store::history::HistoryHandle;
+
+/// The maximum number of entries between two snapshots.
+const EVERY_ENTRIES: u64 = 100_000;
+/// The number of entries between two cheap snapshots. At about 40 µs per entry, the replay at
+/// startup then takes about 100 ms.
+const CHEAP_ENTRIES: u64 = 2_500;
+/// The log bytes between two cheap snapshots, for the case of few large entries.
+const CHEAP_BYTES: u64 = 2 << 20;
+/// Early snapshots may use at most one twentieth of the time.
+const CHEAP_SHARE: u32 = 20;
+/// The minimum interval between two early snapshots.
+const CHEAP_PAUSE: Duration = Duration::from_secs(1);
+/// Bytes of log between two snapshots.
+const EVERY_BYTES: u64 = 64 << 20;
+
+/// A guard that allows only one snapshot at a time. It is released on drop, even if the snapshot
+/// thread fails to start.
+struct SnapshotGuard(Arc<AtomicBool>);
+
+impl SnapshotGuard {
+    /// Returns `None` while another guard exists.
+    fn try_acquire(busy: &Arc<AtomicBool>) -> Option<SnapshotGuard> {
+        (!busy.swap(true, Ordering::AcqRel)).then(|| SnapshotGuard(busy.clone()))
+    }
+}
+
+impl Drop for SnapshotGuard {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
+}
+
+/// Decides when to take snapshots, and writes them on a background thread.
+pub struct Snapshotter {
+    data: PathBuf,
+    history: HistoryHandle,
+    metrics: Arc<Metrics>,
+    raft: Sender<ToRaft>,
+    entries: u64,
+    bytes: u64,
+    /// The history floor in the most recently started snapshot.
+    floor: u64,
+    busy: Arc<AtomicBool>,
+    /// The end of the log replay at startup. The first early snapshot waits until this index is
+    /// applied.
+    replay_to: u64,
+    /// The start time of the last snapshot, if any.
+    last: Option<Instant>,
+    /// The duration of the last snapshot, in microseconds.
+    took_us: Arc<AtomicU64>,
+}
+
+impl Snapshotter {
+    /// Creates a snapshotter that notifies the raft thread of each snapshot. `chain` comes from the
+    /// newest snapshot. Records that it marks as dropped are deleted here, in case a crash
+    /// prevented that. `last` is the last log index.
+    pub fn new(
+        data: PathBuf,
+        history: HistoryHandle,
+        metrics: Arc<Metrics>,
+        raft: Sender<ToRaft>,
+        (chain, last): (HistoryChain, u64),
+    ) -> Snapshotter {
+        history.set_second_chain_start(chain.proof.first, chain.proof.begin);
+        history.drop_segments_below(chain.floor_index);
+        history.prune_below(chain.reads_below);
+        let busy = Arc::default();
+        Snapshotter {
+            data,
+            history,
+            metrics,
+            raft,
+            entries: 0,
+            bytes: 0,
+            floor: chain.floor_index,
+            busy,
+            replay_to: last,
+            last: None,
+            took_us: Arc::default(),
+        }
+    }
+
+    /// Whether an early snapshot is worth taking. The first is taken right after the replay.
+    /// Otherwise a node that is killed repeatedly would replay more each time.
+    fn is_early_snapshot_due(&self, applied: u64) -> bool {
+        let took = Duration::from_micros(self.took_us.load(Ordering::Relaxed));
+        let pause = (took * CHEAP_SHARE).max(CHEAP_PAUSE);
+        let rested = match self.last {
+            Some(last) => last.elapsed() >= pause,
+            None => applied >= self.replay_to,
+        };
+        (self.entries >= CHEAP_ENTRIES || self.bytes >= CHEAP_BYTES) && rested
+    }
+
+    /// Counts applied entries; takes a snapshot when there are enough.
+    pub fn on_applied(&mut self, state: &State, entries: u64, bytes: u64) {
+        self.entries += entries;
+        self.bytes += bytes;
+        let floor = state.chain.floor_index;
+        let many = self.entries >= EVERY_ENTRIES || self.bytes >= EVERY_BYTES;
+        if many || floor != self.floor || self.is_early_snapshot_due(state.applied) {
+            self.start_snapshot(state);
+        }
+    }
+
+    /// Deletes all but the newest two snapshots, after one from the leader was installed. A node
+    /// that installs one snapshot after another takes none itself, so they would otherwise fill the
+    /// disk.
+    pub fn delete_old_snapshots(&self) {
+        // A snapshot in progress prunes when it finishes.
+        let Some(_guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
+        let all = snapshot::list_indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
+        for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
+            // A leftover file only wastes space.
+            let _ = std::fs::remove_file(self.data.join(snapshot_path(SNAPSHOT_FOLDER, index)));
+        }
+    }
+
+    /// Takes a snapshot, unless one is being taken.
+    pub fn start_snapshot(&mut self, state: &State) {
+        let HistoryChain { floor_index: floor, reads_below, .. } = state.chain;
+        let Some(guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
+        (self.entries, self.bytes, self.floor) = (0, 0, floor);
+        self.last = Some(Instant::now());
+        let record = state.chain.index;
+        let (state, data) = (state.clone(), self.data.clone());
+        let (history, metrics) = (self.history.clone(), self.metrics.clone());
+        let (raft, took_us) = (self.raft.clone(), self.took_us.clone());
+        let thread = std::thread::Builder::new().name("snapshot".to_owned());
+        let spawned = thread.spawn(move || {
+            let begin = Instant::now();
+            match write_snapshot(&state, &data, &history) {
+                Ok(SnapshotMeta { position: mark, membership }) => {
+                    metrics.snapshots.inc();
+                    metrics.snapshot_missing.record_attempt(false);
+                    history.drop_segments_below(floor);
+                    history.prune_below(reads_below);
+                    // The send fails only during shutdown.
+                    let _ = raft.send(ToRaft::Snapshotted { position: mark, membership, record });
+                }
+                Err(error) => {
+                    metrics.snapshots_failed.inc();
+                    metrics.snapshot_missing.record_attempt(true);
+                    tracing::error!(error = %report::chain(&error), "no snapshot taken");
+                }
+            }
+            let took = u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
+            took_us.store(took, Ordering::Relaxed);
+            drop(guard);
+        });
+        if let Err(error) = spawned {
+            self.metrics.snapshots_failed.inc();
+            self.metrics.snapshot_missing.record_attempt(true);
+            tracing::error!(%error, "no thread for a snapshot");
+        }
+    }
+}
+
+/// A failed snapshot. The log is kept, and the next snapshot is tried.
+#[derive(Debug, thiserror::Error)]
+enum TakeSnapshotError {
+    #[error("the history is not durable")]
+    History(#[source] tiebeamd_store::history::HistoryError),
+    #[error("the snapshot cannot be written")]
+    Write(#[source] SnapshotError),
+}
+
+/// The metadata for a snapshot of this State.
+pub fn snapshot_meta(state: &State) -> SnapshotMeta {
+    let ids = |votes: bool| {
+        state.members.values().filter(move |one| one.voter == votes).map(|one| one.raft_id)
+    };
+    let membership = Membership { voters: ids(true).collect(), learners: ids(false).collect() };
+    SnapshotMeta { position: LogPosition { index: state.applied, term: state.term }, membership }
+}
+
+fn write_snapshot(
+    state: &State,
+    data: &std::path::Path,
+    history: &HistoryHandle,
+) -> Result<SnapshotMeta, TakeSnapshotError> {
+    history.sync_to(state.chain.index).map_err(TakeSnapshotError::History)?;
+    let meta = snapshot_meta(state);
+    let body = tiebeam_core::state_snapshot::encode(state);
+    let disk = DataDisk::new(data);
+    snapshot::save(disk, SNAPSHOT_FOLDER, meta, &body).map_err(TakeSnapshotError::Write)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guard_is_released_if_the_thread_fails_to_start() {
+        let busy = Arc::default();
+        let guard = SnapshotGuard::try_acquire(&busy).expect("nobody has it");
+        assert!(SnapshotGuard::try_acquire(&busy).is_none());
+        // The stack exceeds any address space, so the spawn fails and drops the closure.
+        let thread = std::thread::Builder::new().stack_size(usize::MAX / 4);
+        assert!(thread.spawn(move || drop(guard)).is_err());
+        assert!(SnapshotGuard::try_acquire(&busy).is_some());
+    }
+}

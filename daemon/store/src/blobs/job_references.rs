@@ -1,0 +1,133 @@
+//! Records which jobs reference a blob.
+//!
+//! This module defines the text that is stored next to a blob and sent with replication requests.
+//! It has one line per referencing job. When there are many, the archived jobs collapse into one
+//! line: `records` and the chain index up to which their records lie. The text thus stays short
+//! even if many jobs print the same output. The parent module does the file I/O.
+
+use crate::history::JobId;
+use std::collections::BTreeSet;
+
+/// The limit of jobs that are listed by id. Beyond it, archived jobs are summarised by their
+/// position in the chain.
+pub const NAMED_MAX: usize = 1_000;
+/// The size limit of a blob's references from a peer. It allows for the ids of all live jobs.
+pub const TEXT_BYTES_MAX: usize = 1 << 20;
+/// The prefix of the line for archived jobs.
+const RECORDS: &str = "records ";
+
+/// The jobs that reference a blob.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BlobRefs {
+    jobs: Vec<String>,
+    records: u64,
+}
+
+impl BlobRefs {
+    /// The references of a blob that belongs to a single job.
+    pub fn for_job(job: &str) -> BlobRefs {
+        BlobRefs { jobs: vec![job.to_owned()], records: 0 }
+    }
+
+    /// Parses the text, and skips invalid lines.
+    pub fn parse(text: &str) -> BlobRefs {
+        let (mut refs, mut seen) = (BlobRefs::default(), BTreeSet::new());
+        for line in text.lines() {
+            if let Some(index) = line.strip_prefix(RECORDS) {
+                refs.records = refs.records.max(index.parse().unwrap_or(0));
+            } else if JobId::parse(line).is_some() && seen.insert(line) {
+                refs.jobs.push(line.to_owned());
+            }
+        }
+        refs
+    }
+
+    /// Serializes the references, one per line.
+    pub fn to_text(&self) -> String {
+        let mut text: String = self.jobs.iter().map(|job| format!("{job}\n")).collect();
+        if self.records > 0 {
+            text.push_str(&format!("{RECORDS}{}\n", self.records));
+        }
+        text
+    }
+
+    /// The ids of the listed jobs, in the order in which they were added.
+    pub fn job_ids(&self) -> &[String] {
+        &self.jobs
+    }
+
+    /// The chain index up to which unlisted records may reference the blob; 0 for none.
+    pub fn archived_up_to(&self) -> u64 {
+        self.records
+    }
+
+    /// Whether there are no references.
+    pub fn is_empty(&self) -> bool {
+        self.jobs.is_empty() && self.records == 0
+    }
+
+    /// The references of `other` that these lack.
+    pub fn missing_refs(&self, other: &BlobRefs) -> BlobRefs {
+        let known: BTreeSet<&String> = self.jobs.iter().collect();
+        let jobs = other.jobs.iter().filter(|job| !known.contains(job)).cloned().collect();
+        let records = if other.records > self.records { other.records } else { 0 };
+        BlobRefs { jobs, records }
+    }
+
+    /// Adds the references of `more` that are not yet present.
+    pub fn merge(&mut self, more: BlobRefs) {
+        let more = self.missing_refs(&more);
+        self.jobs.extend(more.jobs);
+        self.records = self.records.max(more.records);
+    }
+
+    /// Replaces the ids of archived jobs with a single bound, `head`. Their records must be at or
+    /// below it.
+    pub fn collapse_archived_jobs(
+        mut self,
+        is_archived: impl Fn(&str) -> bool,
+        head: u64,
+    ) -> BlobRefs {
+        let named = self.jobs.len();
+        self.jobs.retain(|job| !is_archived(job));
+        if self.jobs.len() < named {
+            self.records = self.records.max(head);
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refs_round_trip_and_skip_invalid_lines() {
+        let refs =
+            BlobRefs::parse("\n11.1\n\n12.9\n11.1\nx\n13.\nrecords 7\nrecords 5\nrecords x\n");
+        assert_eq!(
+            (refs.job_ids(), refs.archived_up_to()),
+            (&["11.1".into(), "12.9".into()][..], 7)
+        );
+        assert_eq!(BlobRefs::parse(&refs.to_text()), refs);
+        assert!(BlobRefs::parse("").is_empty() && !refs.is_empty());
+        let more = BlobRefs::parse("12.9\n12.10\nrecords 6");
+        assert_eq!(refs.missing_refs(&more), BlobRefs::for_job("12.10"));
+        assert_eq!(more.missing_refs(&refs), BlobRefs::parse("11.1\nrecords 7"));
+        let mut all = refs.clone();
+        all.merge(more);
+        assert_eq!(all, BlobRefs::parse("11.1\n12.9\n12.10\nrecords 7"));
+    }
+
+    #[test]
+    fn archived_jobs_become_one_line_and_live_ones_stay() {
+        let many = BlobRefs::parse("11.1\n11.2\n11.3\nrecords 4");
+        let folded = many.clone().collapse_archived_jobs(|job| job != "11.3", 90);
+        assert_eq!(folded, BlobRefs::parse("11.3\nrecords 90"));
+        assert_eq!(
+            folded.clone().collapse_archived_jobs(|_| false, 95),
+            folded,
+            "nothing was folded"
+        );
+    }
+}

@@ -1,0 +1,200 @@
+//! Durably writes small files: keys, certificates, identity, settings.
+//!
+//! The sequence is always the same: write a temporary file next to the target, sync it, rename it,
+//! and sync the directory. A partial write is never reported as a success, and the content is
+//! opaque to this module. The setup commands and the certificate jobs use it, while the raft log
+//! and the history have their own writers. It returns every failure as an error and never panics.
+
+use std::{
+    fs::{self, DirBuilder, File, OpenOptions, Permissions},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
+
+/// A small file or its folder could not be written durably.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {operation} {}", path.display())]
+pub struct DurableError {
+    /// The failed operation, as a verb.
+    pub operation: &'static str,
+    /// The file or folder.
+    pub path: PathBuf,
+    #[source]
+    pub source: io::Error,
+}
+
+impl DurableError {
+    /// Whether the target was already there.
+    pub fn already_exists(&self) -> bool {
+        self.source.kind() == io::ErrorKind::AlreadyExists
+    }
+}
+
+fn io_error<'a>(
+    operation: &'static str,
+    path: &'a Path,
+) -> impl FnOnce(io::Error) -> DurableError + 'a {
+    move |source| DurableError { operation, path: path.to_owned(), source }
+}
+
+/// Makes a folder with exactly `mode`; an existing one is left as it is.
+///
+/// # Errors
+/// The directory cannot be created, or a file of that name exists.
+pub fn ensure_dir(path: &Path, mode: u32) -> Result<(), DurableError> {
+    match DirBuilder::new().mode(mode).create(path) {
+        Ok(()) => {
+            // Set the mode explicitly, because the umask may have cleared bits.
+            fs::set_permissions(path, Permissions::from_mode(mode))
+                .map_err(io_error("set the mode of", path))?;
+            sync_folder(path.parent().unwrap_or(Path::new(".")))
+        }
+        Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
+        Err(e) => Err(io_error("make", path)(e)),
+    }
+}
+
+/// Writes a file that must not exist yet.
+///
+/// # Errors
+/// The file exists (see `DurableError::already_exists`), or a step of the sequence failed.
+pub fn create_new_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
+    if path.symlink_metadata().is_ok() {
+        return Err(io_error("make", path)(io::ErrorKind::AlreadyExists.into()));
+    }
+    replace_atomically(path, bytes, mode)
+}
+
+/// Writes a file, in place of an older one if there is one. Readers see the old bytes or the new.
+///
+/// # Errors
+/// A step of the sequence failed; the old file is then still there.
+pub fn replace_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
+    let temporary = temporary_path(path);
+    let written = write_temporary(&temporary, bytes, mode)
+        .and_then(|()| fs::rename(&temporary, path).map_err(io_error("replace", path)));
+    if let Err(error) = written {
+        // Clean up on a best-effort basis, and report the original error.
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
+    sync_folder(path.parent().unwrap_or(Path::new(".")))
+}
+
+fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
+    // An existing file can only be the leftover of a crashed process with the same pid.
+    let _ = fs::remove_file(temporary);
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(temporary)
+        .map_err(io_error("make", temporary))?;
+    file.set_permissions(Permissions::from_mode(mode))
+        .map_err(io_error("set the mode of", temporary))?;
+    file.write_all(bytes).map_err(io_error("write", temporary))?;
+    file.sync_all().map_err(io_error("sync", temporary))
+}
+
+fn temporary_path(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!(".{name}.{}.new", std::process::id()))
+}
+
+/// Syncs a directory, which makes its entries durable.
+///
+/// # Errors
+/// The folder cannot be opened or synced.
+pub fn sync_folder(path: &Path) -> Result<(), DurableError> {
+    sync_folder_io(path).map_err(io_error("sync", path))
+}
+
+/// Like [`sync_folder`], but returns the plain I/O error for callers with their own error type.
+///
+/// # Errors
+/// The directory cannot be opened or synced.
+pub fn sync_folder_io(path: &Path) -> io::Result<()> {
+    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    File::open(path)?.sync_all()
+}
+
+#[cfg(any(test, feature = "fixture"))]
+pub mod scratch {
+    //! Folders for tests: one per test, removed at its end.
+
+    use std::{
+        path::{Path, PathBuf},
+        sync::atomic::{AtomicU32, Ordering},
+    };
+
+    /// A temporary directory (mode 0700) that is removed on drop.
+    pub struct ScratchFolder(PathBuf);
+
+    impl Default for ScratchFolder {
+        fn default() -> ScratchFolder {
+            ScratchFolder::new()
+        }
+    }
+
+    impl ScratchFolder {
+        /// A new, empty folder.
+        pub fn new() -> ScratchFolder {
+            static NUMBER: AtomicU32 = AtomicU32::new(0);
+            let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+            let path =
+                std::env::temp_dir().join(format!("tiebeam-test-{}-{number}", std::process::id()));
+            let _ = std::fs::remove_dir_all(&path);
+            super::ensure_dir(&path, 0o700).expect("a test folder");
+            ScratchFolder(path)
+        }
+
+        /// The directory's path.
+        pub fn path(&self) -> &Path {
+            &self.0
+        }
+    }
+
+    impl Drop for ScratchFolder {
+        fn drop(&mut self) {
+            let _ = std::fs::remove_dir_all(&self.0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{scratch::ScratchFolder, *};
+
+    fn names(folder: &Path) -> Vec<String> {
+        fs::read_dir(folder)
+            .expect("folder")
+            .map(|entry| entry.expect("entry").file_name().to_string_lossy().into_owned())
+            .collect()
+    }
+
+    #[test]
+    fn replace_sets_the_mode_and_leaves_no_temp_file() {
+        let folder = ScratchFolder::new();
+        let path = folder.path().join("file");
+        create_new_file(&path, b"one", 0o600).expect("written");
+        assert!(create_new_file(&path, b"two", 0o600).is_err_and(|e| e.already_exists()));
+        replace_atomically(&path, b"two", 0o640).expect("replaced");
+        assert_eq!(fs::read(&path).expect("read"), b"two");
+        let mode = fs::metadata(&path).expect("metadata").permissions().mode();
+        assert_eq!(mode & 0o7777, 0o640);
+        assert_eq!(names(folder.path()), ["file"]);
+    }
+
+    #[test]
+    fn a_failed_replacement_keeps_the_old_file() {
+        let folder = ScratchFolder::new();
+        let path = folder.path().join("target");
+        ensure_dir(&path, 0o700).expect("a folder in the way");
+        fs::write(path.join("x"), b"").expect("not empty");
+        let error =
+            replace_atomically(&path, b"new", 0o600).expect_err("a folder cannot be replaced");
+        assert_eq!((error.operation, error.path.as_path()), ("replace", path.as_path()));
+        assert_eq!(names(folder.path()), ["target"]);
+    }
+}

@@ -1,0 +1,258 @@
+//! Maintains the hot index: adds new blocks, catches up at startup, and removes the rows of sealed
+//! segments.
+//!
+//! The index has two watermarks, each written in the same batch as the rows that it describes.
+//! `applied` is the newest indexed record, with its hash. `from` is the oldest record that is still
+//! indexed. The index is deleted and rebuilt if it cannot be opened, or if `applied` is not in the
+//! segments. Only the history thread uses this module.
+
+use super::HistoryError;
+use super::block_format::RecordBlock;
+use super::block_summary::{self, BlockSummary};
+use super::hot_index::{
+    HotIndex, IndexBatch, IndexError, RowSlot, SledIndex, addendum_key, decode_shared_row,
+    encode_shared_row, summary_key, trailing_u64, watermark_key,
+};
+use super::index_fields::{IndexFields, RecordSubject};
+use super::segment::Segment;
+use super::segment_index_writer;
+use super::segment_writer::SegmentWriter;
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use tiebeam_proto::chain::Hash;
+use tiebeam_proto::report::chain;
+
+const APPLIED: &str = "history.applied";
+const FROM: &str = "history.from";
+
+/// The hot index and the start of the range that it covers.
+pub(super) struct Indexer {
+    pub(super) index: Box<dyn HotIndex>,
+    /// The oldest record that is in the hot index.
+    pub(super) from: u64,
+    /// The reason for a rebuild, if there was one.
+    pub(super) rebuild_reason: Option<String>,
+}
+
+/// Opens the index and makes it agree with the segments.
+pub(super) fn open(folder: &Path, segments: &SegmentWriter) -> Result<Indexer, HistoryError> {
+    let (index, applied, from, rebuilt) = match open_existing(folder, segments) {
+        Ok((index, applied, from)) => (index, applied, from, None),
+        Err(reason) => {
+            match std::fs::remove_dir_all(folder) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(HistoryError::io("remove", folder)(error));
+                }
+                Ok(()) | Err(_) => {}
+            }
+            let index = SledIndex::open(folder).map_err(HistoryError::Index)?;
+            let has_segments = !segments.segment_set.segments().is_empty();
+            (index, 0, 0, has_segments.then_some(reason))
+        }
+    };
+    let mut hot = Indexer { index: Box::new(index), from, rebuild_reason: rebuilt };
+    hot.catch_up(segments, applied)?;
+    hot.init_watermarks(segments).map_err(HistoryError::Index)?;
+    hot.index.sync().map_err(HistoryError::Index)?;
+    Ok(hot)
+}
+
+/// Opens the existing index and returns it with `applied` and `from`, or returns the reason why it
+/// is unusable.
+fn open_existing(folder: &Path, segments: &SegmentWriter) -> Result<(SledIndex, u64, u64), String> {
+    let index = SledIndex::open(folder).map_err(|error| chain(&error))?;
+    let read = |name| index.get(&watermark_key(name)).map_err(|error| chain(&error));
+    let (Some(applied), Some(from)) = (read(APPLIED)?, read(FROM)?) else {
+        return Err("it has no watermark".to_owned());
+    };
+    let at = trailing_u64(&applied).map_err(|error| error.to_string())?;
+    let from = trailing_u64(&from).map_err(|error| error.to_string())?;
+    let newest = segments.segment_set.segments().last().map_or(0, |segment| segment.last_index());
+    if at > newest {
+        return Err(format!("it knows record {at}, and the newest is {newest}"));
+    }
+    let block = segments.segment_set.block_for_record(at).map_err(|error| chain(&error))?;
+    let same = block
+        .is_none_or(|block| block.stored_record(at).is_some_and(|k| applied.starts_with(&k.this)));
+    if !same {
+        return Err(format!("it knows another record {at}"));
+    }
+    Ok((index, at, from))
+}
+
+impl Indexer {
+    /// Indexes all unsealed records above `applied`. Segments that this index cannot cover are
+    /// sealed immediately.
+    fn catch_up(&mut self, segments: &SegmentWriter, applied: u64) -> Result<(), HistoryError> {
+        for segment in segments.segments_to_seal() {
+            let is_covered =
+                applied >= segment.last_index() && self.is_block_indexed(segment.first)?;
+            // A fully indexed segment is left to the sealing thread, so that it does not delay
+            // startup.
+            if !is_covered {
+                seal_blocking(&segment)?;
+            }
+        }
+        let growing = segments.segment_set.segments().pop();
+        let Some(segment) = growing.filter(|segment| segment.sealed_index().is_none()) else {
+            return Ok(());
+        };
+        let file = segment.open()?;
+        let locations = segment.block_locations()?;
+        // Skip blocks that end at or below `applied`. Few blocks remain, even after a kill.
+        let after = locations.partition_point(|place| place.first <= applied);
+        for location in locations.iter().skip(after.saturating_sub(1)) {
+            let block = segment.read_block(&file, *location)?;
+            if block.last_record_index() > applied {
+                let fields: Vec<_> = block_index_fields(&block);
+                self.index_block(&block, &fields).map_err(HistoryError::Index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the block that starts at record `first` is in the hot index. Blocks backfilled from
+    /// a peer never are.
+    fn is_block_indexed(&self, first: u64) -> Result<bool, HistoryError> {
+        let row = self.index.get(&summary_key(first)).map_err(HistoryError::Index)?;
+        Ok(row.is_some() && self.from > 0 && self.from <= first)
+    }
+
+    /// Writes the initial watermarks of an index that is empty because all segments are sealed.
+    fn init_watermarks(&mut self, segments: &SegmentWriter) -> Result<(), IndexError> {
+        let newest = segments.segment_set.segments().pop();
+        let Some(segment) = newest.filter(|_| self.from == 0) else {
+            return Ok(());
+        };
+        let (last, head) = (segment.last_index(), segment.extent().head);
+        self.from = last + 1;
+        let puts = vec![
+            (watermark_key(APPLIED), encode_applied_watermark(head, last)),
+            (watermark_key(FROM), self.from.to_be_bytes().to_vec()),
+        ];
+        self.index.write(IndexBatch { puts, removes: Vec::new() })
+    }
+
+    /// Inserts the rows of one block atomically.
+    pub(super) fn index_block<F: Borrow<IndexFields>>(
+        &mut self,
+        block: &RecordBlock,
+        fields: &[F],
+    ) -> Result<(), IndexError> {
+        let mut batch = IndexBatch::default();
+        let mut shared_rows: BTreeMap<Vec<u8>, BTreeMap<u8, u64>> = BTreeMap::new();
+        for (index, fields) in (block.first..).zip(fields) {
+            let fields = fields.borrow();
+            for slot in row_slots(fields) {
+                shared_rows.entry(slot.key).or_default().insert(slot.low, index);
+            }
+            if let RecordSubject::Addendum(id) = fields.subject {
+                batch.puts.push((addendum_key(id, index), Vec::new()));
+            }
+        }
+        for (key, new) in shared_rows {
+            let mut row =
+                self.index.get(&key)?.map_or_else(BTreeMap::new, |row| decode_shared_row(&row));
+            row.extend(new);
+            batch.puts.push((key, encode_shared_row(&row)));
+        }
+        let summary = block_summary::encode_summary(block.first, fields.iter().map(Borrow::borrow));
+        batch.puts.push((summary_key(block.first), summary));
+        batch.puts.push((
+            watermark_key(APPLIED),
+            encode_applied_watermark(block.last_record_hash(), block.last_record_index()),
+        ));
+        if self.from == 0 {
+            self.from = block.first;
+            batch.puts.push((watermark_key(FROM), block.first.to_be_bytes().to_vec()));
+        }
+        self.index.write(batch)
+    }
+
+    /// Removes the rows of up to `blocks` blocks that start before `boundary`, which index files
+    /// cover. Returns whether more such rows may remain.
+    pub(super) fn remove_sealed_rows(
+        &mut self,
+        boundary: u64,
+        blocks: usize,
+    ) -> Result<bool, IndexError> {
+        let last = boundary.saturating_sub(1);
+        if self.from > last || self.from == 0 {
+            return Ok(false);
+        }
+        let rows = self.index.scan(&summary_key(0), &summary_key(last), false, blocks)?;
+        let (mut batch, mut shared) = (IndexBatch::default(), BTreeSet::new());
+        let mut from = boundary;
+        for (key, value) in &rows {
+            let summary = BlockSummary::parse_header(value).ok_or(IndexError::CorruptRow)?;
+            let fields = summary.decode_rows().ok_or(IndexError::CorruptRow)?;
+            for (index, fields) in (summary.first..).zip(&fields) {
+                shared.extend(row_slots(fields).map(|shared| shared.key));
+                if let RecordSubject::Addendum(id) = fields.subject {
+                    batch.removes.push(addendum_key(id, index));
+                }
+            }
+            batch.removes.push(key.clone());
+            from = summary.first + summary.count;
+        }
+        for key in shared {
+            let mut row =
+                self.index.get(&key)?.map_or_else(BTreeMap::new, |row| decode_shared_row(&row));
+            row.retain(|_, index| *index >= from);
+            if row.is_empty() {
+                batch.removes.push(key);
+            } else {
+                batch.puts.push((key, encode_shared_row(&row)));
+            }
+        }
+        let more = rows.len() == blocks;
+        self.from = if more { from } else { boundary };
+        batch.puts.push((watermark_key(FROM), self.from.to_be_bytes().to_vec()));
+        self.index.write(batch)?;
+        Ok(more)
+    }
+}
+
+/// The slots in shared rows that point to a record.
+fn row_slots(fields: &IndexFields) -> impl Iterator<Item = RowSlot> {
+    fields
+        .job_id()
+        .map(RowSlot::for_job)
+        .into_iter()
+        .chain(fields.revision.map(RowSlot::for_revision))
+}
+
+/// Encodes the value of the `applied` watermark: the record's hash and index.
+fn encode_applied_watermark(hash: Hash, index: u64) -> Vec<u8> {
+    [&hash[..], &index.to_be_bytes()].concat()
+}
+
+/// The index fields of each record in a block.
+pub(super) fn block_index_fields(block: &RecordBlock) -> Vec<IndexFields> {
+    block
+        .records()
+        .map(|stored| stored.canonical.map_or_else(IndexFields::default, IndexFields::from_json))
+        .collect()
+}
+
+/// Seals a segment on this thread.
+pub(super) fn seal_blocking(segment: &Arc<Segment>) -> Result<(), HistoryError> {
+    seal_cancellable(segment, &AtomicBool::new(false))
+}
+
+/// Seals a segment; ends early with an error when `stop` is set.
+pub(super) fn seal_cancellable(
+    segment: &Arc<Segment>,
+    stop: &AtomicBool,
+) -> Result<(), HistoryError> {
+    let locations = segment.block_locations()?;
+    let sealed = Arc::new(segment_index_writer::build_index_file(segment, &locations, stop)?);
+    segment.update_extent(|extent| {
+        extent.sealed = Some(sealed);
+        extent.locations = Vec::new();
+    });
+    Ok(())
+}

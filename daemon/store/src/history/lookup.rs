@@ -1,0 +1,456 @@
+//! Reads the history by job, by record number, by revision or by range.
+//!
+//! Any thread may read while the writer appends. A lookup checks the queue, the hot index and the
+//! index files, in that order. A record enters the next stage before it leaves the previous one, so
+//! it is never missed. Callers enforce access rights, except in searches ([`super::search`]), where
+//! hidden records must not take up space on a page. This code serves requests, so it returns errors
+//! and never panics.
+
+use super::HistoryError;
+use super::backfill::Backfill;
+use super::hot_index::{
+    HotIndex, IndexError, RowSlot as SharedRow, addendum_key, decode_revision, decode_shared_row,
+    trailing_u64, watermark_key,
+};
+use super::hot_indexer::Indexer;
+use super::index_fields::{IndexFields, JobId};
+use super::read_job_pruning::PruneState;
+use super::segment::Segment;
+use super::segment_index::IndexSection;
+use super::segment_set::SegmentSet;
+use super::verify::{HistoryVerifyReport, SecondChainBounds, VerifyCursor, verify_with_lock};
+use super::write_queue::{PendingRecord, WriteQueue};
+use super::writer_thread::HistoryMetrics;
+use serde::Deserialize;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use tiebeam_proto::chain::{Hash, Head};
+use tiebeam_proto::proof;
+use tiebeam_proto::record::{Archived, ChainLink};
+use tiebeam_proto::time::Time;
+
+/// Maximum bytes that one call of [`History::records_in_range`] returns, unless a single record is larger.
+const RANGE_BYTES_MAX: usize = 1 << 20;
+
+/// A record's overhead in [`History::links`].
+const LINK_BYTES: usize = 100;
+
+/// Maximum records that one page of [`History::revision_page`] scans. Each costs a block read.
+const REVISIONS_SCANNED_MAX: usize = 2_000;
+
+pub(super) struct HistoryShared {
+    pub(super) segment_set: Arc<SegmentSet>,
+    pub(super) hot: RwLock<Option<Indexer>>,
+    pub(super) queue: WriteQueue,
+    pub(super) metrics: HistoryMetrics,
+    /// State's floor. Readers see no records below it, even those that are still on disk.
+    pub(super) floor: AtomicU64,
+    /// The pruned records of reads, and how far they may be removed from disk.
+    pub(super) reads: PruneState,
+    /// The chain head that State last skipped to. Records below it may be missing.
+    pub(super) skipped: Mutex<Option<Head>>,
+    /// The batches that were fetched for a gap.
+    pub(super) backfill: Mutex<Backfill>,
+}
+
+/// A record with its chain link. A pruned record has only the link and possibly a digest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChainedRecord {
+    /// The record's position in the chain.
+    pub link: ChainLink,
+    /// Its canonical JSON; `None` if it was pruned.
+    pub canonical: Option<Arc<[u8]>>,
+    /// The digest of a pruned record that is in the second chain.
+    pub digest: Option<Hash>,
+    /// For a pruned record, the earliest time at which it can have ended, in microseconds since
+    /// 1970.
+    pub since_us: i64,
+}
+
+impl ChainedRecord {
+    /// The record's index fields, which are partial for a pruned record.
+    pub fn index_fields(&self) -> IndexFields {
+        self.canonical.as_ref().map_or_else(
+            || IndexFields::for_pruned_record(self.since_us),
+            |c| IndexFields::from_json(c),
+        )
+    }
+}
+
+/// Reads the history; cheap to clone.
+#[derive(Clone)]
+pub struct History {
+    pub(super) shared: Arc<HistoryShared>,
+}
+
+/// A page of records that created revisions, newest first.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RevisionPage {
+    /// The records, each with the revision that it created.
+    pub records: Vec<(u64, Archived)>,
+    /// The first revision of the next page, or `None` on the last page.
+    pub next: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct ChangedPaths {
+    #[serde(default)]
+    change: Vec<ChangedPathField>,
+}
+
+#[derive(Deserialize)]
+struct ChangedPathField {
+    path: String,
+}
+
+impl History {
+    pub(super) fn new(shared: Arc<HistoryShared>) -> History {
+        History { shared }
+    }
+
+    pub(super) fn with_hot_index<T>(
+        &self,
+        read: impl FnOnce(&dyn HotIndex) -> Result<T, IndexError>,
+    ) -> Result<T, HistoryError> {
+        let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
+        let hot = slot.as_ref().ok_or(IndexError::Disabled);
+        hot.and_then(|hot| read(&*hot.index)).map_err(HistoryError::Index)
+    }
+
+    /// The record with this number; `None` if it is not here or was pruned.
+    ///
+    /// # Errors
+    /// Fails on corruption or an I/O error.
+    pub fn record(&self, index: u64) -> Result<Option<Archived>, HistoryError> {
+        if index < self.shared.floor() {
+            return Ok(None);
+        }
+        let record = match self.shared.queue.record(index) {
+            Some(pending) => Some(pending.record),
+            None => self.shared.segment_set.record(index)?,
+        };
+        Ok(record.filter(|record| !self.shared.reads.is_hidden(record)))
+    }
+
+    /// The record of a job; `None` if the job is not archived, or there is none with this id.
+    ///
+    /// # Errors
+    /// Fails on corruption, an I/O error or an index error.
+    pub fn job_record(&self, id: &str) -> Result<Option<Archived>, HistoryError> {
+        let Some(id) = JobId::parse(id) else {
+            return Ok(None);
+        };
+        if let Some(record) = self.shared.queue.job_record(id) {
+            return Ok(Some(record).filter(|record| !self.shared.reads.is_hidden(record)));
+        }
+        match self.job_record_index(id)? {
+            Some(index) => self.record(index),
+            None => Ok(None),
+        }
+    }
+
+    fn job_record_index(&self, id: JobId) -> Result<Option<u64>, HistoryError> {
+        let slot = SharedRow::for_job(id);
+        let hot_result = self.with_hot_index(|index| {
+            Ok(index
+                .get(&slot.key)?
+                .and_then(|row| decode_shared_row(&row).get(&slot.low).copied()))
+        });
+        if let Ok(Some(index)) = hot_result {
+            return Ok(Some(index));
+        }
+        let _reading = self.shared.segment_set.lock_files_shared();
+        for segment in self.shared.visible_segments().iter().rev() {
+            if let Some(sealed) = segment.verified_index()?
+                && let Some(index) = sealed.job_record_indexes(IndexSection::Jobs, id)?.pop()
+            {
+                return Ok(Some(index));
+            }
+        }
+        // The job may be too recent for the index files, so report a failure of the hot index.
+        hot_result
+    }
+
+    /// The addenda that were appended after the job's record was final, oldest first.
+    ///
+    /// # Errors
+    /// Fails on corruption, an I/O error or an index error.
+    pub fn job_addenda(&self, id: &str) -> Result<Vec<Archived>, HistoryError> {
+        let Some(id) = JobId::parse(id) else {
+            return Ok(Vec::new());
+        };
+        let pending = self.shared.queue.addenda(id);
+        let keys = (addendum_key(id, 0), addendum_key(id, u64::MAX));
+        let rows = self.with_hot_index(|index| index.scan(&keys.0, &keys.1, false, 1000))?;
+        let mut found = self.sealed_addendum_indexes(id)?;
+        for (key, _) in &rows {
+            found.push(trailing_u64(key).map_err(HistoryError::Index)?);
+        }
+        found.sort_unstable();
+        found.dedup();
+        let is_not_pending =
+            |index: &u64| !pending.iter().any(|record| record.link.index == *index);
+        let mut records = Vec::new();
+        for index in found.into_iter().filter(is_not_pending) {
+            records.extend(self.record(index)?);
+        }
+        records.extend(pending);
+        Ok(records)
+    }
+
+    fn sealed_addendum_indexes(&self, id: JobId) -> Result<Vec<u64>, HistoryError> {
+        let _reading = self.shared.segment_set.lock_files_shared();
+        let mut found = Vec::new();
+        for segment in self.shared.visible_segments() {
+            if let Some(sealed) = segment.verified_index()? {
+                found.extend(sealed.job_record_indexes(IndexSection::Addenda, id)?);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The record of the job that created a revision. Returns `None` if it is not archived yet or
+    /// is missing on this node.
+    ///
+    /// # Errors
+    /// Fails on corruption, an I/O error or an index error.
+    pub fn revision_record(&self, revision: u64) -> Result<Option<Archived>, HistoryError> {
+        match self.revision_at_most(revision)? {
+            Some((found, index)) if found == revision => self.record(index),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    /// The highest revision up to `revision` whose record is on this node, and that record's index.
+    fn revision_at_most(&self, revision: u64) -> Result<Option<(u64, u64)>, HistoryError> {
+        let mut best = self.shared.queue.revision_at_most(revision);
+        let (first, slot) = (SharedRow::for_revision(0), SharedRow::for_revision(revision));
+        // Scan two rows, because the revision's own row may hold only higher revisions.
+        let rows = self.with_hot_index(|index| index.scan(&first.key, &slot.key, true, 2))?;
+        for (key, row) in &rows {
+            let top = if *key == slot.key { slot.low } else { u8::MAX };
+            if let Some((low, index)) = decode_shared_row(row).range(..=top).next_back() {
+                let found = decode_revision(key, *low).map_err(HistoryError::Index)?;
+                best = best.max(Some((found, *index)));
+            }
+        }
+        let _reading = self.shared.segment_set.lock_files_shared();
+        for segment in self.shared.visible_segments().iter().rev() {
+            let can_improve =
+                |low: u64, high: u64| low <= revision && best.is_none_or(|(made, _)| high > made);
+            let is_candidate = segment.sealed_index().is_some_and(|sealed| {
+                let (low, high) = sealed.footer.revisions;
+                can_improve(low, high)
+            });
+            if is_candidate && let Some(sealed) = segment.verified_index()? {
+                best = best.max(sealed.revision_at_most(revision)?);
+            }
+        }
+        Ok(best)
+    }
+
+    /// Returns a page of the records that created revisions up to `upto`, newest first. `path`
+    /// selects records that changed that path, a descendant or an ancestor. `since` selects records
+    /// that ended at or after that time. A page may be short and still have a `next`.
+    ///
+    /// # Errors
+    /// Fails on corruption, an I/O error or an index error.
+    pub fn revision_page(
+        &self,
+        upto: u64,
+        path: Option<&str>,
+        since: Option<Time>,
+        limit: usize,
+    ) -> Result<RevisionPage, HistoryError> {
+        let mut page = RevisionPage { records: Vec::new(), next: None };
+        let mut below = Some(upto);
+        for _ in 0..REVISIONS_SCANNED_MAX {
+            let Some(upto) = below else {
+                return Ok(page);
+            };
+            let Some((revision, index)) = self.revision_at_most(upto)? else {
+                return Ok(page);
+            };
+            if page.records.len() >= limit {
+                page.next = Some(revision);
+                return Ok(page);
+            }
+            below = revision.checked_sub(1);
+            if let Some(record) = self.record(index)? {
+                let is_recent = since
+                    .is_none_or(|since| IndexFields::from_json(&record.canonical).ended >= since.0);
+                if is_recent && path.is_none_or(|path| changes_path(&record.canonical, path)) {
+                    page.records.push((revision, record));
+                }
+            }
+        }
+        page.next = below;
+        Ok(page)
+    }
+
+    /// Returns the records from `from` to `to`, oldest first, up to 1 MiB but at least one if any
+    /// exists. Pruned and missing records are omitted, which shows as jumps in the indexes.
+    ///
+    /// # Errors
+    /// Fails on corruption or an I/O error.
+    pub fn records_in_range(&self, from: u64, to: u64) -> Result<Vec<Archived>, HistoryError> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        let to = to.min(self.shared.newest_index().unwrap_or(0));
+        let mut index = self.skip_gap(from.max(self.shared.floor()));
+        while index <= to && bytes < RANGE_BYTES_MAX {
+            if let Some(record) = self.record(index)? {
+                bytes += record.canonical.len();
+                records.push(record);
+            }
+            index = self.skip_gap(index + 1);
+        }
+        Ok(records)
+    }
+
+    /// Returns the links of all records from `from` to `to`, oldest first and including pruned
+    /// ones, up to about 1 MiB per call. Records that are hidden but still stored include their
+    /// content.
+    ///
+    /// # Errors
+    /// Fails on corruption or an I/O error.
+    pub fn links(&self, from: u64, to: u64) -> Result<Vec<ChainedRecord>, HistoryError> {
+        let (mut links, mut bytes) = (Vec::new(), 0);
+        let to = to.min(self.shared.newest_index().unwrap_or(0));
+        let mut index = self.skip_gap(from.max(self.shared.floor()));
+        while index <= to && bytes < RANGE_BYTES_MAX {
+            if let Some(linked) = self.chained_record(index)? {
+                bytes += LINK_BYTES + linked.canonical.as_ref().map_or(0, |bytes| bytes.len());
+                links.push(linked);
+            }
+            index = self.skip_gap(index + 1);
+        }
+        Ok(links)
+    }
+
+    /// The link of the second chain that precedes record `index`. Returns `None` if that chain does
+    /// not reach the record, or if an earlier record is missing.
+    ///
+    /// # Errors
+    /// Fails on corruption or an I/O error.
+    pub fn second_chain_link_before(&self, index: u64) -> Result<Option<Hash>, HistoryError> {
+        let (first, mut link) = self.second_chain_start();
+        let mut next = first;
+        if first == 0 || index <= first {
+            return Ok(None);
+        }
+        while next < index {
+            let Some(block) = self.shared.segment_set.block_for_record(next)? else {
+                return Ok(None);
+            };
+            for stored in block.records().filter(|stored| (next..index).contains(&stored.index)) {
+                let digest = stored.canonical.map(proof::digest).or(stored.digest);
+                let Some(digest) = digest else { return Ok(None) };
+                link = proof::link(&link, &digest);
+            }
+            next = block.last_record_index() + 1;
+        }
+        Ok(Some(link))
+    }
+
+    fn chained_record(&self, index: u64) -> Result<Option<ChainedRecord>, HistoryError> {
+        let since =
+            |segment: Arc<Segment>| segment.sealed_index().map(|sealed| sealed.footer.times.0);
+        let since_us =
+            || self.shared.segment_set.segment_for_record(index).and_then(since).unwrap_or(0);
+        if let Some(PendingRecord { record, .. }) = self.shared.queue.record(index) {
+            let (link, canonical) = (record.link, Some(record.canonical));
+            return Ok(Some(ChainedRecord { link, canonical, digest: None, since_us: 0 }));
+        }
+        let block = self.shared.segment_set.block_for_record(index)?;
+        Ok(block.as_ref().and_then(|block| block.stored_record(index)).map(|stored| {
+            ChainedRecord {
+                link: stored.chain_link(),
+                canonical: stored.canonical.map(Arc::from),
+                digest: stored.digest,
+                since_us: if stored.canonical.is_none() { since_us() } else { 0 },
+            }
+        }))
+    }
+
+    /// The first index at or after `index` that a segment or the queue may hold.
+    fn skip_gap(&self, index: u64) -> u64 {
+        // Read the memory first, because a record is in a segment before it leaves the memory.
+        let pending = self.shared.queue.oldest_index_from(index);
+        let inside = || {
+            self.shared
+                .segment_set
+                .segment_for_record(index)
+                .is_some_and(|s| index <= s.last_index())
+        };
+        if pending == Some(index) || inside() {
+            return index;
+        }
+        let segments = self.shared.visible_segments();
+        let next = segments.iter().map(|segment| segment.first).find(|first| *first >= index);
+        next.into_iter().chain(pending).min().unwrap_or(u64::MAX)
+    }
+
+    /// The start of the second chain: its first record, and the link before it. 0 if there is no
+    /// second chain.
+    pub fn second_chain_start(&self) -> (u64, Hash) {
+        self.shared.reads.second_chain_start()
+    }
+
+    /// The directory of the segments.
+    pub fn folder(&self) -> &Path {
+        &self.shared.segment_set.folder
+    }
+
+    /// The index of the newest queued or stored record, or 0 if there is none.
+    pub fn newest_index(&self) -> u64 {
+        self.shared.newest_index().unwrap_or(0)
+    }
+
+    /// The index of the oldest record on this node, or `None` if the history is empty.
+    pub fn oldest_index(&self) -> Option<u64> {
+        let floor = self.shared.floor();
+        let segment =
+            self.shared.visible_segments().first().map(|segment| segment.first.max(floor));
+        segment.or_else(|| self.shared.queue.oldest_index_from(0))
+    }
+
+    /// The missing records between `floor` and the newest, as inclusive ranges.
+    pub fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
+        self.shared.gaps(floor)
+    }
+
+    /// Reads a watermark stored by [`super::HistoryHandle::set_watermark`].
+    ///
+    /// # Errors
+    /// Fails if the hot index fails.
+    pub fn watermark(&self, name: &str) -> Result<Option<u64>, HistoryError> {
+        let value = self.with_hot_index(|index| index.get(&watermark_key(name)))?;
+        value.map(|value| trailing_u64(&value).map_err(HistoryError::Index)).transpose()
+    }
+
+    /// Verifies the checksums, order, hashes and second chain of all records written so far.
+    ///
+    /// # Errors
+    /// Fails on an I/O error. Corruption is listed in the report instead.
+    pub fn verify(&self, proven: SecondChainBounds) -> Result<HistoryVerifyReport, HistoryError> {
+        let upto = self.shared.metrics.written.load(Ordering::Relaxed);
+        let segment_set = &self.shared.segment_set;
+        verify_with_lock(&segment_set.folder, VerifyCursor::new(Some(upto), proven), || {
+            segment_set.lock_files_shared()
+        })
+    }
+}
+
+/// Whether the record's change is at, above or below this path.
+pub fn changes_path(canonical: &[u8], path: &str) -> bool {
+    let inside = |inner: &str, outer: &str| {
+        inner
+            .strip_prefix(outer)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || outer.is_empty())
+    };
+    let parsed = serde_json::from_slice::<ChangedPaths>(canonical);
+    parsed.is_ok_and(|parsed| {
+        parsed.change.iter().any(|line| inside(&line.path, path) || inside(path, &line.path))
+    })
+}

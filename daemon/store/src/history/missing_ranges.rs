@@ -1,0 +1,103 @@
+//! Tracks the ranges of records that this node lacks between the floor and the head.
+//!
+//! Gaps are computed, not stored. A gap lies between two segments, or between the newest segment
+//! and the chain head that State skipped to. After a restart, the segments and the snapshot yield
+//! the same gaps. Readers and the backfill use this module.
+
+use super::HistoryError;
+use super::lookup::{History, HistoryShared};
+use super::segment_writer::SegmentWriter;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
+use tiebeam_proto::chain::{Hash, Head};
+
+impl HistoryShared {
+    /// The chain head that State last skipped to.
+    fn skipped_head(&self) -> Option<Head> {
+        *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The missing records from `floor` on, as inclusive ranges, oldest first.
+    pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
+        // Read the head before the segments. Otherwise a segment added in between would look like a
+        // gap.
+        let end = self.skipped_head().map_or(0, |head| head.index);
+        let (mut gaps, mut next) = (Vec::new(), floor);
+        for segment in self.visible_segments() {
+            if segment.first > next {
+                gaps.push((next, segment.first - 1));
+            }
+            next = next.max(segment.last_index() + 1);
+        }
+        if next <= end {
+            gaps.push((next, end));
+        }
+        gaps
+    }
+
+    /// The hash that the record at the end of a gap must have.
+    pub(super) fn gap_end_hash(&self, to: u64) -> Option<Hash> {
+        if let Some(head) = self.skipped_head().filter(|head| head.index == to) {
+            return Some(head.hash);
+        }
+        let next = self
+            .segment_set
+            .segment_for_record(to + 1)
+            .filter(|segment| segment.first == to + 1)?;
+        let previous = next.extent().previous;
+        Some(previous)
+    }
+}
+
+impl SegmentWriter {
+    /// Continues the history after `head` if `head` is beyond the newest record, and returns
+    /// whether it is. The caller has already synced all appended records.
+    pub(super) fn skip_to(&mut self, head: Head) -> Result<bool, HistoryError> {
+        if head.index <= self.head.map_or(0, |head| head.index) {
+            self.verify_record_hash(head.index, &head.hash)?;
+            return Ok(false);
+        }
+        self.open = None;
+        self.head = Some(head);
+        Ok(true)
+    }
+}
+
+impl History {
+    /// The lowest index at or above `floor` from which the history is contiguous up to the newest
+    /// record.
+    pub fn contiguous_above(&self, floor: u64) -> u64 {
+        self.shared.gaps(floor).last().map_or(floor, |(_, to)| to + 1)
+    }
+
+    /// The lowest index, not below the floor, from which the history is contiguous up to the newest
+    /// record. Returns the newest index plus one if no such record is stored. Backfilled records
+    /// count only once they form a segment.
+    pub fn contiguous_from(&self) -> u64 {
+        match self.shared.gaps(self.retention_floor()).last() {
+            Some((_, to)) => to + 1,
+            None => self.oldest_index().unwrap_or(self.newest_index() + 1),
+        }
+    }
+
+    /// The last index of the contiguous range of records that follows `above`.
+    pub fn contiguous_to(&self, above: u64) -> u64 {
+        // Read this before the gaps, because a skip records its gap first.
+        let newest = self.newest_index();
+        let gaps = self.shared.gaps(self.retention_floor());
+        let gap = gaps.iter().find(|(_, to)| *to > above);
+        gap.map_or(newest, |(from, _)| above.max(from - 1))
+    }
+
+    /// The oldest record that the cluster keeps, as far as this node knows; at least 1.
+    pub fn retention_floor(&self) -> u64 {
+        self.shared.floor().max(1)
+    }
+
+    /// The number of records above State's floor that are neither stored nor fetched.
+    pub fn missing_record_count(&self) -> u64 {
+        let gaps = self.shared.gaps(self.retention_floor());
+        let missing: u64 = gaps.iter().map(|(from, to)| to + 1 - from).sum();
+        missing.saturating_sub(self.shared.metrics.collected.load(Relaxed))
+    }
+}

@@ -1,0 +1,371 @@
+//! Prunes the records of read jobs by hiding them first and removing them from segments later.
+//!
+//! State sets the index below which read records are pruned, and readers stop seeing them
+//! immediately. A sealed segment that lies entirely below that index is later rewritten without
+//! them. This requires that a snapshot with that index is durable, and that the records' chain
+//! lines have been copied to storage that outlives them. Each pruned record leaves its hash, so the
+//! chain still verifies.
+//!
+//! Files are swapped by renaming while no reader is active, so readers never see a partial swap. A
+//! crash leaves either the old segment, or the new one without its index file, which is then
+//! rebuilt. A segment is never paired with the other's index file. Pruning runs on the sealing
+//! thread.
+
+use super::HistoryError;
+use super::block_format::{RECORD_OVERHEAD, RecordBlock, RecordBody, StoredRecord, ZSTD_LEVEL};
+use super::index_fields::IndexFields;
+use super::lookup::HistoryShared;
+use super::segment::{BlockLocation, Segment, SegmentExtent, index_path};
+use super::segment_index::SegmentIndex;
+use super::segment_index_writer::{self, sync_folder};
+use super::segment_set::SegmentSet;
+use super::segment_writer::remove_if_exists;
+use super::write_queue::WriterCommand;
+use super::{BLOCK_RAW_BYTES, History, HistoryHandle};
+use std::fs::{self, File, OpenOptions};
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, RwLockWriteGuard};
+use std::time::Duration;
+use tiebeam_proto::chain::{GENESIS, Hash};
+use tiebeam_proto::proof::digest;
+use tiebeam_proto::record::Archived;
+
+/// Delay between attempts to take the exclusive file lock. A search holds the lock for up to 30 ms.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// Attempts to take the lock before pruning of the segment is postponed.
+const LOCK_ATTEMPTS: u32 = 6_000;
+
+/// State's bounds for pruned records. The indexes only rise.
+#[derive(Debug, Default)]
+pub(super) struct PruneState {
+    /// Read records below this index are hidden. Set by State.
+    below: AtomicU64,
+    /// The value of `below` in the latest durable snapshot.
+    durable_below: AtomicU64,
+    /// The chain lines of records up to this index are stored elsewhere.
+    released: AtomicU64,
+    /// The first record of the second chain, and the link that it follows; 0 while there is none.
+    proof: Mutex<(u64, Hash)>,
+}
+
+impl PruneState {
+    /// Reads below this record are hidden.
+    pub(super) fn hidden_below(&self) -> u64 {
+        self.below.load(Relaxed)
+    }
+
+    /// Read records below this index may be removed from disk.
+    pub(super) fn removable_below(&self) -> u64 {
+        let released = self.released.load(Relaxed);
+        self.durable_below.load(Relaxed).min(released.saturating_add(1)).min(self.hidden_below())
+    }
+
+    /// The start of the second chain: its first record, and the link before it. 0 if there is no
+    /// second chain.
+    pub(super) fn second_chain_start(&self) -> (u64, Hash) {
+        *self.proof.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_hidden(&self, record: &Archived) -> bool {
+        record.link.index < self.hidden_below()
+            && IndexFields::from_json(&record.canonical).is_read_job()
+    }
+}
+
+impl HistoryHandle {
+    /// Hides read records below `index`, which comes from State. The index never decreases.
+    pub fn hide_read_jobs_below(&self, index: u64) {
+        self.shared.reads.below.fetch_max(index, Relaxed);
+    }
+
+    /// Sets the first record of the second chain and the link that precedes it. Records pruned from
+    /// there on leave their digest.
+    pub fn set_second_chain_start(&self, first: u64, begin: Hash) {
+        let mut proof = self.shared.reads.proof.lock().unwrap_or_else(PoisonError::into_inner);
+        *proof = (first, begin);
+    }
+
+    /// Schedules the removal of read records below `index` from sealed segments. Call only after a
+    /// snapshot with this index is durable.
+    pub fn prune_below(&self, index: u64) {
+        self.hide_read_jobs_below(index);
+        if self.shared.reads.durable_below.fetch_max(index, Relaxed) < index {
+            wake_writer(&self.shared);
+        }
+    }
+
+    /// Allows pruning up to this record, because its chain lines are durably stored elsewhere.
+    /// Nothing is pruned without this call.
+    pub fn allow_pruning_to(&self, index: u64) {
+        if self.shared.reads.released.fetch_max(index, Relaxed) < index {
+            wake_writer(&self.shared);
+        }
+    }
+}
+
+/// Wakes the history thread to check for work. If the thread has stopped, it finds the work after
+/// the next start.
+fn wake_writer(shared: &HistoryShared) {
+    let _ = shared.queue.push_command(WriterCommand::Wake);
+}
+
+impl History {
+    /// Records of reads below this one are hidden.
+    pub fn read_jobs_hidden_below(&self) -> u64 {
+        self.shared.reads.hidden_below()
+    }
+}
+
+/// Whether the segment lies below this record and may hold records of reads.
+pub(super) fn needs_pruning(segment: &Segment, below: u64) -> bool {
+    segment.last_index() < below
+        && segment.sealed_index().is_some_and(|sealed| sealed.footer.reads != Some(0))
+}
+
+/// Rewrites a sealed segment without its read records and replaces the original.
+///
+/// # Errors
+/// Fails on corruption or an I/O error, with `Interrupted` once `stop` is set, or with `WouldBlock`
+/// if readers never released the lock. The segment is then unchanged. If only installing the index
+/// file fails, the segment becomes unsealed and is sealed again.
+pub(super) fn prune_segment(
+    segment_set: &SegmentSet,
+    segment: &Segment,
+    digests_from: u64,
+    stop: &AtomicBool,
+) -> Result<(), HistoryError> {
+    let drafts = PruneTempFiles::for_segment(segment);
+    let pruned = drafts.write(segment, digests_from, stop)?;
+    let Some(_changing) = wait_for_exclusive_lock(segment_set, stop) else {
+        drafts.discard();
+        let busy = std::io::ErrorKind::WouldBlock.into();
+        return Err(HistoryError::io("exchange", &segment.path)(busy));
+    };
+    let before = segment.extent().bytes;
+    let bytes = pruned.extent().bytes;
+    drafts.swap_in(segment_set, pruned)?;
+    tracing::info!(
+        first = segment.first,
+        last = segment.last_index(),
+        before,
+        bytes,
+        "records of reads were taken out of a segment"
+    );
+    Ok(())
+}
+
+/// Polls for the exclusive lock on the segment files. Returns `None` if all attempts fail or `stop`
+/// is set.
+fn wait_for_exclusive_lock<'a>(
+    segment_set: &'a SegmentSet,
+    stop: &AtomicBool,
+) -> Option<RwLockWriteGuard<'a, ()>> {
+    for _ in 0..LOCK_ATTEMPTS {
+        if stop.load(Relaxed) {
+            return None;
+        }
+        if let Some(changing) = segment_set.try_lock_files_exclusive() {
+            return Some(changing);
+        }
+        std::thread::sleep(LOCK_RETRY_DELAY);
+    }
+    None
+}
+
+/// The temporary files of a segment that is being rewritten.
+struct PruneTempFiles {
+    segment: Segment,
+    index: PathBuf,
+}
+
+impl PruneTempFiles {
+    fn for_segment(segment: &Segment) -> PruneTempFiles {
+        let extent = segment.extent().clone();
+        let extent = SegmentExtent { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
+        let draft =
+            Segment::with_path(segment.path.with_extension("seg.tmp"), segment.first, extent);
+        PruneTempFiles { segment: draft, index: segment.path.with_extension("pruned.tmp") }
+    }
+
+    fn discard(&self) {
+        // Leftover temporary files are removed at the next start.
+        let _ = fs::remove_file(&self.segment.path);
+        let _ = fs::remove_file(&self.index);
+    }
+
+    /// Writes and syncs both files under their temporary names. Returns the segment as it will be
+    /// after the swap.
+    fn write(
+        &self,
+        old: &Segment,
+        digests_from: u64,
+        stop: &AtomicBool,
+    ) -> Result<Segment, HistoryError> {
+        let since_us = old.sealed_index().map_or(0, |sealed| sealed.footer.times.0);
+        let written = write_pruned_copy(old, &self.segment, digests_from, stop).and_then(|()| {
+            let locations = self.segment.block_locations()?;
+            segment_index_writer::write_index_file(
+                &self.segment,
+                &locations,
+                &self.index,
+                since_us,
+                stop,
+            )
+        });
+        if let Err(error) = written {
+            self.discard();
+            return Err(error);
+        }
+        let folder = old.path.parent().unwrap_or(Path::new("."));
+        Ok(Segment::new(folder, old.first, self.segment.extent().clone()))
+    }
+
+    /// Replaces a segment's files with the pruned ones. After a crash at any point, an index file
+    /// either matches its segment or is absent.
+    fn swap_in(self, segment_set: &SegmentSet, pruned: Segment) -> Result<(), HistoryError> {
+        let index = index_path(&segment_set.folder, pruned.first);
+        let aside = index.with_extension("old.tmp");
+        rename(&index, &aside)?;
+        let replaced = sync_folder(&segment_set.folder)
+            .and_then(|()| rename(&self.segment.path, &pruned.path));
+        if let Err(error) = replaced {
+            self.discard();
+            // If restoring the index file fails, the segment is sealed again at the next start.
+            let _ = fs::rename(&aside, &index);
+            return Err(error);
+        }
+        // From here on readers need the new segment, whatever else fails.
+        let installed = sync_folder(&segment_set.folder)
+            .and_then(|()| rename(&self.index, &index))
+            .and_then(|()| remove_if_exists(&aside))
+            .and_then(|()| sync_folder(&segment_set.folder))
+            .and_then(|()| SegmentIndex::open(&index, pruned.extent().bytes))
+            .map(|sealed| sealed.map(Arc::new));
+        if let Ok(Some(sealed)) = &installed {
+            pruned.update_extent(|extent| {
+                extent.sealed = Some(Arc::clone(sealed));
+                extent.locations = Vec::new();
+            });
+        }
+        let pruned = Arc::new(pruned);
+        segment_set.update(
+            |list| {
+                let at = list.iter().position(|segment| segment.first == pruned.first);
+                if let Some(place) = at.and_then(|at| list.get_mut(at)) {
+                    *place = pruned;
+                }
+            },
+            true,
+        );
+        installed.map(drop)
+    }
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), HistoryError> {
+    fs::rename(from, to).map_err(HistoryError::io("rename", from))
+}
+
+/// A record's bytes, or for a pruned record its digest, if it has one.
+type RecordOrDigest = Result<Vec<u8>, Option<Hash>>;
+
+/// The records collected for the next block, and their total size.
+#[derive(Default)]
+struct PrunedBlockBuilder {
+    first: u64,
+    previous: Hash,
+    records: Vec<(Hash, RecordOrDigest)>,
+    bytes: usize,
+}
+
+impl PrunedBlockBuilder {
+    /// Adds a record, or only its hash if it is pruned. If `digests` is set, a newly pruned record
+    /// also leaves its digest.
+    fn add(&mut self, stored: &StoredRecord<'_>, digests: bool) {
+        if self.records.is_empty() {
+            (self.first, self.previous) = (stored.index, stored.previous);
+        }
+        let retained =
+            stored.canonical.filter(|canonical| !IndexFields::from_json(canonical).is_read_job());
+        self.bytes += RECORD_OVERHEAD + retained.map_or(0, <[u8]>::len);
+        let pruned_digest =
+            || stored.digest.or_else(|| stored.canonical.filter(|_| digests).map(digest));
+        self.records.push((stored.this, retained.map(<[u8]>::to_vec).ok_or_else(pruned_digest)));
+    }
+
+    /// Appends the collected records as one block.
+    fn flush(
+        &mut self,
+        out: &mut BufWriter<File>,
+        draft: &Segment,
+        compressor: &mut zstd::bulk::Compressor<'_>,
+    ) -> Result<(), HistoryError> {
+        if self.records.is_empty() {
+            return Ok(());
+        }
+        let records = self.records.iter().map(|(this, body)| match body {
+            Ok(canonical) => (*this, RecordBody::Full(canonical)),
+            Err(digest) => (*this, RecordBody::Pruned(*digest)),
+        });
+        let block = RecordBlock::from_records(self.first, self.previous, records);
+        let offset = draft.extent().bytes;
+        // Mark all earlier blocks as durable, because the file is only renamed after it is fully
+        // synced.
+        let bytes = block
+            .encode(offset, compressor)
+            .map_err(HistoryError::io("compress for", &draft.path))?;
+        out.write_all(&bytes).map_err(HistoryError::io("write", &draft.path))?;
+        draft.update_extent(|extent| {
+            extent.locations.push(BlockLocation { first: self.first, offset });
+            extent.bytes = offset + bytes.len() as u64;
+        });
+        *self = PrunedBlockBuilder::default();
+        Ok(())
+    }
+}
+
+/// Copies the segment's records to the temporary file, reducing read records to their hashes, and
+/// syncs the file.
+fn write_pruned_copy(
+    old: &Segment,
+    draft: &Segment,
+    digests_from: u64,
+    stop: &AtomicBool,
+) -> Result<(), HistoryError> {
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&draft.path)
+        .map_err(HistoryError::io("create", &draft.path))?;
+    let mut out = BufWriter::new(file);
+    let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
+        .map_err(HistoryError::io("compress for", &draft.path))?;
+    let (source, mut builder) = (old.open()?, PrunedBlockBuilder::default());
+    let mut head = (old.first.saturating_sub(1), GENESIS);
+    for location in old.block_locations()? {
+        if stop.load(Relaxed) {
+            let source = std::io::ErrorKind::Interrupted.into();
+            return Err(HistoryError::io("prune", &old.path)(source));
+        }
+        let block = old.read_block(&source, location)?;
+        for stored in block.records() {
+            head = (stored.index, stored.this);
+            builder.add(&stored, digests_from > 0 && stored.index >= digests_from);
+            if builder.bytes >= BLOCK_RAW_BYTES {
+                builder.flush(&mut out, draft, &mut compressor)?;
+            }
+        }
+    }
+    builder.flush(&mut out, draft, &mut compressor)?;
+    let (last, hash) = (draft.extent().last, draft.extent().head);
+    if head != (last, hash) {
+        return Err(HistoryError::damaged(&old.path, 0, "it does not end with its last record"));
+    }
+    let file = out.into_inner().map_err(|error| error.into_error());
+    file.and_then(|file| file.sync_all()).map_err(HistoryError::io("sync", &draft.path))
+}

@@ -1,0 +1,283 @@
+//! Seals a segment: reads it once, checking every block, and writes its index file beside it.
+//!
+//! The index file is written under a temporary name, synced and renamed, so it is either complete
+//! or absent. Building reads only the segment, so the same code handles a full segment, an
+//! interrupted seal and a lost index file. Sealing runs on its own thread.
+
+use super::HistoryError;
+use super::block_summary;
+use super::index_fields::{IndexFields, RecordSubject};
+use super::segment::{BlockLocation, Segment, index_path};
+use super::segment_index::{IndexFooter, IndexSection, SECTIONS, SectionSpan, SegmentIndex};
+use crate::durable_file;
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Records per run. A run's block summary is about 12 KiB and takes one read.
+const RUN_RECORDS: usize = 512;
+
+/// Builds and writes the index file of a segment that no longer grows.
+///
+/// # Errors
+/// Fails on an I/O error or a corrupt block, or with `Interrupted` once `stop` is set.
+pub(super) fn build_index_file(
+    segment: &Segment,
+    locations: &[BlockLocation],
+    stop: &AtomicBool,
+) -> Result<SegmentIndex, HistoryError> {
+    let folder = segment.path.parent().unwrap_or(Path::new("."));
+    let path = index_path(folder, segment.first);
+    let draft = path.with_extension(format!("{:?}.tmp", std::thread::current().id()));
+    write_index_file(segment, locations, &draft, 0, stop)?;
+    fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
+    sync_folder(folder)?;
+    let bytes = segment.extent().bytes;
+    SegmentIndex::open(&path, bytes)?
+        .ok_or_else(|| HistoryError::damaged(&path, 0, "it does not read back"))
+}
+
+/// Makes the names in a folder durable.
+pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
+    durable_file::sync_folder_io(folder).map_err(HistoryError::io("sync", folder))
+}
+
+/// Writes and syncs a segment's index file at `draft`, and removes the file on failure. Pruned
+/// records at the segment's start get the time `since_us`.
+pub(super) fn write_index_file(
+    segment: &Segment,
+    locations: &[BlockLocation],
+    draft: &Path,
+    since_us: i64,
+    stop: &AtomicBool,
+) -> Result<(), HistoryError> {
+    let result = write_sections(segment, locations, draft, since_us, stop);
+    if result.is_err() {
+        // Report the first error. A leftover temporary file is removed at the next start.
+        let _ = fs::remove_file(draft);
+    }
+    result
+}
+
+fn write_sections(
+    segment: &Segment,
+    locations: &[BlockLocation],
+    draft: &Path,
+    since_us: i64,
+    stop: &AtomicBool,
+) -> Result<(), HistoryError> {
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(draft)
+        .map_err(HistoryError::io("create", draft))?;
+    let mut out = SectionWriter { out: BufWriter::new(file), at: 0, span: SectionSpan::default() };
+    let mut tables = IndexTables { newest_us: since_us, ..IndexTables::default() };
+    write_run_summaries(segment, locations, stop, &mut tables, &mut |outline| out.put(outline))?;
+    let put = |out: &mut SectionWriter, bytes: &[u8]| {
+        out.put(bytes).map_err(HistoryError::io("write", draft))
+    };
+    let mut spans = [SectionSpan::default(); SECTIONS];
+    spans[IndexSection::Summaries as usize] = out.end_section();
+    for (section, bytes) in tables.encode_sections(locations) {
+        put(&mut out, &bytes)?;
+        spans[section as usize] = out.end_section();
+    }
+    let footer = tables.build_footer(segment, spans);
+    put(&mut out, &footer.encode())?;
+    let file = out.out.into_inner().map_err(|error| error.into_error());
+    file.and_then(|file| file.sync_all()).map_err(HistoryError::io("sync", draft))
+}
+
+/// Writes an index file and tracks the span of the current section.
+struct SectionWriter {
+    out: BufWriter<File>,
+    at: u64,
+    span: SectionSpan,
+}
+
+impl SectionWriter {
+    fn put(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        self.span.crc = crc32c::crc32c_append(self.span.crc, bytes);
+        self.at += bytes.len() as u64;
+        self.span.bytes += bytes.len() as u64;
+        self.out.write_all(bytes)
+    }
+
+    /// Ends a section.
+    fn end_section(&mut self) -> SectionSpan {
+        std::mem::replace(&mut self.span, SectionSpan { offset: self.at, ..SectionSpan::default() })
+    }
+}
+
+/// Accumulates all sections except the block summaries while a segment is read.
+#[derive(Default)]
+struct IndexTables {
+    runs: Vec<u8>,
+    run_count: u64,
+    summary_bytes: u64,
+    /// For each term, the last run that contains it and the delta-encoded numbers of all such runs.
+    terms: BTreeMap<Vec<u8>, (Option<u64>, Vec<u8>)>,
+    jobs: Vec<(u32, u64, u64)>,
+    addenda: Vec<(u32, u64, u64)>,
+    revisions: Vec<(u64, u64)>,
+    times: Option<(i64, i64)>,
+    reads: u64,
+    /// The end time of the latest record read so far.
+    newest_us: i64,
+}
+
+fn write_run_summaries(
+    segment: &Segment,
+    locations: &[BlockLocation],
+    stop: &AtomicBool,
+    tables: &mut IndexTables,
+    put: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
+) -> Result<(), HistoryError> {
+    let file = segment.open()?;
+    let mut run: Vec<IndexFields> = Vec::with_capacity(RUN_RECORDS);
+    let mut first = segment.first;
+    for (at, location) in locations.iter().enumerate() {
+        if stop.load(Ordering::Relaxed) {
+            let source = std::io::ErrorKind::Interrupted.into();
+            return Err(HistoryError::io("index", &segment.path)(source));
+        }
+        let block = segment.read_block(&file, *location)?;
+        run.extend(block.records().map(|stored| tables.extract_fields(stored.canonical)));
+        if run.len() >= RUN_RECORDS || at + 1 == locations.len() {
+            let summary = tables.add_run(first, &run);
+            put(&summary).map_err(HistoryError::io("write", &segment.path))?;
+            first += run.len() as u64;
+            run.clear();
+        }
+    }
+    Ok(())
+}
+
+impl IndexTables {
+    /// Extracts a record's index fields and counts read jobs. A pruned record gets the time of the
+    /// preceding record.
+    fn extract_fields(&mut self, canonical: Option<&[u8]>) -> IndexFields {
+        let fields = canonical
+            .map_or_else(|| IndexFields::for_pruned_record(self.newest_us), IndexFields::from_json);
+        if fields.ended > 0 {
+            self.newest_us = fields.ended;
+        }
+        self.reads += u64::from(fields.is_read_job());
+        fields
+    }
+
+    /// Adds a run and returns its block summary.
+    fn add_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
+        for (index, fields) in (first..).zip(run) {
+            match fields.subject {
+                RecordSubject::Job(id) => self.jobs.push((id.node, id.sequence, index)),
+                RecordSubject::Addendum(id) => self.addenda.push((id.node, id.sequence, index)),
+                RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
+            }
+            self.revisions.extend(fields.revision.map(|revision| (revision, index)));
+            let ended = fields.master_end_time();
+            let (low, high) = self.times.unwrap_or((ended, ended));
+            self.times = Some((low.min(ended), high.max(ended)));
+            for term in search_terms(fields) {
+                self.add_term(term);
+            }
+        }
+        self.add_term(HAS_EVENT_TERMS.to_vec());
+        let summary = block_summary::encode_summary(first, run.iter());
+        self.runs.extend_from_slice(&first.to_be_bytes());
+        self.runs.extend_from_slice(&self.summary_bytes.to_be_bytes());
+        self.runs.extend_from_slice(&(summary.len() as u32).to_be_bytes());
+        self.runs.extend_from_slice(&(run.len() as u32).to_be_bytes());
+        self.run_count += 1;
+        self.summary_bytes += summary.len() as u64;
+        summary
+    }
+
+    fn add_term(&mut self, term: Vec<u8>) {
+        let (last, packed) = self.terms.entry(term).or_default();
+        if *last != Some(self.run_count) {
+            block_summary::put_varint(packed, self.run_count - last.unwrap_or(0));
+            *last = Some(self.run_count);
+        }
+    }
+
+    fn encode_sections(
+        &mut self,
+        locations: &[BlockLocation],
+    ) -> [(IndexSection, Vec<u8>); SECTIONS - 1] {
+        let place = |place: &BlockLocation| {
+            [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat()
+        };
+        let mut terms = Vec::new();
+        for (term, (_, packed)) in &self.terms {
+            block_summary::put_length_prefixed(&mut terms, term);
+            block_summary::put_length_prefixed(&mut terms, packed);
+        }
+        self.revisions.sort_unstable();
+        let pair = |(a, b): &(u64, u64)| [a.to_be_bytes(), b.to_be_bytes()].concat();
+        [
+            (IndexSection::Runs, std::mem::take(&mut self.runs)),
+            (IndexSection::Locations, locations.iter().flat_map(place).collect()),
+            (IndexSection::Terms, terms),
+            (IndexSection::Jobs, encode_job_rows(&mut self.jobs)),
+            (IndexSection::Addenda, encode_job_rows(&mut self.addenda)),
+            (IndexSection::Revisions, self.revisions.iter().flat_map(pair).collect()),
+        ]
+    }
+
+    fn build_footer(&self, segment: &Segment, spans: [SectionSpan; SECTIONS]) -> IndexFooter {
+        let extent = segment.extent();
+        let numbers = || self.jobs.iter().chain(&self.addenda).map(|(_, sequence, _)| *sequence);
+        let (first, last) = (self.revisions.first(), self.revisions.last());
+        IndexFooter {
+            first: segment.first,
+            last: extent.last,
+            segment_bytes: extent.bytes,
+            times: self.times.unwrap_or_default(),
+            revisions: first.zip(last).map_or((u64::MAX, 0), |(low, high)| (low.0, high.0)),
+            reads: Some(self.reads),
+            sequences: (numbers().min().unwrap_or(u64::MAX), numbers().max().unwrap_or(0)),
+            previous: extent.previous,
+            head: extent.head,
+            spans,
+        }
+    }
+}
+
+fn encode_job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
+    jobs.sort_unstable();
+    let mut rows = Vec::with_capacity(jobs.len() * IndexSection::Jobs.row_bytes());
+    for (node, sequence, index) in jobs.iter() {
+        rows.extend_from_slice(&node.to_be_bytes());
+        rows.extend_from_slice(&sequence.to_be_bytes());
+        rows.extend_from_slice(&index.to_be_bytes());
+    }
+    rows
+}
+
+/// The terms of a record: a letter for the field, and the value.
+fn search_terms(fields: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
+    let text =
+        |field: u8, text: &str| (!text.is_empty()).then(|| encode_term(field, text.as_bytes()));
+    let outcome = fields.outcome.map(|outcome| encode_term(b'o', outcome.name().as_bytes()));
+    let nodes = fields.nodes.iter().map(|node| encode_term(b'd', &node.to_be_bytes()));
+    let texts = [text(b'n', &fields.name), text(b'u', &fields.user), text(b'e', &fields.event)];
+    texts.into_iter().flatten().chain(outcome).chain(nodes)
+}
+
+/// A marker term in index files that contain event names. Files of earlier versions lack it.
+pub(super) const HAS_EVENT_TERMS: &[u8] = b"e";
+
+/// One term: `n` name, `u` user, `d` node, `o` outcome, `e` event.
+pub(super) fn encode_term(field: u8, value: &[u8]) -> Vec<u8> {
+    let mut term = Vec::with_capacity(1 + value.len());
+    term.push(field);
+    term.extend_from_slice(value);
+    term
+}

@@ -1,0 +1,672 @@
+//! The history thread, which is the only writer of the segments and the hot index, and its handle.
+//!
+//! The thread drains queued records into blocks, appends each block, indexes it, and only then
+//! removes its records from the queue. A reader can therefore always find a record. The thread
+//! syncs on request and every second. A second thread seals full segments, after which this thread
+//! removes their rows from the hot index, a few blocks at a time. A write failure stops the thread,
+//! and later requests fail with that reason.
+
+use super::backfill::Backfill;
+use super::block_format::RecordBlock;
+use super::hot_index::{IndexBatch, IndexError, drop_failed_index, watermark_key};
+use super::hot_indexer::{self, Indexer};
+use super::index_fields::IndexFields;
+use super::lookup::{History, HistoryShared};
+use super::read_job_pruning::{self, PruneState};
+use super::segment::Segment;
+use super::segment_writer::{HistoryOpenReport, RecordToAppend, SegmentWriter};
+use super::write_queue::{SyncCallback, WriteQueue, WriterCommand, WriterWork};
+use super::{HistoryError, HistoryOptions};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tiebeam_proto::chain::Head;
+use tiebeam_proto::record::{Archived, JobRecord};
+use tiebeam_proto::report::chain;
+
+/// Interval for syncing the segments without a request, so that the raft log can be compacted.
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+
+/// Interval for syncing the hot index. The sync only saves work at the next start.
+const INDEX_SYNC_EVERY: Duration = Duration::from_secs(10);
+
+/// The interval for retrying a failed rebuild of the index.
+const INDEX_RETRY_DELAY: Duration =
+    if cfg!(test) { Duration::from_millis(20) } else { Duration::from_secs(10) };
+
+/// Delay before retrying a write to a full disk.
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Blocks whose index rows are removed per step. A step takes about 10 ms, during which records
+/// wait.
+const RETIRE_BLOCKS: usize = 8;
+
+/// The history's counters since the start, and its current positions.
+#[derive(Debug, Default)]
+pub struct HistoryMetrics {
+    /// Index of the newest record in a segment.
+    pub written: AtomicU64,
+    /// Index of the newest record that is durable.
+    pub durable: AtomicU64,
+    /// Records appended.
+    pub records: AtomicU64,
+    /// Bytes of canonical JSON appended.
+    pub record_bytes: AtomicU64,
+    /// Bytes of blocks appended.
+    pub stored_bytes: AtomicU64,
+    /// Blocks appended.
+    pub blocks: AtomicU64,
+    /// Redelivered records that were already stored.
+    pub repeated: AtomicU64,
+    /// Syncs of segments.
+    pub syncs: AtomicU64,
+    /// Segments sealed.
+    pub sealed: AtomicU64,
+    /// Segments from which read records were pruned.
+    pub pruned: AtomicU64,
+    /// Records backfilled from a peer.
+    pub filled: AtomicU64,
+    /// The records that were fetched for a gap and are in no segment yet. Readers do not see them.
+    pub collected: AtomicU64,
+    /// Batches from a peer that did not match the gap.
+    pub mismatches: AtomicU64,
+    /// Segments removed because they lay below the floor.
+    pub dropped: AtomicU64,
+    /// Rebuilds of the hot index.
+    pub index_rebuilds: AtomicU64,
+    /// Whether the hot index is disabled, for example because the disk is full. Until it is
+    /// rebuilt, the newest records cannot be found by job, revision or filter. No data is lost.
+    pub index_out_of_use: AtomicBool,
+}
+
+/// A running history.
+pub struct HistoryThread {
+    /// The write handle, which is cheap to clone.
+    pub handle: HistoryHandle,
+    /// The read handle, which is cheap to clone.
+    pub history: History,
+    pub opened: HistoryOpenReport,
+    join: JoinHandle<()>,
+}
+
+/// Sends records and commands to the history thread.
+#[derive(Clone)]
+pub struct HistoryHandle {
+    pub(super) shared: Arc<HistoryShared>,
+}
+
+impl HistoryThread {
+    /// Opens the history on the calling thread, then starts the writer. Blocks during crash
+    /// recovery.
+    ///
+    /// # Errors
+    /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
+    /// State's head is not in this history, or an I/O error.
+    pub fn spawn(options: &HistoryOptions) -> Result<HistoryThread, HistoryError> {
+        let (segments, mut opened) = SegmentWriter::open(
+            &options.folder,
+            (options.expected, options.keep_beyond),
+            options.segment_bytes,
+        )?;
+        let hot = index_or_disabled(hot_indexer::open(&options.index_folder, &segments))?;
+        opened.index_rebuilt = hot.as_ref().and_then(|hot| hot.rebuild_reason.clone());
+        let index_tried = hot.is_none().then(Instant::now);
+        let skipped = segments.head.filter(|_| opened.missing.is_some());
+        let shared = Arc::new(HistoryShared {
+            backfill: Mutex::new(Backfill::open(&segments.segment_set, options.segment_bytes)?),
+            skipped: Mutex::new(skipped),
+            segment_set: Arc::clone(&segments.segment_set),
+            hot: RwLock::new(hot),
+            queue: WriteQueue::default(),
+            metrics: HistoryMetrics::default(),
+            floor: AtomicU64::new(0),
+            reads: PruneState::default(),
+        });
+        shared.metrics.index_out_of_use.store(index_tried.is_some(), Relaxed);
+        let end = skipped.map_or(opened.last, |head| head.index);
+        shared.metrics.written.store(end, Relaxed);
+        let writer = HistoryWriter {
+            shared: Arc::clone(&shared),
+            segments,
+            index_folder: options.index_folder.clone(),
+            waiters: Vec::new(),
+            sealing: None,
+            tried: Vec::new(),
+            prune_checked: (0, 0),
+            stop_sealing: Arc::new(AtomicBool::new(false)),
+            synced_at: Instant::now(),
+            index_synced_at: Instant::now(),
+            index_dirty: false,
+            index_failed_at: index_tried,
+            drop_below: 0,
+        };
+        let join = std::thread::Builder::new()
+            .name("history".to_owned())
+            .spawn(move || writer.run())
+            .map_err(HistoryError::io("start the thread of", &options.folder))?;
+        let handle = HistoryHandle { shared: Arc::clone(&shared) };
+        Ok(HistoryThread { handle, history: History::new(shared), opened, join })
+    }
+
+    /// Writes and syncs all queued records, then stops the thread.
+    ///
+    /// # Errors
+    /// [`HistoryError::Stopped`] with the reason, if the thread failed earlier.
+    pub fn stop(self) -> Result<(), HistoryError> {
+        let last = self.handle.shared.newest_index().unwrap_or(0);
+        self.handle.shared.queue.stop();
+        if self.join.join().is_err() {
+            return Err(HistoryError::Stopped(Arc::from("the history thread panicked")));
+        }
+        match self.handle.shared.metrics.durable.load(Relaxed) >= last {
+            true => Ok(()),
+            false => Err(HistoryError::Stopped(Arc::from("a record could not be written"))),
+        }
+    }
+}
+
+impl HistoryHandle {
+    /// Queues a record, which readers see immediately. Blocks while more than 8,192 records or 32
+    /// MiB are unwritten.
+    ///
+    /// # Errors
+    /// [`HistoryError::Stopped`] if the thread has ended.
+    pub fn archive(&self, record: Archived) -> Result<(), HistoryError> {
+        let fields = IndexFields::from_json(&record.canonical);
+        self.shared.queue.push_record(record, fields)
+    }
+
+    /// Like [`HistoryHandle::archive`], but takes the index fields from the typed `job` instead of
+    /// parsing the canonical JSON.
+    ///
+    /// # Errors
+    /// [`HistoryError::Stopped`] if the thread has ended.
+    pub fn archive_job(&self, record: Archived, job: &JobRecord) -> Result<(), HistoryError> {
+        self.shared.queue.push_record(record, IndexFields::from_job(job))
+    }
+
+    /// Blocks until all records up to `index` are durable, and returns the last durable index. Also
+    /// waits if record `index` is not queued yet.
+    ///
+    /// # Errors
+    /// [`HistoryError::Stopped`] if the thread stops first.
+    pub fn sync_to(&self, index: u64) -> Result<u64, HistoryError> {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.on_synced(index, Box::new(move |result| drop(sender.send(result))));
+        let ended = || Err(HistoryError::Stopped(Arc::from("the history thread ended")));
+        receiver.recv().unwrap_or_else(|_| ended())
+    }
+
+    /// Continues the history after `head`, the chain head of a snapshot that State installed.
+    /// Records up to `head` that are not stored become a gap. Blocks until all queued records are
+    /// durable.
+    ///
+    /// Call this from the thread that archives, after the snapshot is durable. After a restart,
+    /// only the snapshot reveals the gap. See `HistoryOptions::for_recovery`.
+    ///
+    /// # Errors
+    /// [`HistoryError::Forked`] if the record at the head is here with another hash, or
+    /// [`HistoryError::Stopped`].
+    pub fn skip_to(&self, head: Head) -> Result<(), HistoryError> {
+        self.sync_to(self.shared.newest_index().unwrap_or(0))?;
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let then: SyncCallback = Box::new(move |result| drop(sender.send(result)));
+        if let Err((_, error)) = self.shared.queue.push_command(WriterCommand::SkipTo(head, then)) {
+            return Err(error);
+        }
+        let ended = || Err(HistoryError::Stopped(Arc::from("the history thread ended")));
+        receiver.recv().unwrap_or_else(|_| ended()).map(drop)
+    }
+
+    /// Calls `then`, on the history thread, when everything up to this record is durable.
+    pub fn on_synced(&self, index: u64, then: SyncCallback) {
+        if let Err((WriterCommand::SyncTo(_, then), error)) =
+            self.shared.queue.push_command(WriterCommand::SyncTo(index, then))
+        {
+            then(Err(error));
+        }
+    }
+
+    /// Sets State's floor, below which readers see no records. The floor never decreases.
+    pub fn set_retention_floor(&self, index: u64) {
+        self.shared.floor.fetch_max(index, Relaxed);
+    }
+
+    /// Deletes whole segments below this record, later, on the history thread. Call only after a
+    /// snapshot with this floor is durable. Otherwise replay could need a dropped record.
+    pub fn drop_segments_below(&self, index: u64) {
+        self.set_retention_floor(index);
+        // A history that has stopped drops them after the next start.
+        let _ = self.shared.queue.push_command(WriterCommand::DropBelow(index));
+    }
+
+    /// Stores a named watermark of this node. The watermark is lost if the hot index is rebuilt,
+    /// and `History::watermark` then returns `None`.
+    pub fn set_watermark(&self, name: &str, value: u64) {
+        // Ignore errors, because a lost watermark only causes extra work at the next start.
+        let _ = self.shared.queue.push_command(WriterCommand::SetWatermark(name.to_owned(), value));
+    }
+
+    pub fn metrics(&self) -> &HistoryMetrics {
+        &self.shared.metrics
+    }
+
+    /// The number and total size of queued records that are not written yet.
+    pub fn unwritten_size(&self) -> (usize, usize) {
+        self.shared.queue.size()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SegmentTask {
+    Seal,
+    /// Prunes read records below this index.
+    Prune(u64),
+}
+
+/// A record number, and the callback for when it is durable.
+type Waiter = (u64, SyncCallback);
+
+struct HistoryWriter {
+    shared: Arc<HistoryShared>,
+    segments: SegmentWriter,
+    index_folder: PathBuf,
+    waiters: Vec<Waiter>,
+    /// The thread that seals or prunes a segment. At most one runs at a time.
+    sealing: Option<JoinHandle<(SegmentTask, Result<(), HistoryError>)>>,
+    /// Failed tasks, each with its segment's first record. A failed task blocks no other segment,
+    /// and is retried at the next full segment or the next pruning.
+    tried: Vec<(SegmentTask, u64)>,
+    /// The prune index and segment count at which nothing was left to prune. Avoids rescanning
+    /// while both are unchanged.
+    prune_checked: (u64, usize),
+    stop_sealing: Arc<AtomicBool>,
+    synced_at: Instant,
+    index_synced_at: Instant,
+    index_dirty: bool,
+    /// The time of the last failed attempt to rebuild the hot index, while it is disabled.
+    index_failed_at: Option<Instant>,
+    /// Segments that end below this record must be dropped. 0 if no drop is pending.
+    drop_below: u64,
+}
+
+impl HistoryWriter {
+    fn run(mut self) {
+        // A panic must reach the apply thread too, which would otherwise wait for queue space for
+        // ever.
+        let worked = catch_unwind(AssertUnwindSafe(|| self.write_loop()));
+        self.stop_sealing.store(true, Relaxed);
+        if let Some(sealing) = self.sealing.take() {
+            // Unfinished sealing is done at the next start.
+            let _ = sealing.join();
+        }
+        let failed = match worked {
+            Ok(result) => result.err().map(|error| chain(&error)),
+            Err(_) => Some("its thread panicked".to_owned()),
+        };
+        if let Some(reason) = &failed {
+            tracing::error!(%reason, "the history stops");
+        }
+        let reason: Arc<str> = Arc::from(failed.as_deref().unwrap_or("the daemon ends"));
+        self.waiters.extend(
+            group_commands(self.shared.queue.mark_failed(Arc::clone(&reason))).into_waiters(),
+        );
+        for (_, then) in self.waiters.drain(..) {
+            then(Err(HistoryError::Stopped(Arc::clone(&reason))));
+        }
+    }
+
+    fn write_loop(&mut self) -> Result<(), HistoryError> {
+        self.sync()?;
+        let mut more = true;
+        loop {
+            let wait = if more { Some(Duration::from_millis(1)) } else { self.idle_timeout() };
+            let taken = self.shared.queue.wait_for_work(wait, !self.waiters.is_empty());
+            let ended = taken.ended;
+            self.process_work(taken)?;
+            if ended || self.synced_at.elapsed() >= SYNC_EVERY || self.has_ready_waiter() {
+                self.sync()?;
+            }
+            self.poll_segment_task();
+            self.drop_segments()?;
+            more = self.maintain_index()?;
+            if ended {
+                return self.final_sync();
+            }
+        }
+    }
+
+    /// The time until the next periodic task.
+    fn idle_timeout(&self) -> Option<Duration> {
+        let metrics = &self.shared.metrics;
+        if self.sealing.is_some() {
+            return Some(Duration::from_millis(100));
+        }
+        if self.index_failed_at.is_some() {
+            return Some(INDEX_RETRY_DELAY.min(SYNC_EVERY));
+        }
+        let dirty = metrics.written.load(Relaxed) > metrics.durable.load(Relaxed);
+        if dirty { Some(SYNC_EVERY) } else { self.index_dirty.then_some(INDEX_SYNC_EVERY) }
+    }
+
+    fn has_ready_waiter(&self) -> bool {
+        let written = self.shared.metrics.written.load(Relaxed);
+        self.waiters.iter().any(|(index, _)| *index <= written)
+    }
+
+    fn process_work(&mut self, taken: WriterWork) -> Result<(), HistoryError> {
+        // Commands come first, so that their waiters are notified if a record ends the thread.
+        let commands = group_commands(taken.commands);
+        self.drop_below = self.drop_below.max(commands.drop_below);
+        self.waiters.extend(commands.waiters);
+        self.write_watermarks(commands.marks)?;
+        for (head, then) in commands.skips {
+            then(self.skip_to(head)?);
+        }
+        if let Some(last) = taken.records.last().map(|pending| pending.record.link.index) {
+            let entries =
+                taken.records.iter().map(|pending| RecordToAppend::from_archived(&pending.record));
+            let entries = self.segments.skip_stored_records(entries.collect::<Result<_, _>>()?)?;
+            let repeated = taken.records.len() - entries.len();
+            self.shared.metrics.repeated.fetch_add(repeated as u64, Relaxed);
+            if !entries.is_empty() {
+                let fields: Vec<_> =
+                    taken.records.iter().skip(repeated).map(|p| Arc::clone(&p.fields)).collect();
+                self.append(&entries, &fields)?;
+            }
+            self.shared.queue.remove_written(last);
+        }
+        Ok(())
+    }
+
+    /// Continues the history after `head`. The outer error stops the thread, and the inner one goes
+    /// to the caller.
+    fn skip_to(&mut self, head: Head) -> Result<Result<u64, HistoryError>, HistoryError> {
+        self.sync()?;
+        let skipped = match self.segments.skip_to(head) {
+            Ok(skipped) => skipped,
+            Err(error) => return Ok(Err(error)),
+        };
+        if skipped {
+            *self.shared.skipped.lock().unwrap_or_else(PoisonError::into_inner) = Some(head);
+            self.shared.metrics.written.store(head.index, Relaxed);
+            self.shared.metrics.durable.store(head.index, Relaxed);
+        }
+        Ok(Ok(head.index))
+    }
+
+    fn append(
+        &mut self,
+        entries: &[RecordToAppend],
+        fields: &[Arc<super::IndexFields>],
+    ) -> Result<(), HistoryError> {
+        let before = self.segments.open_segment_size();
+        let block = self.append_with_retry(entries)?;
+        self.with_hot_index(|hot| hot.index_block(&block, fields))?;
+        let metrics = &self.shared.metrics;
+        let bytes: usize = entries.iter().map(|entry| entry.canonical.len()).sum();
+        metrics.records.fetch_add(entries.len() as u64, Relaxed);
+        metrics.record_bytes.fetch_add(bytes as u64, Relaxed);
+        metrics.stored_bytes.fetch_add(self.segments.open_segment_size() - before, Relaxed);
+        metrics.blocks.fetch_add(1, Relaxed);
+        metrics.written.store(block.last_record_index(), Relaxed);
+        if self.segments.close_if_full()? {
+            self.tried.clear();
+        }
+        Ok(())
+    }
+
+    /// Appends a block, retrying while the disk is full. Unlike a failed sync, such a write is safe
+    /// to repeat. Meanwhile the node releases its disk reserve and rejects new jobs, and readers
+    /// find the records in the queue.
+    fn append_with_retry(
+        &mut self,
+        entries: &[RecordToAppend],
+    ) -> Result<Arc<RecordBlock>, HistoryError> {
+        let mut is_logged = false;
+        loop {
+            match self.segments.append(entries) {
+                Err(error) if error.is_disk_full() && !self.shared.queue.is_stopping() => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        tracing::error!(reason = %chain(&error), "the history waits for room");
+                    }
+                    std::thread::sleep(DISK_FULL_RETRY_DELAY);
+                }
+                appended => return appended,
+            }
+        }
+    }
+
+    /// Runs `operation` on the hot index, and rebuilds the index if the operation fails. If the
+    /// rebuild fails too, the index is disabled for a while. It holds only derived data, so its
+    /// failure must not stop the node.
+    fn with_hot_index<T: Default>(
+        &mut self,
+        operation: impl FnOnce(&mut Indexer) -> Result<T, IndexError>,
+    ) -> Result<T, HistoryError> {
+        self.index_dirty = true;
+        if self.index_failed_at.is_some_and(|at| at.elapsed() < INDEX_RETRY_DELAY) {
+            return Ok(T::default());
+        }
+        let mut slot = self.shared.hot.write().unwrap_or_else(PoisonError::into_inner);
+        let result = slot.as_mut().ok_or(IndexError::Disabled).and_then(operation);
+        let error = match result {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        tracing::warn!(reason = %chain(&error), "the hot index is made again");
+        // Close the index first, because sled locks its directory. Then delete the files, which may
+        // be corrupt.
+        if let Some(broken) = slot.take() {
+            drop_failed_index(broken.index);
+        }
+        let _ = std::fs::remove_dir_all(&self.index_folder);
+        *slot = index_or_disabled(hot_indexer::open(&self.index_folder, &self.segments))?;
+        let metrics = &self.shared.metrics;
+        self.index_failed_at = slot.is_none().then(Instant::now);
+        metrics.index_out_of_use.store(slot.is_none(), Relaxed);
+        metrics.index_rebuilds.fetch_add(u64::from(slot.is_some()), Relaxed);
+        Ok(T::default())
+    }
+
+    fn write_watermarks(&mut self, marks: Vec<(String, u64)>) -> Result<(), HistoryError> {
+        if marks.is_empty() {
+            return Ok(());
+        }
+        let row =
+            |(name, value): (String, u64)| (watermark_key(&name), value.to_be_bytes().to_vec());
+        let puts = marks.into_iter().map(row).collect();
+        self.with_hot_index(|hot| hot.index.write(IndexBatch { puts, removes: Vec::new() }))
+    }
+
+    fn sync(&mut self) -> Result<(), HistoryError> {
+        self.synced_at = Instant::now();
+        let metrics = &self.shared.metrics;
+        let written = metrics.written.load(Relaxed);
+        if written > metrics.durable.load(Relaxed) {
+            self.segments.sync()?;
+            metrics.syncs.fetch_add(1, Relaxed);
+            metrics.durable.store(written, Relaxed);
+        }
+        let waiters = std::mem::take(&mut self.waiters).into_iter();
+        let (due, later): (Vec<Waiter>, _) = waiters.partition(|(index, _)| *index <= written);
+        self.waiters = later;
+        due.into_iter().for_each(|(_, then)| then(Ok(written)));
+        Ok(())
+    }
+
+    /// Joins a finished background task and starts the next one. Sealing a full segment takes
+    /// priority over pruning a sealed one.
+    fn poll_segment_task(&mut self) {
+        if let Some(sealing) = self.sealing.take_if(|sealing| sealing.is_finished()) {
+            self.finish_segment_task(sealing.join());
+        }
+        if self.sealing.is_some() {
+            return;
+        }
+        let is_next =
+            |segment: &Arc<Segment>| !self.tried.contains(&(SegmentTask::Seal, segment.first));
+        let unsealed = self.segments.segments_to_seal().into_iter().find(is_next);
+        let below = self.shared.reads.removable_below();
+        let prunable = if unsealed.is_none() { self.next_prunable(below) } else { None };
+        let work = if unsealed.is_some() { SegmentTask::Seal } else { SegmentTask::Prune(below) };
+        let Some(segment) = unsealed.or(prunable) else {
+            return;
+        };
+        let (shared, stop) = (Arc::clone(&self.shared), Arc::clone(&self.stop_sealing));
+        let digests_from = shared.reads.second_chain_start().0;
+        let attempt = (work, segment.first);
+        let thread = std::thread::Builder::new().name("history-seal".to_owned());
+        let started = thread.spawn(move || {
+            let result = match work {
+                SegmentTask::Seal => hot_indexer::seal_cancellable(&segment, &stop),
+                SegmentTask::Prune(_) => read_job_pruning::prune_segment(
+                    &shared.segment_set,
+                    &segment,
+                    digests_from,
+                    &stop,
+                ),
+            };
+            // Ignore the error, because the writer may already have stopped.
+            let _ = shared.queue.push_command(WriterCommand::Wake);
+            (work, result)
+        });
+        self.sealing = started.ok();
+        self.tried.extend(self.sealing.is_some().then_some(attempt));
+    }
+
+    fn finish_segment_task(
+        &mut self,
+        ended: std::thread::Result<(SegmentTask, Result<(), HistoryError>)>,
+    ) {
+        let metrics = &self.shared.metrics;
+        if matches!(ended, Ok((_, Ok(())))) {
+            self.tried.pop();
+        }
+        match ended {
+            Ok((SegmentTask::Seal, Ok(()))) => {
+                metrics.sealed.fetch_add(1, Relaxed);
+                self.prune_checked = (0, 0);
+            }
+            Ok((SegmentTask::Prune(_), Ok(()))) => drop(metrics.pruned.fetch_add(1, Relaxed)),
+            Ok((SegmentTask::Seal, Err(error))) => {
+                tracing::error!(reason = %chain(&error), "a segment cannot be sealed");
+            }
+            Ok((SegmentTask::Prune(_), Err(error))) => {
+                tracing::warn!(reason = %chain(&error), "a segment keeps its reads for now");
+            }
+            Err(_) => tracing::error!("the thread that seals and prunes panicked"),
+        }
+    }
+
+    /// The oldest sealed segment below `below` that holds records of reads and was not tried yet.
+    fn next_prunable(&mut self, below: u64) -> Option<Arc<Segment>> {
+        let segments = self.shared.visible_segments();
+        if below <= self.prune_checked.0 && segments.len() == self.prune_checked.1 {
+            return None;
+        }
+        let is_next = |segment: &&Arc<Segment>| {
+            let attempt = (SegmentTask::Prune(below), segment.first);
+            !self.tried.contains(&attempt) && read_job_pruning::needs_pruning(segment, below)
+        };
+        let found = segments.iter().find(is_next).cloned();
+        if found.is_none() {
+            self.prune_checked = (below, segments.len());
+        }
+        found
+    }
+
+    /// Removes segments below the floor, unless the sealing thread is running.
+    fn drop_segments(&mut self) -> Result<(), HistoryError> {
+        if self.drop_below > 0 && self.sealing.is_none() {
+            let dropped = self.segments.drop_below(self.drop_below)?;
+            self.shared.metrics.dropped.fetch_add(dropped, Relaxed);
+            self.drop_below = 0;
+        }
+        Ok(())
+    }
+
+    /// Removes obsolete rows from the hot index and syncs it periodically. Returns whether more
+    /// rows remain to be removed.
+    fn maintain_index(&mut self) -> Result<bool, HistoryError> {
+        let boundary = self.segments.first_unsealed_record();
+        let due = {
+            let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
+            slot.as_ref().is_some_and(|hot| hot.from > 0 && hot.from < boundary)
+        };
+        let should_rebuild =
+            self.index_failed_at.is_some_and(|at| at.elapsed() >= INDEX_RETRY_DELAY);
+        let more = (due || should_rebuild)
+            && self.with_hot_index(|hot| hot.remove_sealed_rows(boundary, RETIRE_BLOCKS))?;
+        if self.index_synced_at.elapsed() >= INDEX_SYNC_EVERY && self.index_dirty {
+            self.index_synced_at = Instant::now();
+            self.with_hot_index(|hot| hot.index.sync())?;
+            self.index_dirty = false;
+        }
+        Ok(more)
+    }
+
+    fn final_sync(&mut self) -> Result<(), HistoryError> {
+        self.sync()?;
+        self.with_hot_index(|hot| hot.index.sync())
+    }
+}
+
+/// The index, if it could be opened. Corrupt segments are an error. A full disk or a failure of the
+/// index engine is not, because the node works without the index.
+fn index_or_disabled(
+    opened: Result<Indexer, HistoryError>,
+) -> Result<Option<Indexer>, HistoryError> {
+    match opened {
+        Ok(hot) => Ok(Some(hot)),
+        Err(error @ (HistoryError::Damaged { .. } | HistoryError::Forked { .. })) => Err(error),
+        Err(error) => {
+            tracing::error!(reason = %chain(&error), "the hot index is out of use");
+            Ok(None)
+        }
+    }
+}
+
+/// Commands, grouped by purpose.
+#[derive(Default)]
+struct WriterCommands {
+    waiters: Vec<Waiter>,
+    marks: Vec<(String, u64)>,
+    skips: Vec<(Head, SyncCallback)>,
+    drop_below: u64,
+}
+
+impl WriterCommands {
+    /// All callbacks that wait for a result, including those of skips.
+    fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+        let skips = self.skips.into_iter().map(|(head, then)| (head.index, then));
+        self.waiters.into_iter().chain(skips)
+    }
+}
+
+fn group_commands(commands: Vec<WriterCommand>) -> WriterCommands {
+    let mut grouped = WriterCommands::default();
+    for command in commands {
+        match command {
+            WriterCommand::SyncTo(index, then) => grouped.waiters.push((index, then)),
+            WriterCommand::SkipTo(head, then) => grouped.skips.push((head, then)),
+            WriterCommand::SetWatermark(name, value) => grouped.marks.push((name, value)),
+            WriterCommand::DropBelow(index) => grouped.drop_below = grouped.drop_below.max(index),
+            WriterCommand::Wake => {}
+        }
+    }
+    grouped
+}
+
+impl HistoryShared {
+    /// The index of the newest queued or written record.
+    pub(super) fn newest_index(&self) -> Option<u64> {
+        // Read the memory first, because a record counts as written before it leaves the memory.
+        let waiting = self.queue.newest_index();
+        let written = self.metrics.written.load(Relaxed);
+        waiting.max(Some(written).filter(|index| *index > 0))
+    }
+}

@@ -1,0 +1,77 @@
+//! Maintains a directory's `bounds.json`. A new bound is durable before any file is deleted under
+//! it.
+
+use crate::durable_file;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use tiebeam_proto::jobfile::bounds::{Bounds, NAME};
+
+/// The bounds of one folder.
+pub(super) struct BoundsFile {
+    path: PathBuf,
+    /// The current bounds, which may not be written yet.
+    pub(super) current: Bounds,
+    /// The bounds on disk; `None` while there is no file.
+    written: Option<Bounds>,
+}
+
+impl BoundsFile {
+    /// Loads the bounds of a directory in which the files after record `known` will be rewritten.
+    /// Without `bounds.json`, it is unknown which older job files were deleted legitimately.
+    pub(super) fn open(folder: &Path, known: u64) -> BoundsFile {
+        let path = folder.join(NAME);
+        let written: Option<Bounds> =
+            std::fs::read(&path).ok().map(|text| serde_json::from_slice(&text).unwrap_or_default());
+        let initial = Bounds { files_from: known + 1, ..Bounds::default() };
+        let now = Bounds {
+            files_to: known,
+            ..written.filter(|old| old.files_from > 0).unwrap_or(initial)
+        };
+        BoundsFile { path, current: now, written }
+    }
+
+    /// Raises the lower bound, so that files up to record `index` may be missing.
+    pub(super) fn raise_lower_bound(&mut self, index: u64) {
+        self.current.files_from = self.current.files_from.max(index + 1);
+    }
+
+    /// Raises the lower bound past these job files before they are deleted.
+    pub(super) fn raise_bound_past_files(&mut self, files: &[PathBuf]) -> io::Result<()> {
+        let index_of = |path: &PathBuf| {
+            let text = std::fs::read_to_string(path).ok()?;
+            text.rsplit_once("\nchain: {index: ")?.1.split(',').next()?.parse().ok()
+        };
+        files.iter().filter_map(index_of).for_each(|index| self.raise_lower_bound(index));
+        self.write_if_present()
+    }
+
+    /// Writes `bounds.json` only if it already exists.
+    pub(super) fn write_if_present(&mut self) -> io::Result<()> {
+        if self.written.is_some() { self.write() } else { Ok(()) }
+    }
+
+    /// Writes `bounds.json`. A change of only `files_to` is not synced, because that bound advances
+    /// with every job and is reset at startup.
+    pub(super) fn write(&mut self) -> io::Result<()> {
+        if self.written == Some(self.current) {
+            return Ok(());
+        }
+        let text = format!("{}\n", serde_json::to_string(&self.current)?);
+        if self
+            .written
+            .is_none_or(|old| self.current == Bounds { files_to: self.current.files_to, ..old })
+        {
+            let draft = self.path.with_file_name(".bounds.tmp");
+            let mut options = std::fs::OpenOptions::new();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            options.open(&draft)?.write_all(text.as_bytes())?;
+            std::fs::rename(draft, &self.path)?;
+        } else {
+            durable_file::replace_atomically(&self.path, text.as_bytes(), 0o600)
+                .map_err(|error| error.source)?;
+        }
+        self.written = Some(self.current);
+        Ok(())
+    }
+}

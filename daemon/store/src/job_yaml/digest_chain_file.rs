@@ -1,0 +1,83 @@
+//! The daily `proof.jsonl` files, which have one line per record of the second chain.
+//!
+//! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
+//! crash in between leaves an extra line, which is truncated at the next start, but never a missing
+//! one. A power loss may drop lines. `ProofFile::missing_after` then returns the record after which
+//! both files must be rewritten.
+
+use super::hash_chain_file::{LINE_BYTES_MAX, truncate_above, truncate_torn_line};
+use crate::history::ChainedRecord;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use tiebeam_proto::chain::{Hash, to_text};
+use tiebeam_proto::proof::{self, LINES_NAME, ProofLine};
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct ProofFile {
+    /// The newest record that has its line, and its link.
+    last: Option<(u64, Hash)>,
+}
+
+impl ProofFile {
+    /// Truncates the lines of records above `upto` and finds the last remaining line.
+    pub(super) fn open(days: &[PathBuf], upto: u64) -> io::Result<ProofFile> {
+        let mut last = None;
+        for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
+            let file = OpenOptions::new().read(true).write(true).open(&path)?;
+            truncate_torn_line(&file)?;
+            truncate_above(&file, upto)?;
+            last = read_last_link(&file)?.max(last);
+        }
+        Ok(ProofFile { last })
+    }
+
+    /// Whether any record has its line.
+    pub(super) fn has_lines(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// The record after which lines are missing, given that `chain.jsonl` is complete up to `upto`
+    /// and the second chain starts at record `first`. Returns `None` if no line is missing.
+    pub(super) fn missing_after(&self, upto: u64, first: u64) -> Option<u64> {
+        let complete_to = self.last.map_or(0, |(last, _)| last).max(first.saturating_sub(1));
+        (first > 0 && complete_to < upto).then_some(complete_to)
+    }
+
+    /// Formats the lines of the given records that belong to the second chain. That chain starts at
+    /// record `first`, after the link `begin`.
+    pub(super) fn format_lines<'a>(
+        &mut self,
+        records: impl Iterator<Item = &'a ChainedRecord>,
+        (first, begin): (u64, Hash),
+    ) -> String {
+        let mut text = String::new();
+        for record in records.filter(|record| first > 0 && record.link.index >= first) {
+            let index = record.link.index;
+            let previous = match self.last {
+                Some((last, _)) if last >= index => continue,
+                Some((last, link)) if last + 1 == index => Some(link),
+                _ => (index == first).then_some(begin),
+            };
+            let digest = record.canonical.as_deref().map(proof::digest).or(record.digest);
+            // The chain cannot continue after a corrupt record, because its link is unknown.
+            let Some((previous, digest)) = previous.zip(digest) else { continue };
+            let line = ProofLine { digest: to_text(&digest), index, previous: to_text(&previous) };
+            text.push_str(&line.to_line());
+            self.last = Some((index, proof::link(&previous, &digest)));
+        }
+        text
+    }
+}
+
+/// The record of a file's last line, and its link.
+fn read_last_link(file: &File) -> io::Result<Option<(u64, Hash)>> {
+    let length = file.metadata()?.len();
+    let from = length.saturating_sub(LINE_BYTES_MAX as u64);
+    let mut tail = vec![0; (length - from) as usize];
+    file.read_exact_at(&mut tail, from)?;
+    let last = tail.strip_suffix(b"\n").and_then(|lines| lines.rsplit(|b| *b == b'\n').next());
+    let line = last.and_then(ProofLine::parse);
+    Ok(line.map(|(index, previous, digest)| (index, proof::link(&previous, &digest))))
+}

@@ -1,0 +1,256 @@
+//! The daily `chain.jsonl` files, which have one line per record in chain order.
+//!
+//! A record's line is in the directory of the UTC day on which it was archived, according to the
+//! record's own time. Lines are append-only. A power loss may tear the lines above the watermark.
+//! At startup they are accepted as long as each links to the previous one and the history has the
+//! last one. The rest is truncated and rewritten. Every record therefore has exactly one line, and
+//! nothing is rewritten after a mere process exit.
+
+use super::day_directories::{create_private_dir, day_dirs, day_path};
+use super::digest_chain_file::ProofFile;
+use crate::history::{ChainedRecord, IndexFields};
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use tiebeam_proto::chain::{ChainLine, Hash, LINES_NAME};
+use tiebeam_proto::proof;
+use tiebeam_proto::record::ChainLink;
+use tiebeam_proto::time::Time;
+
+/// Maximum length of a valid line, which holds two hashes, an index and a job id.
+pub(super) const LINE_BYTES_MAX: usize = 1024;
+
+/// Appends to the `chain.jsonl` files of all days.
+pub(super) struct ChainFile {
+    folder: PathBuf,
+    /// The newest record that has its line.
+    pub(super) upto: u64,
+    /// The end time of the last appended record. It dates pruned records, which have no time of
+    /// their own.
+    ended: i64,
+    /// The `proof.jsonl` files of the second chain, in the same directories.
+    pub(super) proofs: ProofFile,
+}
+
+impl ChainFile {
+    /// Finds the last valid line and truncates everything after it. `days` are the day directories
+    /// in order. Lines above the watermark `mark`, which defaults to the newest line, are accepted
+    /// up to record `newest` if they link and the last one has the hash that `in_history` returns.
+    /// If there are no lines, all must be written again.
+    pub(super) fn open(
+        folder: &Path,
+        days: &[PathBuf],
+        mark: Option<u64>,
+        newest: u64,
+        in_history: impl Fn(u64) -> Option<String>,
+    ) -> io::Result<ChainFile> {
+        let (mut last, mut files) = (0, Vec::new());
+        for day in days {
+            let path = day.join(LINES_NAME);
+            if path.exists() {
+                let file = OpenOptions::new().read(true).write(true).open(&path)?;
+                last = truncate_torn_line(&file)?.max(last);
+                files.push(file);
+            }
+        }
+        let mark = mark.unwrap_or(last).min(last);
+        let linked = last_linked_line(&files, mark, newest)?;
+        let confirmed = linked.filter(|(index, this)| in_history(*index).as_ref() == Some(this));
+        let upto = confirmed.map_or(mark, |(index, _)| index);
+        files.iter().try_for_each(|file| truncate_above(file, upto))?;
+        let proofs = ProofFile::open(days, upto)?;
+        Ok(ChainFile { folder: folder.to_owned(), upto, ended: 0, proofs })
+    }
+
+    /// Truncates the lines of records that lack a line in the second chain, which starts at record
+    /// `first`. Both lines are then written again.
+    pub(super) fn rewind_to_proof_file(&mut self, first: u64) -> io::Result<()> {
+        let Some(complete_to) = self.proofs.missing_after(self.upto, first) else { return Ok(()) };
+        let days = day_dirs(&self.folder)?;
+        for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
+            truncate_above(&OpenOptions::new().read(true).write(true).open(&path)?, complete_to)?;
+        }
+        self.upto = complete_to;
+        Ok(())
+    }
+
+    /// Appends the lines of the next records, oldest first. `proof` is the first record of the
+    /// second chain and the link that precedes it.
+    pub(super) fn append(
+        &mut self,
+        records: &[ChainedRecord],
+        proof: (u64, Hash),
+    ) -> io::Result<()> {
+        let mut dated = Vec::with_capacity(records.len());
+        for record in records {
+            let fields = record.index_fields();
+            if record.canonical.is_some() || self.ended == 0 {
+                self.ended = fields.ended;
+            }
+            dated.push((Time(self.ended).date(), record, fields));
+        }
+        for group in dated.chunk_by(|one, other| one.0 == other.0) {
+            let Some((day, ..)) = group.first() else { continue };
+            let day = day_path(&self.folder, *day);
+            let mut proofs = self.proofs;
+            let lines = proofs.format_lines(group.iter().map(|(_, record, _)| *record), proof);
+            append_to_day_file(&day, proof::LINES_NAME, &lines)?;
+            self.proofs = proofs;
+            let lines = group.iter().map(|(_, record, fields)| format_line(&record.link, fields));
+            append_to_day_file(&day, LINES_NAME, &lines.collect::<String>())?;
+            self.upto = group.last().map_or(self.upto, |(_, record, _)| record.link.index);
+        }
+        Ok(())
+    }
+}
+
+fn append_to_day_file(day: &Path, name: &str, text: &str) -> io::Result<()> {
+    if text.is_empty() {
+        return Ok(());
+    }
+    create_private_dir(day)?;
+    let path = day.join(name);
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
+    let before = file.metadata()?.len();
+    file.write_all(text.as_bytes()).inspect_err(|_| {
+        // Remove a partial line, because the same line is written again.
+        let _ = file.set_len(before);
+    })
+}
+
+/// The record index in a line of `chain.jsonl` or `proof.jsonl`.
+fn parse_record_index(line: &[u8]) -> Option<u64> {
+    #[derive(serde::Deserialize)]
+    struct Numbered {
+        index: u64,
+    }
+    serde_json::from_slice::<Numbered>(line).ok().map(|line| line.index)
+}
+
+/// Truncates the lines of records above `upto`.
+pub(super) fn truncate_above(file: &File, upto: u64) -> io::Result<()> {
+    let length = file.metadata()?.len();
+    let end = line_end_offset(file, length, upto)?;
+    if end < length { file.set_len(end) } else { Ok(()) }
+}
+
+/// The day directories that can be deleted once the records up to `cut` are dropped. The remaining
+/// lines form one unbroken chain, even if a clock went back and put a later record on an earlier
+/// day.
+pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for day in day_dirs(folder)? {
+        let path = day.join(LINES_NAME);
+        let span = if path.exists() { record_index_range(&path)? } else { None };
+        found.push((day, span));
+    }
+    let retained = found.iter().filter_map(|(_, span)| span.filter(|(_, last)| *last > cut));
+    let below = retained.map(|(first, _)| first).min().map_or(cut + 1, |first| first.min(cut + 1));
+    // A job that ended after midnight has its file under the previous day, which may have no chain
+    // lines.
+    let is_expired = |span: &Option<(u64, u64)>| span.is_none_or(|(_, last)| last < below);
+    let newest = found.iter().rposition(|(_, span)| span.is_some() && is_expired(span));
+    found.truncate(newest.map_or(0, |at| at + 1));
+    found.retain(|(_, span)| is_expired(span));
+    Ok(found.into_iter().map(|(day, _)| day).collect())
+}
+
+/// The record indexes of a file's first and last line, or `None` if it has no lines.
+fn record_index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
+    let file = OpenOptions::new().read(true).write(true).open(path)?;
+    let (last, mut line) = (truncate_torn_line(&file)?, Vec::new());
+    BufReader::new(&file).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
+    Ok(ChainLine::parse(line.trim_ascii_end()).map(|first| (first.index, last)))
+}
+
+/// The index and hash of the last line in the unbroken chain above `mark`, up to `newest`.
+fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u64, String)>> {
+    let mut last: Option<(u64, String)> = None;
+    for file in files {
+        let mut from = file;
+        from.seek(SeekFrom::Start(line_end_offset(file, file.metadata()?.len(), mark)?))?;
+        let mut lines = BufReader::new(from);
+        let mut line = Vec::new();
+        while lines.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)? > 0 {
+            let Some(read) = ChainLine::parse(line.trim_ascii_end()) else { return Ok(last) };
+            let follows = match &last {
+                None => read.index == mark + 1,
+                Some((index, this)) => read.index == index + 1 && read.previous == *this,
+            };
+            if !follows || read.index > newest {
+                return Ok(last);
+            }
+            last = Some((read.index, read.this));
+            line.clear();
+        }
+    }
+    Ok(last)
+}
+
+/// Formats a record's line. The line of a pruned read record has no job id.
+fn format_line(link: &ChainLink, fields: &IndexFields) -> String {
+    let line = ChainLine {
+        index: link.index,
+        kind: fields.chain_line_kind().to_owned(),
+        job: fields.related_job_id().map(|id| id.to_string()),
+        previous: link.previous.clone(),
+        this: link.this.clone(),
+    };
+    line.to_line()
+}
+
+/// Truncates an unterminated last line. Returns the record index of the last complete line, or 0 if
+/// there is none.
+pub(super) fn truncate_torn_line(file: &File) -> io::Result<u64> {
+    let length = file.metadata()?.len();
+    let from = length.saturating_sub(2 * LINE_BYTES_MAX as u64);
+    let mut tail = vec![0; (length - from) as usize];
+    file.read_exact_at(&mut tail, from)?;
+    let end = tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+    if end < tail.len() {
+        file.set_len(from + end as u64)?;
+        tail.truncate(end);
+    }
+    let last = tail.strip_suffix(b"\n").and_then(|lines| lines.rsplit(|b| *b == b'\n').next());
+    Ok(last.and_then(parse_record_index).unwrap_or(0))
+}
+
+/// The offset after the line of record `upto`. Lines are sorted, so this is a binary search.
+fn line_end_offset(file: &File, length: u64, upto: u64) -> io::Result<u64> {
+    let (mut low, mut high) = (0, length);
+    while low < high {
+        let middle = low + (high - low) / 2;
+        let start =
+            if middle == low { Some(low) } else { offset_after_newline(file, middle - 1, high)? };
+        let Some(start) = start.filter(|start| *start < high) else {
+            high = middle;
+            continue;
+        };
+        let end = offset_after_newline(file, start, length)?.unwrap_or(length);
+        let mut bytes = vec![0; (end - start) as usize];
+        file.read_exact_at(&mut bytes, start)?;
+        let index = parse_record_index(bytes.trim_ascii_end()).unwrap_or(u64::MAX);
+        if index > upto {
+            high = start;
+        } else {
+            low = end;
+        }
+    }
+    Ok(low)
+}
+
+/// The offset after the first newline in `from..end`, if there is one.
+fn offset_after_newline(file: &File, from: u64, end: u64) -> io::Result<Option<u64>> {
+    let mut at = from;
+    let mut buffer = [0; LINE_BYTES_MAX];
+    while at < end {
+        let part = buffer.len().min((end - at) as usize);
+        file.read_exact_at(&mut buffer[..part], at)?;
+        if let Some(found) = buffer[..part].iter().position(|byte| *byte == b'\n') {
+            return Ok(Some(at + found as u64 + 1));
+        }
+        at += part as u64;
+    }
+    Ok(None)
+}

@@ -1,0 +1,1102 @@
+//! The thread that follows the history and writes job files and chain lines.
+//!
+//! The thread polls the history for new records and appends their lines in order. It writes job
+//! files newest first, so that the most recent jobs appear first. The backlog is a few index
+//! ranges, however large the lag is. Records that exceed the limits before they are written are
+//! skipped and counted. Files are not synced individually. The thread periodically syncs the file
+//! system and then advances a watermark. Everything above the watermark is rewritten at startup.
+//!
+//! The thread runs at nice 10 and uses at most 5% of a core while jobs wait. It writes only derived
+//! data, so an error is logged and counted but never stops the node.
+//!
+//! At a gap in the history, the thread waits until the gap is filled. The lines therefore always
+//! form one unbroken chain, and every file has its line. If the cluster drops the awaited records,
+//! all earlier output is deleted too, and the thread restarts at the floor. Only a corrupt record
+//! has no line, which `tiebeam verify` should detect.
+//!
+//! When read records are pruned, their files are deleted but their lines remain. The records are
+//! removed from the history only afterwards, because the line of a removed record could not name
+//! its job.
+
+use super::bounds_file::BoundsFile;
+use super::day_directories::{JobFileDir, JobFileLimits, day_dirs, list_job_files, remove_day};
+use super::hash_chain_file::{ChainFile, expired_days};
+use super::render;
+use crate::history::{
+    ChainedRecord, History, HistoryError, HistoryHandle, IndexFields, JobId, RecordSubject,
+};
+use serde_json::Value;
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tiebeam_proto::record::ChainLink;
+use tiebeam_proto::time::Time;
+
+/// Niceness of the thread.
+const NICE: i32 = 10;
+
+/// While jobs wait, the thread sleeps this many times as long as it worked, which limits it to 5%
+/// of a core. At 20%, three nodes on one machine lost a third of their throughput.
+const SLEEP_FACTOR: u32 = 19;
+
+/// The interval for polling new records while idle.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const ERROR_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Files written per round, which takes about 5 ms.
+const FILES_PER_ROUND: usize = 64;
+
+/// Attempts to write a file before it is skipped.
+const WRITE_ATTEMPTS: u32 = 3;
+
+/// Maximum number of ranges in the backlog. A range is added only when records arrive while older
+/// ones wait.
+const RANGES_MAX: usize = 1024;
+
+/// Intervals for syncing the file system while no job waits, and while jobs wait.
+const SYNC_EVERY_QUIET: Duration = Duration::from_secs(10);
+const SYNC_EVERY_BUSY: Duration = Duration::from_secs(60);
+
+const FILES_MARK: &str = "jobfile.files";
+const LINES_MARK: &str = "jobfile.lines";
+const READS_MARK: &str = "jobfile.reads";
+
+pub struct JobFileWriterOptions {
+    /// `<data>/jobs`.
+    pub folder: PathBuf,
+    pub history: History,
+    pub handle: HistoryHandle,
+    /// The number of jobs that wait on this node. The caller updates it.
+    pub jobs_waiting: Arc<AtomicU64>,
+    pub limits: JobFileLimits,
+}
+
+#[derive(Debug, Default)]
+pub struct JobFileMetrics {
+    /// The newest record that the thread has seen.
+    pub seen: AtomicU64,
+    /// Records whose file is still to be written.
+    pub lag: AtomicU64,
+    /// Records whose line is still to be written.
+    pub lines_lag: AtomicU64,
+    /// Files written.
+    pub written: AtomicU64,
+    /// Records that exceeded a limit before their file was written.
+    pub skipped: AtomicU64,
+    /// Files removed because a limit was exceeded or their records were pruned.
+    pub pruned: AtomicU64,
+    /// Failed attempts to write files or lines.
+    pub failed: AtomicU64,
+    /// The record up to which files are durable or skipped.
+    pub durable: AtomicU64,
+}
+
+/// A handle to the thread that writes job files.
+pub struct JobFileWriterThread {
+    pub metrics: Arc<JobFileMetrics>,
+    stop_signal: Arc<JobFileStopSignal>,
+    join: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct JobFileStopSignal {
+    requested: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl JobFileStopSignal {
+    /// Waits up to `time`, and returns whether a stop was requested.
+    fn wait(&self, time: Duration) -> bool {
+        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.changed.wait_timeout_while(requested, time, |asked| !*asked);
+        *waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+}
+
+impl JobFileWriterThread {
+    /// Starts the thread, which begins by scanning the directory.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn spawn(options: JobFileWriterOptions) -> io::Result<JobFileWriterThread> {
+        let (metrics, stop_signal) =
+            (Arc::new(JobFileMetrics::default()), Arc::new(JobFileStopSignal::default()));
+        let for_thread = (Arc::clone(&metrics), Arc::clone(&stop_signal));
+        let join = std::thread::Builder::new()
+            .name("job-files".to_owned())
+            .spawn(move || run_writer_loop(options, &for_thread.0, &for_thread.1))?;
+        Ok(JobFileWriterThread { metrics, stop_signal, join })
+    }
+
+    /// Stops the thread after its current round. The remaining work is done after the next start.
+    pub fn stop(self) {
+        *self.stop_signal.requested.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.stop_signal.changed.notify_all();
+        // A panic of the thread has already been printed and is harmless here.
+        let _ = self.join.join();
+    }
+}
+
+/// The ranges of records that have no files yet, oldest first. The newest is written first.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct JobFileBacklog {
+    ranges: VecDeque<(u64, u64)>,
+}
+
+impl JobFileBacklog {
+    /// Adds the records from `from` to `to`, which must be newer than all others. Drops the oldest
+    /// records beyond `limit` and returns their number.
+    fn add(&mut self, from: u64, to: u64, limit: u64) -> u64 {
+        match self.ranges.back_mut() {
+            Some(newest) if newest.1 + 1 == from => newest.1 = to,
+            _ if from <= to => self.ranges.push_back((from, to)),
+            _ => {}
+        }
+        let mut dropped = 0;
+        while self.ranges.len() > RANGES_MAX {
+            dropped += self.ranges.pop_front().map_or(0, |(from, to)| to + 1 - from);
+        }
+        while let Some(over) = self.count().checked_sub(limit).filter(|over| *over > 0) {
+            let Some(oldest) = self.ranges.front_mut() else {
+                break;
+            };
+            let cut = over.min(oldest.1 + 1 - oldest.0);
+            (oldest.0, dropped) = (oldest.0 + cut, dropped + cut);
+            if oldest.0 > oldest.1 {
+                self.ranges.pop_front();
+            }
+        }
+        dropped
+    }
+
+    fn count(&self) -> u64 {
+        self.ranges.iter().map(|(from, to)| to + 1 - from).sum()
+    }
+
+    /// Removes and returns the newest record in the backlog.
+    fn pop_newest(&mut self) -> Option<u64> {
+        let newest = self.ranges.back_mut()?;
+        let index = newest.1;
+        if newest.0 == newest.1 {
+            self.ranges.pop_back();
+        } else {
+            newest.1 -= 1;
+        }
+        Some(index)
+    }
+
+    /// The index up to which no record is in the backlog. Returns `known` if the backlog is empty.
+    fn done_through(&self, known: u64) -> u64 {
+        self.ranges.front().map_or(known, |(from, _)| from - 1)
+    }
+}
+
+struct JobFileWorker<'a> {
+    options: JobFileWriterOptions,
+    metrics: &'a JobFileMetrics,
+    folder: JobFileDir,
+    bounds: BoundsFile,
+    lines: ChainFile,
+    backlog: JobFileBacklog,
+    /// The newest record that has been added to the backlog.
+    known: u64,
+    /// Up to this record, files of pruned reads are removed.
+    reads_removed_to: u64,
+    /// The day directories of dropped records have been removed up to this record.
+    dropped_to: u64,
+    /// Whether the check for missing lines of the second chain has run. It runs once, because a
+    /// corrupt record leaves a permanent hole.
+    is_proof_checked: bool,
+    /// The number of consecutive failed attempts to write the current file.
+    attempts: u32,
+    synced_at: Instant,
+    dirty: bool,
+}
+
+fn run_writer_loop(
+    options: JobFileWriterOptions,
+    metrics: &JobFileMetrics,
+    stop_signal: &JobFileStopSignal,
+) {
+    // This fails only on a system without niceness, where the thread keeps its priority.
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+    let mut options = Some(options);
+    let mut worker = None;
+    loop {
+        if worker.is_none() {
+            let Some(taken) = options.take() else {
+                return;
+            };
+            match JobFileWorker::open(taken, metrics) {
+                Ok(opened) => worker = Some(opened),
+                Err((back, error)) => {
+                    tracing::warn!(%error, "the directory of job files cannot be used");
+                    metrics.failed.fetch_add(1, Relaxed);
+                    options = Some(*back);
+                }
+            }
+        }
+        let delay = worker.as_mut().map_or(ERROR_RETRY_DELAY, JobFileWorker::run_round);
+        if stop_signal.wait(delay) {
+            return;
+        }
+    }
+}
+
+impl<'a> JobFileWorker<'a> {
+    fn open(
+        options: JobFileWriterOptions,
+        metrics: &'a JobFileMetrics,
+    ) -> Result<JobFileWorker<'a>, (Box<JobFileWriterOptions>, io::Error)> {
+        let read = |name| options.history.watermark(name).unwrap_or_default();
+        let (files_mark, lines_mark) = (read(FILES_MARK), read(LINES_MARK));
+        let reads_mark = read(READS_MARK);
+        let opened = JobFileDir::open(&options.folder, options.limits).and_then(|folder| {
+            let days = day_dirs(&options.folder)?;
+            let hash_at = |index| {
+                let links = options.history.links(index, index).ok()?;
+                links.into_iter().next().map(|linked| linked.link.this)
+            };
+            let newest = options.history.newest_index();
+            let lines = ChainFile::open(&options.folder, &days, lines_mark, newest, hash_at)?;
+            Ok((folder, lines, days.is_empty()))
+        });
+        let (folder, mut lines, empty) = match opened {
+            Ok(opened) => opened,
+            Err(error) => return Err((Box::new(options), error)),
+        };
+        // The floor may not be known yet, so wait for a gap below the oldest record to be filled.
+        let oldest = options.history.oldest_index().unwrap_or(1);
+        let gaps = options.history.gaps(options.history.retention_floor());
+        let before = gaps.first().map_or(oldest, |(from, _)| oldest.min(*from)) - 1;
+        // Refill an emptied directory regardless of the watermark.
+        let known = if empty { before } else { files_mark.unwrap_or(before).max(before) };
+        let known = known.min(options.history.newest_index());
+        lines.upto = lines.upto.max(before);
+        let reads_removed_to = reads_mark.unwrap_or(before).max(before);
+        if lines_mark.is_some() {
+            options.handle.allow_pruning_to(lines.upto.min(reads_removed_to));
+        }
+        Ok(JobFileWorker {
+            bounds: BoundsFile::open(&options.folder, known),
+            options,
+            metrics,
+            folder,
+            lines,
+            backlog: JobFileBacklog::default(),
+            known,
+            reads_removed_to,
+            dropped_to: 0,
+            is_proof_checked: false,
+            attempts: 0,
+            synced_at: Instant::now(),
+            // Start dirty if a watermark is missing, so that the next sync writes it.
+            dirty: lines_mark.is_none() || reads_mark.is_none(),
+        })
+    }
+
+    /// Performs one round of work and returns how long to sleep.
+    fn run_round(&mut self) -> Duration {
+        let begun = Instant::now();
+        if let Err(error) = self.remove_dropped_days() {
+            return self.report_failure(&error);
+        }
+        let newest = self.options.history.contiguous_to(self.lines.upto);
+        if self.is_second_chain_pending(newest) {
+            return POLL_INTERVAL;
+        }
+        if newest > self.known {
+            let dropped =
+                self.backlog.add(self.known + 1, newest, self.options.limits.files as u64);
+            self.metrics.skipped.fetch_add(dropped, Relaxed);
+            self.known = newest;
+            if dropped > 0 {
+                self.bounds.raise_lower_bound(self.backlog.done_through(newest));
+            }
+        }
+        self.update_lag_metrics();
+        self.metrics.seen.store(newest, Relaxed);
+        let done = self
+            .write_chain_lines()
+            .and_then(|()| self.write_files())
+            .and_then(|()| self.remove_pruned_job_files())
+            .and_then(|()| self.write_bounds());
+        self.update_lag_metrics();
+        if let Err(error) = done.and_then(|()| self.sync()) {
+            return self.report_failure(&error);
+        }
+        let idle = self.backlog.ranges.is_empty()
+            && self.lines.upto >= newest
+            && self.reads_removed_to >= self.pruned_to();
+        match (idle, self.options.jobs_waiting.load(Relaxed)) {
+            (true, _) => POLL_INTERVAL,
+            (false, 0) => Duration::ZERO,
+            (false, _) => begun.elapsed() * SLEEP_FACTOR,
+        }
+    }
+
+    /// Whether the second chain has begun, and its start is not known yet: the log is still being
+    /// replayed. Lines of the first chain alone would look like tampering if the node stopped now.
+    fn is_second_chain_pending(&self, newest: u64) -> bool {
+        let has_log = |linked: ChainedRecord| {
+            let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
+            record.is_ok_and(|record| !record["log"].is_null())
+        };
+        let history = &self.options.history;
+        history.second_chain_start().0 == 0
+            && newest > self.lines.upto
+            && (self.lines.proofs.has_lines()
+                || history.links(newest, newest).is_ok_and(|all| all.into_iter().any(has_log)))
+    }
+
+    fn report_failure(&self, error: &io::Error) -> Duration {
+        self.metrics.failed.fetch_add(1, Relaxed);
+        tracing::warn!(%error, "a job file cannot be written");
+        ERROR_RETRY_DELAY
+    }
+
+    /// Deletes the days whose records were truncated. If a truncated record never got its chain
+    /// line, the earlier lines cannot be linked, and all days are deleted.
+    fn remove_dropped_days(&mut self) -> io::Result<()> {
+        let cut = self.options.history.retention_floor() - 1;
+        if cut == self.dropped_to {
+            return Ok(());
+        }
+        let upto = self.lines.upto;
+        let gone = if cut > upto && upto > 0 {
+            tracing::info!(upto, cut, "days before the floor are removed: records in between went");
+            self.backlog = JobFileBacklog::default();
+            day_dirs(&self.options.folder)?
+        } else {
+            expired_days(&self.options.folder, cut)?
+        };
+        self.bounds.raise_lower_bound(cut);
+        for day in &gone {
+            // A job that was submitted on that day may have ended after the cut.
+            self.bounds.raise_bound_past_files(&list_job_files(day)?)?;
+            remove_day(day)?;
+        }
+        if !gone.is_empty() {
+            self.folder = JobFileDir::open(&self.options.folder, self.options.limits)?;
+        }
+        self.dropped_to = cut;
+        self.known = self.known.max(cut);
+        self.lines.upto = self.lines.upto.max(cut);
+        self.reads_removed_to = self.reads_removed_to.max(cut);
+        Ok(())
+    }
+
+    /// Writes `bounds.json` once the second chain has started. Until then, the node may be
+    /// downgraded to a version that does not maintain bounds.
+    fn write_bounds(&mut self) -> io::Result<()> {
+        let first_proven = self.options.history.second_chain_start().0;
+        if first_proven == 0 {
+            return Ok(());
+        }
+        self.bounds.raise_lower_bound(first_proven - 1);
+        self.bounds.current.files_to = self.backlog.done_through(self.known);
+        self.bounds.current.reads_from =
+            self.bounds.current.reads_from.max(self.options.history.read_jobs_hidden_below());
+        self.bounds.write()
+    }
+
+    fn update_lag_metrics(&self) {
+        let newest = self.options.history.newest_index();
+        self.metrics.lag.store(self.backlog.count(), Relaxed);
+        self.metrics.lines_lag.store(newest.saturating_sub(self.lines.upto), Relaxed);
+    }
+
+    fn write_chain_lines(&mut self) -> io::Result<()> {
+        let (newest, proof) = (self.known, self.options.history.second_chain_start());
+        if !self.is_proof_checked && proof.0 > 0 {
+            self.is_proof_checked = true;
+            self.lines.rewind_to_proof_file(proof.0)?;
+        }
+        if self.lines.upto >= newest {
+            return Ok(());
+        }
+        let (links, to) = self.read_links(self.lines.upto + 1, newest)?;
+        self.dirty |= !links.is_empty();
+        if links.is_empty() {
+            self.lines.upto = to;
+        }
+        self.lines.append(&links, proof)
+    }
+
+    /// Returns the links of the records from `next` to `to`, and the end of the range that was
+    /// read. After hitting corruption it reads only record `next`, and skips that record if it is
+    /// corrupt.
+    fn read_links(&self, next: u64, to: u64) -> io::Result<(Vec<ChainedRecord>, u64)> {
+        let history = &self.options.history;
+        let (links, to) = match history.links(next, to) {
+            Err(HistoryError::Damaged { .. }) => (history.links(next, next), next),
+            links => (links, to),
+        };
+        match links {
+            Err(error @ HistoryError::Damaged { .. }) => {
+                tracing::warn!(record = next, %error, "a damaged record is passed over");
+                Ok((Vec::new(), to))
+            }
+            links => Ok((links.map_err(io_error)?, to)),
+        }
+    }
+
+    /// The index up to which the files of read jobs must be removed.
+    fn pruned_to(&self) -> u64 {
+        self.options.history.read_jobs_hidden_below().saturating_sub(1).min(self.known)
+    }
+
+    /// Removes the next batch of files of pruned read jobs.
+    fn remove_pruned_job_files(&mut self) -> io::Result<()> {
+        let to = self.pruned_to();
+        if self.reads_removed_to >= to {
+            return Ok(());
+        }
+        self.write_bounds()?;
+        let (links, to) = self.read_links(self.reads_removed_to + 1, to)?;
+        let mut removed = 0;
+        for fields in links.iter().map(ChainedRecord::index_fields).filter(IndexFields::is_read_job)
+        {
+            let Some(id) = fields.job_id() else { continue };
+            removed += u64::from(self.folder.remove(id, Time(fields.begun).date())?);
+        }
+        self.metrics.pruned.fetch_add(removed, Relaxed);
+        self.reads_removed_to = links.last().map_or(to, |last| last.link.index);
+        self.dirty = true;
+        Ok(())
+    }
+
+    /// Writes the next batch of files from the backlog. Waits until all lines are written, so that
+    /// no file lacks its line.
+    fn write_files(&mut self) -> io::Result<()> {
+        if self.lines.upto < self.known {
+            return Ok(());
+        }
+        for _ in 0..FILES_PER_ROUND {
+            let Some(index) = self.backlog.pop_newest() else {
+                break;
+            };
+            let written = self.write_file_for_record(index);
+            self.attempts = if written.is_err() { self.attempts + 1 } else { 0 };
+            if self.attempts >= WRITE_ATTEMPTS {
+                self.attempts = 0;
+                self.bounds.raise_lower_bound(index);
+                self.metrics.skipped.fetch_add(1, Relaxed);
+            } else if written.is_err() {
+                self.backlog.ranges.push_back((index, index));
+            }
+            written?;
+        }
+        if self.folder.should_prune() {
+            let removed =
+                self.folder.enforce_limits(|files| self.bounds.raise_bound_past_files(files))?;
+            self.metrics.pruned.fetch_add(removed, Relaxed);
+        }
+        Ok(())
+    }
+
+    fn write_file_for_record(&mut self, index: u64) -> io::Result<()> {
+        let history = self.options.history.clone();
+        let record = match history.record(index) {
+            Ok(Some(record)) => record,
+            // A corrupt record gets no file. Verification reports it.
+            Ok(None) | Err(HistoryError::Damaged { .. }) => return Ok(()),
+            Err(error) => return Err(io_error(error)),
+        };
+        let parsed = render::parse_record(&record.canonical);
+        // A record may be nested too deeply to parse as a `Value`.
+        let fields = if parsed.is_null() {
+            IndexFields::from_json(&record.canonical)
+        } else {
+            IndexFields::from_value(&parsed)
+        };
+        match fields.subject {
+            RecordSubject::Job(id) => self.write_job_file(id, &parsed, &record.link, &fields),
+            RecordSubject::Addendum(id) => self.rewrite_job_file(&history, id),
+            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => Ok(()),
+        }
+    }
+
+    fn write_job_file(
+        &mut self,
+        id: JobId,
+        record: &Value,
+        link: &ChainLink,
+        fields: &IndexFields,
+    ) -> io::Result<()> {
+        let addenda = self.options.history.job_addenda(&id.to_string()).map_err(io_error)?;
+        let path = self.folder.job_path(id, Time(fields.begun).date());
+        self.folder.write(&path, &render::render_parsed_record(record, link, &addenda))?;
+        self.dirty = true;
+        self.metrics.written.fetch_add(1, Relaxed);
+        Ok(())
+    }
+
+    /// Rewrites a job's file after an addendum, if the file exists.
+    fn rewrite_job_file(&mut self, history: &History, id: JobId) -> io::Result<()> {
+        let Some(record) = history.job_record(&id.to_string()).map_err(io_error)? else {
+            return Ok(());
+        };
+        let fields = IndexFields::from_json(&record.canonical);
+        if self.folder.job_path(id, Time(fields.begun).date()).exists() {
+            self.write_job_file(
+                id,
+                &render::parse_record(&record.canonical),
+                &record.link,
+                &fields,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Periodically syncs the written files and advances the watermarks.
+    fn sync(&mut self) -> io::Result<()> {
+        let quiet = self.options.jobs_waiting.load(Relaxed) == 0;
+        let every = if quiet { SYNC_EVERY_QUIET } else { SYNC_EVERY_BUSY };
+        if !self.dirty || self.synced_at.elapsed() < every {
+            return Ok(());
+        }
+        sync_file_system(&self.options.folder)?;
+        let files = self.backlog.done_through(self.known);
+        self.options.handle.set_watermark(FILES_MARK, files);
+        self.options.handle.set_watermark(LINES_MARK, self.lines.upto);
+        self.options.handle.set_watermark(READS_MARK, self.reads_removed_to);
+        self.options.handle.allow_pruning_to(self.lines.upto.min(self.reads_removed_to));
+        self.metrics.durable.store(files, Relaxed);
+        (self.synced_at, self.dirty) = (Instant::now(), false);
+        Ok(())
+    }
+}
+
+/// Makes everything on the folder's file system durable.
+fn sync_file_system(folder: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(folder)?)?)
+}
+
+fn io_error(error: HistoryError) -> io::Error {
+    io::Error::other(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::hash_chain_file;
+    use super::*;
+    use crate::history::fixture::{RecordGenerator, ScratchFolder as Scratch};
+    use crate::history::{self, HistoryThread};
+    use std::os::unix::fs::PermissionsExt;
+    use tiebeam::verify::verify_folder;
+    use tiebeam_proto::record::ChainLink;
+    use tiebeam_proto::{canonical, chain, jobfile};
+    use tiebeam_testkit::{eventually, eventually_within};
+
+    fn limits(files: usize) -> JobFileLimits {
+        JobFileLimits { files, ..JobFileLimits::default() }
+    }
+
+    fn spawn(
+        scratch: &Scratch,
+        thread: &HistoryThread,
+        limits: JobFileLimits,
+    ) -> JobFileWriterThread {
+        let start = JobFileWriterOptions {
+            folder: scratch.path().join("jobs"),
+            history: thread.history.clone(),
+            handle: thread.handle.clone(),
+            jobs_waiting: Arc::default(),
+            limits,
+        };
+        JobFileWriterThread::spawn(start).unwrap()
+    }
+
+    fn wait_caught_up(projection: &JobFileWriterThread, thread: &HistoryThread) {
+        let newest = thread.history.newest_index();
+        let metrics = &projection.metrics;
+        let behind = || {
+            let late = metrics.lag.load(Relaxed) + metrics.lines_lag.load(Relaxed) > 0;
+            metrics.seen.load(Relaxed) < newest || late
+        };
+        eventually("the projection catches up", || !behind());
+    }
+
+    fn projection_folder(thread: &HistoryThread) -> PathBuf {
+        thread.history.folder().parent().unwrap().join("jobs")
+    }
+
+    fn open(scratch: &Scratch) -> HistoryThread {
+        HistoryThread::spawn(&history::HistoryOptions::in_data_dir(scratch.path(), None)).unwrap()
+    }
+
+    #[test]
+    fn every_record_has_its_line_and_every_job_its_file() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let projection = spawn(&scratch, &thread, limits(1000));
+        let mut records = maker.next_jobs(100);
+        records.extend([maker.next_failed_login(), maker.next_addendum("11.7"), maker.next_job()]);
+        records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let folder = projection_folder(&thread);
+        let report = verify_folder(&folder).unwrap();
+        assert_eq!((report.lines, report.files, report.pruned), (103, 101, 0));
+        assert_eq!((report.from, report.to, report.problem_count), (1, 103, 0), "{report:?}");
+        assert_eq!(report.head, records[102].link.this);
+        let path = folder.join("2026/11/20/11.7.yaml");
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert!(text.contains("addenda:\n- format: 1\n"), "{text}");
+        assert_eq!(render::render_job_yaml(&thread.history, "11.7").unwrap(), Some(text));
+        let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn newest_files_remain_and_chain_is_complete() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        thread.handle.set_second_chain_start(1, chain::GENESIS);
+        maker.next_jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        let projection = spawn(&scratch, &thread, limits(100));
+        wait_caught_up(&projection, &thread);
+        assert_eq!(projection.metrics.skipped.load(Relaxed), 200);
+        maker.next_jobs(60).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let report = verify_folder(&projection_folder(&thread)).unwrap();
+        assert_eq!((report.lines, report.problem_count), (360, 0));
+        assert!(report.files <= 101 && report.pruned >= 259, "{report:?}");
+        let day = projection_folder(&thread).join("2026/11/20");
+        assert!(day.join("11.360.yaml").exists() && !day.join("11.250.yaml").exists());
+        std::fs::remove_file(day.join("11.262.yaml")).unwrap();
+        assert_eq!(verify_folder(&projection_folder(&thread)).unwrap().problem_count, 1);
+        thread.stop().unwrap();
+    }
+
+    /// Attributes a job to another user with valid hashes, and deletes the next job's file, which
+    /// would reveal the forgery.
+    fn forge(folder: &Path, number: u64) {
+        let day = folder.join("2026/11/20");
+        let path = day.join(format!("11.{number}.yaml"));
+        let mut file = jobfile::parse(&std::fs::read_to_string(&path).unwrap()).unwrap();
+        file.record["user"] = "mallory".into();
+        let old = file.link.unwrap();
+        let previous = chain::from_text(&old.previous).unwrap();
+        let this = chain::hash(&previous, &canonical::to_vec(&file.record));
+        let link = ChainLink { this: chain::to_text(&this), ..old.clone() };
+        std::fs::write(&path, jobfile::render(&file.record, &[], Some(&link))).unwrap();
+        std::fs::remove_file(day.join(format!("11.{}.yaml", number + 1))).unwrap();
+        let lines = day.join("chain.jsonl");
+        let text = std::fs::read_to_string(&lines).unwrap();
+        std::fs::write(&lines, text.replace(&old.this, &link.this)).unwrap();
+    }
+
+    #[test]
+    fn forged_user_is_detected() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let records = maker.next_jobs(100);
+        let hash = |at: usize| chain::from_text(&records[at - 1].link.this).unwrap();
+        thread.handle.set_second_chain_start(51, hash(50));
+        records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let folder = projection_folder(&thread);
+        let intact = verify_folder(&folder).unwrap();
+        assert_eq!((intact.problem_count, intact.computed_from), (0, 51), "{intact:?}");
+        let copy = Scratch::new();
+        let before = copy.path().join("jobs");
+        let copied = std::process::Command::new("cp").arg("-r").arg(&folder).arg(&before).status();
+        assert!(copied.unwrap().success());
+        forge(&before, 20);
+        let forged = verify_folder(&before).unwrap();
+        assert_eq!(forged.problem_count, 0, "before the second chain a link is only believed");
+        forge(&folder, 60);
+        let forged = verify_folder(&folder).unwrap();
+        let what = forged.problems[0].to_string();
+        assert!(what.contains("11.60.yaml: the second chain has another record"), "{what}");
+        let what = forged.problems[1].to_string();
+        assert!(what.contains("the file of job 11.61 was removed"), "{what}");
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn lines_of_the_second_chain_that_were_lost_are_written_again() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        let records = maker.next_jobs(40);
+        thread.handle.set_second_chain_start(11, chain::from_text(&records[9].link.this).unwrap());
+        records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
+        let run = || {
+            let projection = spawn(&scratch, &thread, limits(1000));
+            wait_caught_up(&projection, &thread);
+            projection.stop();
+            verify_folder(&projection_folder(&thread)).unwrap()
+        };
+        let intact = run();
+        assert_eq!((intact.problem_count, intact.computed_from), (0, 11), "{intact:?}");
+        let lines = projection_folder(&thread).join("2026/11/20/proof.jsonl");
+        let text = std::fs::read_to_string(&lines).unwrap();
+        std::fs::write(&lines, &text[..text.len() / 2]).unwrap();
+        assert!(verify_folder(&projection_folder(&thread)).unwrap().problem_count > 0);
+        assert_eq!(run(), intact);
+        assert_eq!(std::fs::read_to_string(&lines).unwrap(), text);
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn no_line_is_written_after_a_start_before_the_second_chain_is_known() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        thread.handle.set_second_chain_start(1, chain::GENESIS);
+        maker.next_jobs(10).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        maker.next_jobs(2).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        thread.stop().unwrap();
+
+        let thread = open(&scratch);
+        // The projection runs one round before it checks for a stop request.
+        spawn(&scratch, &thread, limits(1000)).stop();
+        let report = verify_folder(&projection_folder(&thread)).unwrap();
+        assert_eq!((report.lines, report.problem_count), (10, 0), "{report:?}");
+        thread.handle.set_second_chain_start(1, chain::GENESIS);
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let report = verify_folder(&projection_folder(&thread)).unwrap();
+        assert_eq!((report.lines, report.problem_count), (12, 0), "{report:?}");
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn pruning_reads_removes_files_but_not_lines() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        maker.next_jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        thread.handle.hide_read_jobs_below(201);
+        // Two thirds of the first 200 jobs are reads.
+        eventually("the files of reads are pruned", || {
+            projection.metrics.pruned.load(Relaxed) >= 134
+        });
+        projection.stop();
+        let folder = projection_folder(&thread);
+        let report = verify_folder(&folder).unwrap();
+        assert_eq!((report.lines, report.files, report.pruned), (300, 166, 134));
+        assert_eq!((report.problem_count, report.to), (0, 300), "{report:?}");
+        let day = folder.join("2026/11/20");
+        let has_file = |job: u64| day.join(format!("11.{job}.yaml")).exists();
+        assert!(!has_file(200) && has_file(198) && has_file(202));
+        thread.stop().unwrap();
+
+        // A pruned record still gets a line, without its job id.
+        let line = |day: &Path| {
+            let text = std::fs::read_to_string(day.join("chain.jsonl")).unwrap();
+            text.lines().nth(99).unwrap().to_owned()
+        };
+        assert!(line(&day).contains("\"kind\":\"read\",\"job\":\"11.100\""), "{}", line(&day));
+        std::fs::remove_dir_all(&folder).unwrap();
+        let start = history::HistoryOptions {
+            segment_bytes: 1,
+            ..history::HistoryOptions::in_data_dir(scratch.path(), None)
+        };
+        let thread = HistoryThread::spawn(&start).unwrap();
+        maker.next_jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        thread.handle.prune_below(301);
+        thread.handle.allow_pruning_to(301);
+        eventually("a segment is pruned", || thread.handle.metrics().pruned.load(Relaxed) > 0);
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let report = verify_folder(&folder).unwrap();
+        assert_eq!((report.lines, report.files, report.pruned), (301, 101, 200), "{report:?}");
+        assert_eq!(report.problem_count, 0, "{report:?}");
+        assert!(line(&day).contains("\"kind\":\"read\",\"job\":null"), "{}", line(&day));
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn corrupt_record_does_not_block_other_records() {
+        let scratch = Scratch::new();
+        let start = history::HistoryOptions {
+            segment_bytes: 1,
+            ..history::HistoryOptions::in_data_dir(scratch.path(), None)
+        };
+        let thread = HistoryThread::spawn(&start).unwrap();
+        for group in RecordGenerator::new().next_jobs(300).chunks(50) {
+            group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
+            thread.handle.sync_to(group[49].link.index).unwrap();
+        }
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let folder = projection_folder(&thread);
+        // A bit flips in the first segment, once it is sealed.
+        let path = scratch.path().join("history/00000000000000000001.seg");
+        eventually("the segment is sealed", || path.with_extension("idx").exists());
+        thread.stop().unwrap();
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[100] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+
+        let thread = HistoryThread::spawn(&start).unwrap();
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        thread.handle.hide_read_jobs_below(201);
+        let day = folder.join("2026/11/20");
+        eventually("the file is pruned", || !day.join("11.200.yaml").exists());
+        projection.stop();
+        assert!(day.join("11.1.yaml").exists(), "nobody knows any more that it is a read");
+        assert!(day.join("11.198.yaml").exists() && !day.join("11.199.yaml").exists());
+
+        // All files are rewritten, except those of corrupt records.
+        std::fs::remove_dir_all(&folder).unwrap();
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let report = verify_folder(&folder).unwrap();
+        assert_eq!((report.to, report.problem_count), (300, 0), "{report:?}");
+        assert!(report.from > 1 && report.from <= 51, "{report:?}");
+        thread.stop().unwrap();
+    }
+
+    /// Creates a history of 50 jobs with their files and lines. Returns it with the jobs directory
+    /// and the day's directory.
+    fn project_fifty_jobs(scratch: &Scratch) -> (HistoryThread, PathBuf, PathBuf) {
+        let thread = open(scratch);
+        let records = RecordGenerator::new().next_jobs(50);
+        records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        let projection = spawn(scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let folder = projection_folder(&thread);
+        let day = folder.join("2026/11/20");
+        (thread, folder, day)
+    }
+
+    #[test]
+    fn crash_leftovers_above_the_watermark_are_rewritten() {
+        let scratch = Scratch::new();
+        let (thread, folder, day) = project_fifty_jobs(&scratch);
+        for mark in [Some(20), None] {
+            // Half a line, a file that did not reach the disk, and one half written.
+            let path = day.join("chain.jsonl");
+            let lines = std::fs::read(&path).unwrap();
+            std::fs::write(&path, &lines[..lines.len() - 30]).unwrap();
+            std::fs::write(day.join("11.40.yaml"), "").unwrap();
+            std::fs::write(day.join(".11.41.tmp"), "half").unwrap();
+            // Lines above the watermark are rejected if the history lacks their records.
+            let opened = |newest, this: fn(u64) -> Option<String>| {
+                let days = std::slice::from_ref(&day);
+                hash_chain_file::ChainFile::open(&folder, days, mark, newest, this).unwrap().upto
+            };
+            assert_eq!(opened(mark.unwrap_or(49), |_| None), mark.unwrap_or(49));
+            let projection = spawn(&scratch, &thread, limits(1000));
+            wait_caught_up(&projection, &thread);
+            projection.stop();
+            let report = verify_folder(&folder).unwrap();
+            assert_eq!((report.lines, report.files, report.problem_count), (50, 50, 0));
+            assert!(!day.join(".11.41.tmp").exists());
+        }
+        std::fs::remove_dir_all(&folder).unwrap();
+        thread.handle.set_watermark(FILES_MARK, 50);
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        assert_eq!(verify_folder(&folder).unwrap().files, 50);
+        thread.stop().unwrap();
+    }
+
+    /// After a power loss, only the first line that does not link and the later ones are rewritten.
+    /// Job files therefore never exist without their lines.
+    #[test]
+    fn valid_lines_above_the_watermark_remain() {
+        let scratch = Scratch::new();
+        let (thread, folder, day) = project_fifty_jobs(&scratch);
+        let this = |index| {
+            let link = thread.history.links(index, index).unwrap().pop();
+            link.map(|linked| linked.link.this)
+        };
+        let opened = |newest| {
+            let days = std::slice::from_ref(&day);
+            hash_chain_file::ChainFile::open(&folder, days, Some(20), newest, this).unwrap().upto
+        };
+        assert_eq!(opened(50), 50);
+        assert_eq!(verify_folder(&folder).unwrap().problem_count, 0);
+        // The history lost its newest records, so their lines are truncated.
+        assert_eq!(opened(45), 45);
+        // A block in the middle never reached the disk.
+        let path = day.join("chain.jsonl");
+        let mut bytes = std::fs::read(&path).unwrap();
+        let ends: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] == b'\n').collect();
+        bytes[ends[29] + 1..ends[34]].fill(0);
+        std::fs::write(&path, &bytes).unwrap();
+        assert_eq!(opened(45), 30);
+        assert_eq!(std::fs::metadata(&path).unwrap().len() as usize, ends[29] + 1);
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn a_gap_is_waited_for_and_written_when_it_is_filled() {
+        let scratches = [Scratch::new(), Scratch::new()];
+        let (mut maker, source) = (RecordGenerator::new(), open(&scratches[0]));
+        let records = maker.next_jobs(300);
+        records.iter().for_each(|record| source.handle.archive(record.clone()).unwrap());
+        source.handle.sync_to(300).unwrap();
+        let head = |at: usize| {
+            let hash = tiebeam_proto::chain::from_text(&records[at - 1].link.this).unwrap();
+            tiebeam_proto::chain::Head { index: at as u64, hash }
+        };
+        // The node has the records up to 50, then rejoins twice with a restart in between.
+        let folder = scratches[1].path().join("jobs");
+        let verified = || {
+            let report = verify_folder(&folder).unwrap();
+            assert_eq!(report.problem_count, 0, "{report:?}");
+            (report.from, report.to, report.files)
+        };
+        let start = history::HistoryOptions::for_recovery(
+            scratches[1].path(),
+            tiebeam_proto::chain::Head::EMPTY,
+        );
+        let thread = HistoryThread::spawn(&start).unwrap();
+        let archive = |thread: &HistoryThread, range: std::ops::Range<usize>| {
+            for record in &records[range] {
+                thread.handle.archive(record.clone()).unwrap();
+            }
+            thread.handle.sync_to(thread.history.newest_index()).unwrap();
+        };
+        archive(&thread, 0..50);
+        let projection = spawn(&scratches[1], &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        thread.handle.skip_to(head(200)).unwrap();
+        archive(&thread, 200..250);
+        eventually("the lag shows the gap", || projection.metrics.lines_lag.load(Relaxed) >= 200);
+        projection.stop();
+        thread.stop().unwrap();
+        assert_eq!(verified(), (1, 50, 50));
+
+        let start = history::HistoryOptions::for_recovery(scratches[1].path(), head(250));
+        let thread = HistoryThread::spawn(&start).unwrap();
+        let projection = spawn(&scratches[1], &thread, limits(120));
+        archive(&thread, 250..300);
+        assert_eq!(thread.history.contiguous_to(50), 50);
+        assert_eq!(verified(), (1, 50, 50));
+        let bytes = source.history.encode_backfill_batch(51, 200).unwrap();
+        thread.handle.backfill(&history::RecordBatch::decode(&bytes).unwrap()).unwrap();
+        wait_caught_up(&projection, &thread);
+        let newest_first = verified();
+        assert_eq!((newest_first.0, newest_first.1), (1, 300));
+        assert!((119..=121).contains(&newest_first.2), "{newest_first:?}");
+        projection.stop();
+        thread.stop().unwrap();
+        source.stop().unwrap();
+    }
+
+    #[test]
+    fn floor_above_a_gap_removes_earlier_days() {
+        let scratch = Scratch::new();
+        let records = RecordGenerator::new().next_jobs(300);
+        let thread = open(&scratch);
+        records[..50].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        let hash = tiebeam_proto::chain::from_text(&records[199].link.this).unwrap();
+        thread.handle.skip_to(tiebeam_proto::chain::Head { index: 200, hash }).unwrap();
+        records[200..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
+        thread.handle.set_retention_floor(211);
+        wait_caught_up(&projection, &thread);
+        projection.stop();
+        let report = verify_folder(&projection_folder(&thread)).unwrap();
+        assert_eq!((report.from, report.to, report.files), (211, 300, 90), "{report:?}");
+        assert_eq!(report.problem_count, 0, "{report:?}");
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn days_are_removed_with_their_dropped_records() {
+        let scratch = Scratch::new();
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        for day in 0..3 {
+            for _ in 0..100 {
+                let mut job = history::fixture::sample_job_record(maker.0.index + 1);
+                for time in job["stages"].as_object_mut().unwrap().values_mut() {
+                    let first = Time::parse(time.as_str().unwrap()).unwrap();
+                    *time = serde_json::json!(Time(first.0 + day * 86_400_000_000));
+                }
+                thread.handle.archive(maker.chain_record(&job)).unwrap();
+            }
+        }
+        let projection = spawn(&scratch, &thread, limits(1000));
+        wait_caught_up(&projection, &thread);
+        let folder = projection_folder(&thread);
+        let days_exist = || [20, 21, 22].map(|day| folder.join(format!("2026/11/{day}")).exists());
+        assert_eq!(days_exist(), [true; 3]);
+        thread.handle.set_retention_floor(150);
+        eventually("the oldest day is removed", || !days_exist()[0]);
+        projection.stop();
+        assert_eq!(days_exist(), [false, true, true], "some of the second day is kept");
+        let report = verify_folder(&folder).unwrap();
+        assert_eq!((report.from, report.to, report.files), (101, 300, 200), "{report:?}");
+        assert_eq!(report.problem_count, 0, "{report:?}");
+
+        // Simulate a clock that went back. Removing the second day would then break the chain.
+        let text =
+            |day: &str| std::fs::read_to_string(folder.join(day).join("chain.jsonl")).unwrap();
+        let (second, third) = (text("2026/11/21"), text("2026/11/22"));
+        let both = format!("{}\n{third}", second.lines().next().unwrap());
+        std::fs::write(folder.join("2026/11/22/chain.jsonl"), both).unwrap();
+        assert_eq!(hash_chain_file::expired_days(&folder, 220).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(hash_chain_file::expired_days(&folder, 300).unwrap().len(), 2);
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn backlog_is_bounded_and_yields_newest_first() {
+        let mut due = JobFileBacklog::default();
+        assert_eq!(due.add(1, 10, 100), 0);
+        assert_eq!((due.pop_newest(), due.pop_newest()), (Some(10), Some(9)));
+        assert_eq!(due.add(11, 12, 100), 0);
+        assert_eq!(due.done_through(12), 0);
+        assert_eq!(due.add(13, 14, 8), 4);
+        assert_eq!(due.ranges, [(5, 8), (11, 14)]);
+        assert_eq!(due.done_through(14), 4);
+        let order: Vec<_> = std::iter::from_fn(|| due.pop_newest()).collect();
+        assert_eq!((order, due.done_through(14)), (vec![14, 13, 12, 11, 8, 7, 6, 5], 14));
+        for at in 0..5000 {
+            due.add(20 + at * 3, 21 + at * 3, u64::MAX);
+        }
+        assert_eq!(due.ranges.len(), RANGES_MAX);
+    }
+
+    /// `cargo test --release -- --ignored --nocapture job_file_speed`.
+    #[test]
+    #[ignore = "a measurement"]
+    fn job_file_speed() {
+        let records = RecordGenerator::new().next_jobs(20_000);
+        let begun = Instant::now();
+        let bytes: usize = records.iter().map(|r| render::render_record_yaml(r, &[]).len()).sum();
+        let rate = records.len() as f64 / begun.elapsed().as_secs_f64();
+        println!("rendered {rate:.0}/s, {} bytes each", bytes / records.len());
+        let scratch = Scratch::new();
+        let thread = open(&scratch);
+        records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
+        thread.handle.sync_to(20_000).unwrap();
+        let projection = spawn(&scratch, &thread, JobFileLimits::default());
+        let begun = Instant::now();
+        eventually_within(Duration::from_secs(600), "all files are written", || {
+            projection.metrics.written.load(Relaxed) >= 20_000
+        });
+        println!("wrote {:.0} files/s", 20_000.0 / begun.elapsed().as_secs_f64());
+        projection.stop();
+        thread.stop().unwrap();
+    }
+}

@@ -1,0 +1,175 @@
+//! Maps common spellings of column headers and variable names to device fields.
+
+use crate::builder::{InventoryBuilder, InventoryResult};
+use serde_json::{Value, json};
+
+/// Headers of the device name column, in order of preference.
+const NAME_HEADERS: [&str; 12] = [
+    "name",
+    "hostname",
+    "devicename",
+    "nodename",
+    "servername",
+    "computername",
+    "device",
+    "host",
+    "node",
+    "server",
+    "machine",
+    "fqdn",
+];
+/// The number of leading [`NAME_HEADERS`] that cannot plausibly be a host or group name.
+const UNAMBIGUOUS_HEADERS: usize = 6;
+/// Vendor names for a BMC, which prefix headers such as `iDRAC IP`.
+const BMC_WORDS: [&str; 6] = ["bmc", "ipmi", "idrac", "ilo", "xcc", "oob"];
+const ADDRESS_WORDS: [&str; 9] =
+    ["address", "addr", "adresse", "ip", "ipaddress", "ipaddr", "ipadresse", "ipv4", "primaryip"];
+const SECRET_WORDS: [&str; 9] = [
+    "passw",
+    "passphrase",
+    "pwd",
+    "kennwort",
+    "secret",
+    "token",
+    "community",
+    "apikey",
+    "privatekey",
+];
+
+/// The field that a column fills.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DeviceField {
+    /// A string, by its path among the device's fields.
+    Text(&'static [&'static str]),
+    SshPort,
+    Groups,
+    /// A list of words other than groups.
+    List(&'static str),
+    Label(String),
+    /// A secret. It is never stored, because labels are visible to every user who may view the
+    /// device.
+    Secret(String),
+}
+
+/// A header in lower case, with only its letters and digits.
+fn normalize_header(header: &str) -> String {
+    header.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// The rank of a header as the name column, where 0 is the best.
+pub fn name_header_rank(header: &str) -> Option<usize> {
+    let header = normalize_header(header);
+    NAME_HEADERS.iter().position(|known| *known == header)
+}
+
+pub fn is_unambiguous_name_header(name_rank: usize) -> bool {
+    name_rank < UNAMBIGUOUS_HEADERS
+}
+
+/// Whether a string contains a word that suggests a secret, such as `ansible_password` or `BMC
+/// pass`.
+pub fn may_hold_secret(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let joined = text.replace(['_', '-', ' '], "");
+    let is_short_form = |word: &str| word.ends_with("pass") || word.ends_with("pw");
+    SECRET_WORDS.iter().any(|word| joined.contains(word))
+        || text.split(|c: char| !c.is_ascii_alphabetic()).any(is_short_form)
+}
+
+impl DeviceField {
+    pub fn from_header(header: &str) -> DeviceField {
+        let simple = normalize_header(header);
+        if let Some(field) = DeviceField::from_bmc_name(header) {
+            return field;
+        }
+        match simple.as_str() {
+            word if ADDRESS_WORDS.contains(&word) => DeviceField::Text(&["address"]),
+            "profile" => DeviceField::Text(&["profile"]),
+            "scheduler" => DeviceField::Text(&["scheduler"]),
+            "sshuser" => DeviceField::Text(&["ssh", "user"]),
+            "sshcredential" => DeviceField::Text(&["ssh", "credential"]),
+            "sshport" => DeviceField::SshPort,
+            "group" | "groups" => DeviceField::Groups,
+            "also" | "alias" | "aliases" => DeviceField::List("also"),
+            "outlet" | "outlets" => DeviceField::List("outlets"),
+            _ => {
+                let lower = header.to_lowercase();
+                let words = lower.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c));
+                DeviceField::label_or_secret(
+                    &Vec::from_iter(words.filter(|word| !word.is_empty())).join("_"),
+                )
+            }
+        }
+    }
+
+    /// Maps a name such as `idrac_ip` or `BMC system` to its field under `bmc`.
+    pub fn from_bmc_name(name: &str) -> Option<DeviceField> {
+        let simple = normalize_header(name);
+        match BMC_WORDS.iter().find_map(|word| simple.strip_prefix(word))? {
+            "" | "host" | "hostname" => Some(DeviceField::Text(&["bmc", "address"])),
+            rest if ADDRESS_WORDS.contains(&rest) => Some(DeviceField::Text(&["bmc", "address"])),
+            "kind" => Some(DeviceField::Text(&["bmc", "kind"])),
+            "credential" => Some(DeviceField::Text(&["bmc", "credential"])),
+            "system" => Some(DeviceField::Text(&["bmc", "system"])),
+            _ => None,
+        }
+    }
+
+    pub fn label_or_secret(name: &str) -> DeviceField {
+        if may_hold_secret(name) {
+            DeviceField::Secret(name.to_owned())
+        } else {
+            DeviceField::Label(name.to_owned())
+        }
+    }
+
+    /// Sets this field of `device` to `value`.
+    pub fn set_on_device(
+        &self,
+        device: &str,
+        value: &str,
+        builder: &mut InventoryBuilder,
+    ) -> InventoryResult {
+        let words = || value.split([',', ';', ' ', '\n']).filter(|word| !word.is_empty());
+        match self {
+            DeviceField::Text(path) => {
+                let value = match path.last() {
+                    Some(&"address") => without_prefix_length(value).to_owned(),
+                    Some(&("kind" | "scheduler")) => value.to_lowercase(),
+                    _ => value.to_owned(),
+                };
+                let nest = |inner: Value, name: &&str| json!({*name: inner});
+                builder.set_fields(device, &path.iter().rev().fold(json!(value), nest))
+            }
+            DeviceField::SshPort => match value.parse::<u16>() {
+                Ok(port) => builder.set_fields(device, &json!({"ssh": {"port": port}})),
+                Err(_) => {
+                    Err(builder.error_at_line(format!("the ssh port of {device} is no number")))
+                }
+            },
+            DeviceField::Groups => {
+                words().try_for_each(|group| builder.add_to_group(device, group))
+            }
+            DeviceField::List(field) => {
+                builder.set_fields(device, &json!({*field: Vec::from_iter(words())}))
+            }
+            DeviceField::Label(label) => builder.set_label(device, label, value),
+            DeviceField::Secret(name) => {
+                builder.warn(format!("`{name:.63}` is left out: store secrets by credential_set"));
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Strips a CIDR suffix, as IPAM tools export it, so that `10.0.0.1/24` becomes `10.0.0.1`.
+fn without_prefix_length(address: &str) -> &str {
+    match address.split_once('/') {
+        Some((ip, bits))
+            if ip.parse::<std::net::IpAddr>().is_ok() && bits.parse::<u8>().is_ok() =>
+        {
+            ip
+        }
+        _ => address,
+    }
+}

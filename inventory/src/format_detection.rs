@@ -1,0 +1,171 @@
+//! Detects the format of an inventory file. A wrong guess would register bogus devices, so an
+//! ambiguous file stays unknown. Only a certain result overrides the format that the caller named.
+
+use crate::csv_reader::CsvHeader;
+use crate::{InventoryFormat, ansible, clustershell, line_formats, slurm};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use tiebeam_proto::yaml::{self, Content, Node};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DetectedFormat {
+    /// The file is valid in no other format.
+    Certain(InventoryFormat),
+    Likely(InventoryFormat),
+    Unknown,
+}
+
+impl DetectedFormat {
+    pub fn format(self) -> Option<InventoryFormat> {
+        match self {
+            DetectedFormat::Certain(format) | DetectedFormat::Likely(format) => Some(format),
+            DetectedFormat::Unknown => None,
+        }
+    }
+}
+
+fn is_ip(word: &str) -> bool {
+    word.trim().parse::<IpAddr>().is_ok()
+}
+
+pub fn detect_format(text: &str) -> DetectedFormat {
+    let is_content = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
+    let lines: Vec<&str> = text.lines().filter(is_content).collect();
+    if lines.iter().any(|line| slurm::is_slurm_line(line)) {
+        return DetectedFormat::Certain(InventoryFormat::Slurm);
+    }
+    let is_ini = |line: &&str| !line.starts_with(' ') && ansible::is_section_header(line);
+    if lines.iter().any(is_ini) || ansible::has_yaml_groups(text) {
+        return DetectedFormat::Certain(InventoryFormat::Ansible);
+    }
+    if let Some(found) = detect_map_format(text, &lines) {
+        return found;
+    }
+    if lines.iter().any(|line| line.contains(" ansible_")) {
+        return DetectedFormat::Likely(InventoryFormat::Ansible);
+    }
+    let words: Vec<Vec<&str>> =
+        lines.iter().map(|line| line_formats::split_line_words(line)).collect();
+    if let Some(found) = detect_hosts_file(&words) {
+        return found;
+    }
+    let header = CsvHeader::find(text);
+    if header.as_ref().is_some_and(|header| header.proves_csv_format(text)) {
+        return DetectedFormat::Certain(InventoryFormat::Csv);
+    }
+    let begins_with_header = header.is_some_and(|header| header.row == 0);
+    match split_columns(&lines) {
+        Some(rows) if begins_with_header || has_address_column(&rows) => {
+            DetectedFormat::Likely(InventoryFormat::Csv)
+        }
+        Some(_) if words.iter().all(|line| line.len() == 1) => DetectedFormat::Unknown,
+        _ => detect_list_format(&words),
+    }
+}
+
+/// Detects the formats whose lines are `name: value`.
+fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedFormat> {
+    let flat: Option<Vec<_>> =
+        lines.iter().map(|line| clustershell::parse_flat_line(line)).collect();
+    let has_addresses = lines.iter().any(|line| is_address_line(line));
+    if let Some(flat) = flat.filter(|flat| !flat.is_empty() && !has_addresses) {
+        if flat.iter().any(|(_, nodes)| nodes.contains(['[', '@'])) {
+            return Some(DetectedFormat::Certain(InventoryFormat::ClusterShell));
+        }
+        // `n1: 10.0.0.1` is a device with its address rather than a group.
+        if flat.iter().all(|(_, nodes)| is_ip(nodes)) {
+            return Some(DetectedFormat::Unknown);
+        }
+        return Some(DetectedFormat::Likely(InventoryFormat::ClusterShell));
+    }
+    let first = lines.iter().find(|line| line.trim_end() != "---")?.trim();
+    let is_key = first.split_once(':').is_some_and(|(key, rest)| {
+        !key.contains([' ', ',', ';']) && (rest.is_empty() || rest.starts_with(' '))
+    });
+    if !is_key && !first.starts_with('{') {
+        return None;
+    }
+    match yaml::read(text) {
+        Ok(Some(Node { content: Content::Map(all), .. })) if clustershell::is_groups_yaml(&all) => {
+            Some(DetectedFormat::Certain(InventoryFormat::ClusterShell))
+        }
+        Ok(Some(Node { content: Content::Map(_), .. })) => {
+            Some(DetectedFormat::Likely(InventoryFormat::Yaml))
+        }
+        // The colon may also belong to the title row of a table.
+        _ => {
+            CsvHeader::find(text).is_none().then_some(DetectedFormat::Likely(InventoryFormat::Yaml))
+        }
+    }
+}
+
+fn is_address_line(line: &str) -> bool {
+    // A link-local address has its zone after a `%`.
+    line.split([' ', '\t', '%']).find(|word| !word.is_empty()).is_some_and(is_ip)
+}
+
+/// Detects a hosts file. Genders and pdsh may use IP addresses as hosts, so an address followed by
+/// one word is not conclusive.
+fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedFormat> {
+    let is_host_line = |words: &Vec<&str>| match &words[..] {
+        [address, names @ ..] if !names.is_empty() => {
+            is_address_line(address) && names.iter().all(|n| !is_ip(n) && !n.contains(['=', ',']))
+        }
+        _ => false,
+    };
+    if lines.is_empty() || !lines.iter().all(is_host_line) {
+        return None;
+    }
+    if lines.iter().any(|words| words.len() > 2 || line_formats::is_default_host_name(words[1])) {
+        return Some(DetectedFormat::Certain(InventoryFormat::Hosts));
+    }
+    let names: BTreeSet<&str> = lines.iter().map(|words| words[1]).collect();
+    Some(if 2 * names.len() > lines.len() {
+        DetectedFormat::Likely(InventoryFormat::Hosts)
+    } else {
+        DetectedFormat::Unknown
+    })
+}
+
+/// Splits the lines into cells, if some separator gives all lines the same number of columns.
+fn split_columns<'a>(lines: &[&'a str]) -> Option<Vec<Vec<&'a str>>> {
+    if lines.len() < 2 || lines.iter().any(|line| line.contains('[')) {
+        return None;
+    }
+    [',', ';', '\t'].into_iter().find_map(|separator| {
+        let rows: Vec<Vec<&str>> =
+            lines.iter().map(|line| line.split(separator).collect()).collect();
+        let width = rows[0].len();
+        (width > 1 && rows.iter().all(|row| row.len() == width)).then_some(rows)
+    })
+}
+
+/// Whether the rows below the first have a column of addresses, and a column of something else.
+fn has_address_column(rows: &[Vec<&str>]) -> bool {
+    let is_of_addresses = |at: usize| rows[1..].iter().all(|row| is_ip(row[at]));
+    (0..rows[0].len()).any(is_of_addresses) && !(0..rows[0].len()).all(is_of_addresses)
+}
+
+fn detect_list_format(lines: &[Vec<&str>]) -> DetectedFormat {
+    // `n1 n2` is two hosts rather than a host and its attribute.
+    let has_attributes = |words: &Vec<&str>| match words[..] {
+        [hosts, attributes] => {
+            !hosts.ends_with(',') && host_name_prefix(hosts) != host_name_prefix(attributes)
+        }
+        _ => false,
+    };
+    let has_labels = |words: &Vec<&str>| words.get(1).is_some_and(|word| word.contains('='));
+    let widest = lines.iter().map(Vec::len).max().unwrap_or(0);
+    if widest <= 1 {
+        DetectedFormat::Likely(InventoryFormat::Pdsh)
+    } else if lines.iter().any(has_labels) || widest == 2 && lines.iter().any(has_attributes) {
+        DetectedFormat::Likely(InventoryFormat::Genders)
+    } else {
+        DetectedFormat::Unknown
+    }
+}
+
+/// The part of a name before its number or range.
+fn host_name_prefix(name: &str) -> &str {
+    name.split(|c: char| c.is_ascii_digit() || c == '[').next().unwrap_or(name)
+}

@@ -1,0 +1,37 @@
+//! Guesses the cause of a YAML syntax error, such as a character pasted from a web page. The parser
+//! itself only names a rule.
+
+/// The error for a comment in JSON.
+pub(super) const NO_COMMENT: &str =
+    "`//` begins no comment: JSON has none, and YAML's begin with `#`";
+
+/// A hint for the line at which the parser failed (from 1), or for the line before.
+pub(super) fn guess_syntax_error_cause(text: &str, line: usize) -> Option<&'static str> {
+    let lines = text.lines().skip(line.saturating_sub(2)).take(if line < 2 { 1 } else { 2 });
+    lines.filter_map(yaml_syntax_hint).next()
+}
+
+/// Whether `//` or `/*` follows a comma, a bracket or a quoted string, as in JSON with comments.
+fn has_trailing_comment(line: &str) -> bool {
+    let comments = line.match_indices("//").chain(line.match_indices("/*"));
+    comments.map(|(at, _)| &line[..at]).any(|before| {
+        let is_outside_quotes = before.matches('"').count() % 2 == 0;
+        is_outside_quotes && before.trim_end().ends_with([',', '{', '[', '}', ']', '"'])
+    })
+}
+
+fn yaml_syntax_hint(line: &str) -> Option<&'static str> {
+    let words = line.trim_start();
+    let indentation = &line[..line.len() - words.len()];
+    if words.starts_with("```") {
+        Some("the fence of a code block (```) is no part of the file: take both of its lines out")
+    } else if words.starts_with("//") || words.starts_with("/*") || has_trailing_comment(words) {
+        Some(NO_COMMENT)
+    } else if line.contains('\u{a0}') {
+        Some("a no-break space stands here, as in text from a web page: type a plain space")
+    } else if indentation.contains('\t') {
+        Some("a tab indents this line: YAML takes only spaces there")
+    } else {
+        None
+    }
+}
