@@ -1,7 +1,7 @@
-//! The calls of the protocol, one method each.
+//! The async client, with one method per RPC call.
 //!
-//! Each method decides whether its call is repeatable and how long it may block in the daemon.
-//! `call` delivers it to the master.
+//! Each method decides whether its call may be resent and how long it may block in the daemon.
+//! `RpcCaller` delivers the call to the master.
 
 use crate::builder::ClientBuilder;
 use crate::error::Error;
@@ -27,7 +27,7 @@ const LONG_POLL_MAX: Duration = Duration::from_secs(30);
 /// Pause after a long poll that returned much too early, to avoid a busy loop.
 const EARLY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A client of one cluster. Cloning is cheap, clones share connections and login.
+/// A client of one cluster. Cloning is cheap, and clones share connections and credentials.
 #[derive(Clone, Debug)]
 pub struct Client {
     caller: Arc<RpcCaller>,
@@ -315,7 +315,7 @@ impl Client {
         self.call_idempotent("job_info", json!([job])).await
     }
 
-    /// A job's file, YAML text.
+    /// Fetches a job's history record as YAML, in the form of its job file.
     ///
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).

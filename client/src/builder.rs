@@ -62,7 +62,8 @@ impl ClientBuilder {
         self
     }
 
-    /// The cluster's CA, PEM. Certificates of any other CA are refused.
+    /// Sets the PEM file with the cluster's CA certificate. Certificates of any other CA are
+    /// refused.
     #[must_use]
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.ca_file = Some(path.into());

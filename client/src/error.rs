@@ -56,7 +56,7 @@ pub enum Error {
         #[source]
         source: Source,
     },
-    /// The members that answered know no master.
+    /// None of the nodes that responded knows a master.
     #[error("the cluster has no master now ({address} says so)")]
     NoMaster {
         /// The address asked last.
@@ -97,7 +97,7 @@ pub enum Error {
         address: String,
         /// The redirect's target.
         location: String,
-        /// The reason for not following it.
+        /// The reason why the redirect was not followed.
         reason: &'static str,
     },
     /// An HTTP status that the protocol does not define.
@@ -105,7 +105,7 @@ pub enum Error {
     Status {
         /// The node that answered.
         address: String,
-        /// The status.
+        /// The HTTP status code.
         status: u16,
         /// The start of the body.
         text: String,
@@ -126,7 +126,7 @@ pub enum Error {
     /// An error reply with a code that this client does not know.
     #[error("{message} (code {code})")]
     RpcUnknown {
-        /// The code.
+        /// The numeric JSON-RPC error code.
         code: i64,
         /// The daemon's error message.
         message: String,
@@ -243,8 +243,8 @@ impl Error {
             if error.code == ErrorCode::Conflict && error.message.contains("expired"))
     }
 
-    /// Whether the same call may succeed later without being changed. For a start: only with the
-    /// same `request_id`.
+    /// Whether the same call may succeed later without being changed. A job start must be retried
+    /// with the same `request_id`.
     pub fn retryable(&self) -> bool {
         match self {
             Error::Rpc(error) => error.retryable,

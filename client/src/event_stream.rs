@@ -1,4 +1,4 @@
-//! Events of the cluster, by long polls.
+//! Receives the cluster's events by long polling.
 //!
 //! A stream remembers the cursor of its last event. If the subscription is lost with its node or
 //! master, the stream resubscribes from that cursor. It misses no event that the cluster still
@@ -68,7 +68,7 @@ pub struct Event {
     pub cursor: Option<String>,
     /// The event's type.
     pub kind: String,
-    /// The job it belongs to.
+    /// The id of the job that the event belongs to.
     pub job: Option<String>,
     /// The raw event, with all its fields.
     pub value: Value,
@@ -134,8 +134,8 @@ impl EventStream {
         }
     }
 
-    /// Unsubscribes. A user may have 64 subscriptions at a time, and an unclosed one counts for a
-    /// few more minutes.
+    /// Unsubscribes. A user may have 64 subscriptions at a time, and a subscription that is not
+    /// closed counts against that limit for a few more minutes.
     pub async fn close(self) {
         if let Some(subscription) = self.subscription {
             // A node that no longer knows the subscription has already ended it.

@@ -1,7 +1,7 @@
-//! One request to one address: over TLS, or over a unix socket.
+//! Sends one HTTP request to one address, over TLS or a unix socket.
 //!
 //! Manages connections and limits the size of responses. Retries, redirects and the parsing of
-//! bodies belong to `call`. A failure reports whether the request may have arrived.
+//! bodies belong to `RpcCaller`. A failure reports whether the request may have arrived.
 
 use crate::error::Source;
 use crate::node_address::Address;
@@ -45,7 +45,7 @@ pub(crate) enum SendFailure {
 pub(crate) struct RawRequest<'a> {
     /// The path; `/` for RPC.
     pub(crate) path: &'a str,
-    /// `None` sends a GET.
+    /// The body of a POST request. `None` sends a GET.
     pub(crate) body: Option<Vec<u8>>,
     pub(crate) authorization: Option<HeaderValue>,
     /// The timeout for connecting and for the response together.

@@ -26,13 +26,14 @@ pub struct JobDescription {
     pub name: String,
     /// A one-line description.
     pub summary: String,
-    /// Its parameters, mandatory and optional.
+    /// The job's parameters, both mandatory and optional.
     pub parameters: BTreeMap<String, Parameter>,
     /// Parameters that may be given in place of another.
     pub substitutes: BTreeMap<String, Vec<String>>,
-    /// `read`, `modify` or `act`.
+    /// The job's kind: `read`, `modify` (changes the configuration) or `act` (acts on nodes or
+    /// devices).
     pub kind: String,
-    /// The group it is listed under.
+    /// The group under which the job is listed.
     pub group: String,
     /// The raw elements of the response, including those without a field here.
     pub details: Vec<Value>,

@@ -11,12 +11,12 @@ use std::path::PathBuf;
 /// The default port, used if an address has none. It matches the default of `listen:`.
 const DEFAULT_PORT: u16 = 20003;
 
-/// A member's address.
+/// The address of a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Address {
     /// Over TLS, at this host and port.
     Https(Authority),
-    /// A node's own socket.
+    /// The path of a local node's unix socket.
     Unix(PathBuf),
 }
 

@@ -1,8 +1,8 @@
 //! The nodes that a client knows, configured or discovered, and the last one that answered as
 //! master.
 //!
-//! This module makes no calls and no retry decisions; `call` does both. Each discovery replaces the
-//! previously discovered nodes, but never the configured ones.
+//! This module makes no calls and no retry decisions; `RpcCaller` does both. Each discovery
+//! replaces the previously discovered nodes, but never the configured nodes.
 
 use crate::node_address::Address;
 use serde_json::Value;

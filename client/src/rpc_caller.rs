@@ -23,9 +23,9 @@ use tokio::time::Instant;
 /// Limit on the hops of a redirect chain. One redirect leads to the master, and a second is needed
 /// if the master has just changed.
 const HOPS_MAX: usize = 4;
-/// First pause between two rounds over the members; doubled up to [`PAUSE_MAX`].
+/// Initial pause before all nodes are tried again. The pause doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// Longest pause: about one election.
+/// The longest pause between retries, about the duration of one election.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Timeout for node discovery. It is short because it delays a call that has already succeeded.
@@ -34,7 +34,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The method name that error messages show for a batch.
 const BATCH: &str = "batch";
 
-/// The client's login. A client certificate is in the TLS settings instead.
+/// The credentials that the client sends. A client certificate belongs to the TLS settings instead.
 #[derive(Clone, Debug)]
 pub(crate) enum Credentials {
     /// No `Authorization` header: the client uses a certificate or a unix socket, or is anonymous.
@@ -86,7 +86,8 @@ impl RpcCall<'_> {
     }
 }
 
-/// The state that all calls of a client share.
+/// Sends RPC calls with retries. Holds the connections, credentials and node addresses that all
+/// calls of a client share.
 #[derive(Debug)]
 pub(crate) struct RpcCaller {
     roster: NodeAddresses,
@@ -201,7 +202,8 @@ impl RpcCaller {
         Ok(answers)
     }
 
-    /// Plain GET of a path at one member, without login: health and `/master`.
+    /// Sends an HTTP GET without credentials to one node. Used for the health endpoints and
+    /// `/master`.
     pub(crate) async fn http_get(
         &self,
         member: &Address,
@@ -234,7 +236,8 @@ impl RpcCaller {
         // master for a long time before it.
         let mut failing_since: Option<Instant> = None;
         let mut pause = PAUSE_MIN;
-        // The last error after which the job may exist. Later failed attempts do not rule that out.
+        // The last error that leaves it unknown whether the job was started. Later failed attempts
+        // do not prove that the job was not started.
         let mut in_doubt = None;
         let mut waiting = self.timeouts.on_waiting;
         loop {
@@ -346,7 +349,8 @@ fn request_body(method: &str, params: &Value) -> Vec<u8> {
     request_json(method, params, 1).to_string().into_bytes()
 }
 
-/// Classifies the result of an attempt, by the resend rule in the module documentation.
+/// Returns the result of an attempt, or decides whether to fail, retry or follow a redirect. A
+/// request that may have arrived is resent only if the call is idempotent.
 fn classify_attempt(
     sent: Result<RawResponse, SendFailure>,
     address: &Address,
@@ -407,9 +411,9 @@ fn try_next_node(error: Error) -> CallRetryAction {
     CallRetryAction::Next { error, pause: None }
 }
 
-/// Whether this error also decides the outcome of earlier attempts. An expired login, a missing
-/// right (which the job itself may have revoked), a busy master and an expired request id do not.
-/// After those, the job may still exist.
+/// Whether this error proves that earlier attempts did not start the job either. The job may still
+/// exist after an expired login, a missing right (which the job itself may have revoked), a busy
+/// master or an expired request id.
 fn is_conclusive_error(error: &Error) -> bool {
     let Error::Rpc(known) = error else { return false };
     let inconclusive = [ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];

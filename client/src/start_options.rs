@@ -6,16 +6,16 @@ use std::time::Duration;
 /// Options for starting a job. By default the job runs immediately and leaves a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartOptions {
-    /// The reason, which the record stores.
+    /// The user's reason for running the job, stored in its history record.
     pub reason: Option<String>,
     /// The job is stopped if it has not finished in this time (whole seconds).
     pub deadline: Option<Duration>,
-    /// Plan only: change nothing.
+    /// Only report what the job would do, and change nothing.
     pub dry_run: bool,
-    /// Read jobs only: keep no record.
+    /// Leave no record in the history. Allowed only for read-only jobs.
     pub volatile: bool,
-    /// The idempotency key, at most 64 characters. By default the client generates one per start.
-    /// Set it only if another process may send the same start.
+    /// The idempotency key, at most 64 characters. By default the client generates a new key for
+    /// each job. Set it only if another process may submit the same job.
     pub request_id: Option<String>,
     /// The job begins at this RFC 3339 time, or within an hour after it. An ISO 8601 interval in
     /// seconds replaces that hour: `2026-11-22T01:00:00Z/PT600S`.
@@ -27,7 +27,7 @@ pub struct StartOptions {
 }
 
 impl StartOptions {
-    /// A read that keeps no record.
+    /// Options for an unrecorded (volatile) read, which leaves no record in the history.
     pub fn volatile() -> StartOptions {
         StartOptions { volatile: true, ..StartOptions::default() }
     }
@@ -60,8 +60,8 @@ impl StartOptions {
         put("start_within_s", interval.map(|(_, seconds)| json!(seconds)));
         put("plan", self.plan.as_ref().map(|text| json!(text)));
         put("wait_s", wait_s.map(|seconds| json!(seconds)));
-        // A volatile read sends no request id, because the cluster stores nothing for it and
-        // repeating it is harmless.
+        // An unrecorded (volatile) read sends no request id, because the cluster stores nothing for
+        // such a read and repeating it is harmless.
         put("request_id", (!self.volatile).then(|| json!(request_id)));
         Value::Object(kwargs)
     }

@@ -24,7 +24,8 @@ pub(crate) struct ClientCertificate {
     pub(crate) key: std::path::PathBuf,
 }
 
-/// TLS 1.2 and 1.3 with the CA file's certificates as the only roots; HTTP/2 and HTTP/1.1.
+/// Builds a configuration for TLS 1.2 and 1.3 that trusts only the CA file's certificates, and
+/// offers HTTP/2 and HTTP/1.1.
 pub(crate) fn client_config(
     ca_file: &Path,
     certificate: Option<&ClientCertificate>,

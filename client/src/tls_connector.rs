@@ -1,6 +1,6 @@
 //! Connects to a node: TCP to whichever of its IP addresses accepts first, then TLS.
 //!
-//! The connect timeout does not cover the DNS lookup. `transport` passes the connector to hyper,
+//! The connect timeout does not cover the DNS lookup. `Transport` passes the connector to hyper,
 //! which pools the connections.
 
 use crate::dns_resolver::FallbackResolver;

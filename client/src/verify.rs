@@ -5,10 +5,10 @@
 //! Every job file, and every addendum in it, must have the hash that its line lists. A job without
 //! a file is counted as pruned, unless `bounds.json` requires that file.
 //!
-//! If a job's file is gone, the hash in its line cannot be recomputed. `proof.jsonl` holds the
-//! second chain ([`tiebeam_proto::proof`]), in which every link can be. Neither chain reveals a
-//! truncated end, or a chain that was rebuilt from some record on. To detect those, compare the
-//! heads with copies stored elsewhere.
+//! If a job's file is gone, the hash in its line cannot be recomputed. `proof.jsonl` holds a second
+//! hash chain over record digests ([`tiebeam_proto::proof`]), in which every link can still be
+//! recomputed. Neither chain reveals a truncated end, or a chain that was rebuilt from some record
+//! on. To detect such changes, compare the chain heads with copies stored elsewhere.
 //!
 //! This module needs only the standard library and `tiebeam-proto`, so that copies of job files can
 //! be checked without a cluster. `tiebeam verify` calls it.
@@ -63,7 +63,7 @@ impl std::fmt::Display for FolderProblem {
 pub struct FolderReport {
     /// Lines of `chain.jsonl` files.
     pub lines: u64,
-    /// Job files whose hash is the one in the chain.
+    /// The number of job files whose hash matches the hash chain.
     pub files: u64,
     /// Jobs in the chain that have no file any more.
     pub pruned: u64,
@@ -72,14 +72,15 @@ pub struct FolderReport {
     pub missing: Vec<String>,
     /// The index of the first record. If it is not 1, older records were removed.
     pub from: u64,
-    /// The last record.
+    /// The index of the last record.
     pub to: u64,
     /// The hash of the last record, in text form.
     pub head: String,
-    /// The first record of the second chain, from which every link is recomputed. It is 0 if there
-    /// is no second chain.
+    /// The index of the first record in the second hash chain (`proof.jsonl`), from which every
+    /// link is recomputed. It is 0 if there is no second chain.
     pub computed_from: u64,
-    /// The last link of the second chain, in text form; empty if there is none.
+    /// The last hash of the second hash chain (`proof.jsonl`), in text form. Empty if there is no
+    /// second chain.
     pub computed_head: String,
     /// Job files in which an output, or the whole record, was erased.
     pub erased: u64,
@@ -89,7 +90,7 @@ pub struct FolderReport {
     pub problems: Vec<FolderProblem>,
 }
 
-/// A job file whose record matches the hash in its own link.
+/// A job file whose record matches the chain hash stored in the same file.
 struct CheckedJobFile {
     path: PathBuf,
     job: String,
@@ -97,11 +98,12 @@ struct CheckedJobFile {
     matched: bool,
     /// `None` if the whole record was erased.
     digest: Option<Hash>,
-    /// Whether the record should be in the second chain, and whether a line for it was found there.
+    /// Whether the record should be in the second hash chain (`proof.jsonl`), and whether its line
+    /// was found there.
     proven: (bool, bool),
 }
 
-/// An addendum in a job file.
+/// An addendum in a job file: information appended after the job's record was archived.
 struct FileAddendum {
     canonical: Vec<u8>,
     is_erased: bool,
@@ -118,11 +120,12 @@ struct FolderVerifier {
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
     addenda: BTreeMap<String, Vec<FileAddendum>>,
-    /// For each addendum's record index: its job, and its digest if the first chain has confirmed
-    /// it.
+    /// Maps each addendum's record index to its job id, and to its digest if `chain.jsonl` has
+    /// confirmed the addendum.
     addendum_jobs: BTreeMap<u64, (String, Option<Hash>)>,
     bounds: Bounds,
-    /// The start of the second chain: its first record index, and the hash that precedes it.
+    /// The start of the second hash chain (`proof.jsonl`): its first record index, and the
+    /// preceding hash.
     proof_start: Option<(u64, Hash)>,
     chain: ChainRuns,
     second: ChainRuns,
@@ -135,7 +138,8 @@ struct FolderVerifier {
 /// A file or directory cannot be read.
 pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     // A running daemon writes files before it raises `files_to`, and deletes files after it moves
-    // the other bounds. So read `files_to` before the listing, and the others after it.
+    // the other bounds. So read `files_to` before listing the directory, and the other bounds
+    // afterwards.
     let files_to = read_bounds_file(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
@@ -163,7 +167,8 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     Ok(check.into_report())
 }
 
-/// `None` if the file is there and malformed.
+/// Reads `bounds.json`, which says which job files must exist. Returns the defaults if the file
+/// cannot be read, and `None` if it is malformed.
 fn read_bounds_file(folder: &Path) -> Option<Bounds> {
     let text = fs::read(folder.join(bounds::NAME));
     text.map_or(Some(Bounds::default()), |text| serde_json::from_slice(&text).ok())
@@ -197,7 +202,7 @@ impl FolderVerifier {
         self.problems.truncate(PROBLEMS_MAX);
     }
 
-    /// Reads a job file and checks it against its own link.
+    /// Reads a job file, and checks its record against the chain hash stored in the same file.
     fn check_job_file(&mut self, path: &Path) -> io::Result<()> {
         let bytes = match fs::read(path) {
             // A running daemon may have pruned the file since the listing.
@@ -254,7 +259,7 @@ impl FolderVerifier {
             hashes: (hash(&link.previous), hash(&link.this)),
             matched: false,
             digest: (!proof::is_tombstone(&parsed.record)).then(|| proof::digest(&form)),
-            // A version that writes `log` also writes the second chain.
+            // A daemon version that writes the `log` field also writes the second hash chain.
             proven: (is_erased || !parsed.record["log"].is_null(), false),
         };
         if let Some(other) = self.files.insert(link.index, file) {
@@ -303,16 +308,16 @@ impl FolderVerifier {
         })
     }
 
-    /// Recomputes the links in one file of the second chain, and compares its digests with the job
-    /// files.
+    /// Recomputes the links in one `proof.jsonl` file (the second hash chain), and compares its
+    /// digests with the job files.
     fn check_proof_file(&mut self, path: &Path) -> io::Result<()> {
         self.second.begin_file();
         for_each_line(path, |number, bytes| {
             let Some((index, previous, digest)) = ProofLine::parse(bytes) else {
                 return self.add_problem(None, path, number, "it is no line of the second chain");
             };
-            // A running node writes these lines before those of the first chain. Skip them, so that
-            // the head covers only records that exist.
+            // A running node writes `proof.jsonl` before `chain.jsonl`. Skip lines beyond the end
+            // of `chain.jsonl`, so that the chain head covers only records that exist.
             if index > self.report.to {
                 return;
             }
@@ -403,7 +408,8 @@ impl FolderVerifier {
         }
     }
 
-    /// Joins the runs of the second chain, which must lie within the first chain and end with it.
+    /// Checks that the lines of all `proof.jsonl` files form one hash chain. That chain must lie
+    /// within the range of `chain.jsonl`, and end with the same record.
     fn check_proof_continuity(&mut self) {
         let (second, to) = (std::mem::take(&mut self.second).join_and_verify(), self.report.to);
         for (index, path, line, what) in second.findings {

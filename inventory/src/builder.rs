@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
-/// `device_trust` reads these from the BMC, and selectors use their names.
+/// Label names that are reserved, because the `device_trust` job reads these facts from the BMC and
+/// device selectors use the names.
 const BMC_FACTS: [&str; 4] = ["maker", "model", "serial", "uuid"];
 /// Maximum number of names and fields that a file may mention, including repeats. This bounds the
 /// parsing time.
@@ -21,7 +22,7 @@ pub struct InventoryBuilder {
     inventory: Inventory,
     /// The line that is being read, from 1.
     pub line: usize,
-    /// The first line of each warning.
+    /// The line number at which each warning first occurred.
     warnings: BTreeMap<String, usize>,
     mentions: usize,
     bytes: usize,
@@ -47,7 +48,7 @@ impl InventoryBuilder {
         }
     }
 
-    /// Counts work towards the limit for one file.
+    /// Counts mentions of names and fields toward the per-file limit that bounds parsing time.
     pub fn count_mentions(&mut self, mentions: usize) -> InventoryResult {
         self.mentions = self.mentions.saturating_add(mentions);
         if self.mentions > MENTIONS_MAX {
@@ -58,7 +59,7 @@ impl InventoryBuilder {
         Ok(())
     }
 
-    /// The names of a host list.
+    /// Expands a host list such as `n[1-9]` into host names.
     pub fn expand_host_list(&mut self, list: &str) -> InventoryResult<Vec<String>> {
         let names = hostlist::expand(list)
             .map_err(|why| self.error_at_line(format!("`{list:.63}`: {why}")))?;

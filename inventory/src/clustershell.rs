@@ -10,7 +10,7 @@ use tiebeam_proto::yaml::{self, Content, Node};
 /// References nested deeper than this are treated as a cycle.
 const DEPTH_MAX: usize = 32;
 
-/// Source and name of a group. A flat file has the empty source.
+/// A ClusterShell group's source and name. The source is empty for a flat file.
 type GroupKey = (String, String);
 type Members = Rc<BTreeSet<String>>;
 
@@ -21,7 +21,7 @@ struct GroupResolver {
     resolved: BTreeMap<GroupKey, Members>,
 }
 
-/// Name and expression of a line of a flat file.
+/// Parses a line of a flat groups file into the group's name and its node set expression.
 pub fn parse_flat_line(line: &str) -> Option<(&str, &str)> {
     let (group, expression) = line.split('#').next()?.split_once(':')?;
     let expression = expression.trim();
@@ -31,7 +31,8 @@ pub fn parse_flat_line(line: &str) -> Option<(&str, &str)> {
         .then_some((group.trim_end(), expression))
 }
 
-/// Whether a YAML document has groups by source, and not fields by device.
+/// Whether a YAML document maps ClusterShell sources to groups, as opposed to device names to
+/// fields.
 pub fn is_groups_yaml(sources: &[(yaml::Name, Node)]) -> bool {
     let mut has_range = false;
     for (_, source) in sources {

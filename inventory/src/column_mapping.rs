@@ -43,7 +43,7 @@ pub enum DeviceField {
     Text(&'static [&'static str]),
     SshPort,
     Groups,
-    /// A list of words other than groups.
+    /// A list field other than `groups`, such as aliases or outlets.
     List(&'static str),
     Label(String),
     /// A secret. It is never stored, because labels are visible to every user who may view the
@@ -56,7 +56,7 @@ fn normalize_header(header: &str) -> String {
     header.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// The rank of a header as the name column, where 0 is the best.
+/// Ranks a header as a candidate for the device name column, where 0 is the best.
 pub fn name_header_rank(header: &str) -> Option<usize> {
     let header = normalize_header(header);
     NAME_HEADERS.iter().position(|known| *known == header)

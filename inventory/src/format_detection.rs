@@ -140,7 +140,8 @@ fn split_columns<'a>(lines: &[&'a str]) -> Option<Vec<Vec<&'a str>>> {
     })
 }
 
-/// Whether the rows below the first have a column of addresses, and a column of something else.
+/// Whether the rows after the first have at least one column of IP addresses and at least one other
+/// column.
 fn has_address_column(rows: &[Vec<&str>]) -> bool {
     let is_of_addresses = |at: usize| rows[1..].iter().all(|row| is_ip(row[at]));
     (0..rows[0].len()).any(is_of_addresses) && !(0..rows[0].len()).all(is_of_addresses)

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of names that one list may expand to. This exceeds the capacity of a
-/// configuration.
+/// Maximum number of names that one host list may expand to. It is more devices than a
+/// configuration can hold.
 pub const NAMES_MAX: usize = 32_768;
 /// Maximum length of a name in bytes, as in DNS.
 const NAME_BYTES_MAX: usize = 253;

@@ -41,7 +41,7 @@ pub enum InventoryFormat {
     Genders,
     /// `/etc/hosts`.
     Hosts,
-    /// Names and ranges.
+    /// A pdsh host list of names and ranges.
     Pdsh,
     /// `slurm.conf`.
     Slurm,

@@ -8,7 +8,7 @@ pub fn is_valid_identifier(text: &str, bytes_max: usize) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// Checks a name.
+/// Validates the name of a device, group, label, profile, program or credential.
 ///
 /// # Errors
 /// The rule that the name breaks.

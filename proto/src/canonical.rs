@@ -24,9 +24,8 @@ pub fn to_vec(value: &Value) -> Vec<u8> {
     out
 }
 
-/// The canonical bytes of a value whose structs declare their fields in alphabetical order, as
-/// records do. This avoids an intermediate `Value` tree, which apply would otherwise build for
-/// every job.
+/// The canonical JSON of a value whose structs declare their fields in alphabetical order, as
+/// records do. This avoids building an intermediate `Value` tree for every job that is applied.
 ///
 /// # Panics
 /// The value cannot be written as JSON.

@@ -93,24 +93,26 @@ pub fn holds(link: &ChainLink, canonical: &[u8]) -> bool {
 /// The name of the file that holds a day's chain lines, next to its job files.
 pub const LINES_NAME: &str = "chain.jsonl";
 
-/// One line of a day's [`LINES_NAME`]: a record that was archived, whether or not it has a file.
+/// One line of a day's [`LINES_NAME`] file. Every archived record has a line, whether or not it has
+/// a job file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChainLine {
     /// The record's number.
     pub index: u64,
-    /// `read`, `modify` or `act` for a job, `addendum`, or `audit`.
+    /// `read`, `modify` or `act` (an action on nodes or devices) for a job record, otherwise
+    /// `addendum` or `audit`.
     pub kind: String,
     /// The job id, for a job record or an addendum.
     pub job: Option<String>,
-    /// The hash of the record before it.
+    /// The hash of the preceding record.
     pub previous: String,
     /// The hash of this record.
     pub this: String,
 }
 
 impl ChainLine {
-    /// The line with its newline, the same bytes on every node.
+    /// Serializes the line, including its newline. The bytes are the same on every node.
     pub fn to_line(&self) -> String {
         // Serializing strings and a number cannot fail.
         let mut line = serde_json::to_string(self).unwrap_or_default();

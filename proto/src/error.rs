@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The stable codes of the wire.
+/// The stable error codes of the RPC protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(i32)]
 pub enum ErrorCode {
@@ -16,7 +16,7 @@ pub enum ErrorCode {
     InvalidRequest = -32600,
     /// No such method.
     UnknownMethod = -32601,
-    /// The method's own arguments are wrong.
+    /// The arguments of the RPC method, as opposed to the job's parameters, are invalid.
     InvalidArguments = -32602,
     /// An internal error of the daemon.
     Internal = -32603,
@@ -28,22 +28,23 @@ pub enum ErrorCode {
     Forbidden = -32003,
     /// No such job id, or one the caller may not see.
     UnknownJobId = -32004,
-    /// There is no master now (inside `/ws` only; else HTTP 503).
+    /// The cluster has no master. Sent only over `/ws`. Other endpoints return HTTP 503.
     NoMaster = -32005,
     /// A limit of the daemon is reached; try again later.
     TooBusy = -32006,
-    /// The call conflicts with an idempotency key or a plan.
+    /// The call conflicts with an earlier use of its idempotency key, or with the dry-run plan that
+    /// it refers to.
     Conflict = -32007,
-    /// The login expired (inside `/ws` only; else HTTP 401).
+    /// The login has expired. Sent only over `/ws`. Other endpoints return HTTP 401.
     LoginRequired = -32008,
     /// A batch, body or value is over its limit.
     TooLarge = -32009,
-    /// The call was proposed, but this node does not know whether it took effect.
+    /// The call was proposed to the raft log, but this node does not know whether it took effect.
     OutcomeUnknown = -32010,
 }
 
 impl ErrorCode {
-    /// Every code, in the order of the wire's table.
+    /// Every error code, in the order in which the protocol lists them.
     pub const ALL: [ErrorCode; 15] = [
         ErrorCode::ParseError,
         ErrorCode::InvalidRequest,
@@ -130,7 +131,7 @@ pub struct RpcError {
 }
 
 impl RpcError {
-    /// Creates an error that is retryable if its code is.
+    /// Creates an error. The code determines whether the error is retryable.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> RpcError {
         RpcError {
             code,

@@ -21,7 +21,8 @@ const SECTIONS: [&str; 7] =
 pub struct JobFile {
     /// The record without its link and addenda, as the chain hashed it.
     pub record: Value,
-    /// Facts that were added later. Each is a record of its own in the chain.
+    /// Facts that were added after the job's record was final. Each addendum is a separate record
+    /// in the hash chain.
     pub addenda: Vec<Value>,
     /// The record's chain link. It is absent if the job is not archived yet.
     pub link: Option<ChainLink>,
@@ -82,7 +83,7 @@ impl RecordSection {
         }
     }
 
-    /// The keys that come first, in this order; the rest follow by their bytes.
+    /// The keys that are written first, in this order. All other keys follow in byte order.
     const fn key_order(self) -> &'static [&'static str] {
         match self {
             RecordSection::Top => &[

@@ -14,7 +14,7 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// An object counts as this many values.
+/// Toward the limit on the number of JSON values, an object counts as this many values.
 const OBJECT_WEIGHT: usize = 4;
 
 /// Estimates the bytes that a value takes in memory. This can far exceed the length of its JSON.
@@ -229,7 +229,8 @@ fn is_integer_overflow(text: &[u8], at: usize) -> bool {
     })
 }
 
-/// The byte at a line and column as `serde_json` counts them: both from 1, columns in bytes.
+/// Converts a `serde_json` line and column into a byte offset. Both start at 1, and the column
+/// counts bytes.
 fn byte_offset(text: &str, line: usize, column: usize) -> usize {
     let before: usize = text.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
     (before + column.saturating_sub(1)).min(text.len())

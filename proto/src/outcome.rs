@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The effects that a job may have. The kind does not decide its last stage.
+/// The effects that a job may have. A job's kind does not determine its final stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -12,7 +12,7 @@ pub enum Kind {
     Read,
     /// Changes replicated state only.
     Modify,
-    /// Acts on nodes or hardware.
+    /// Runs actions on nodes or devices.
     Act,
 }
 
@@ -35,7 +35,7 @@ pub enum Outcome {
     Ok,
     /// The job failed and reports the reason.
     Failed,
-    /// The scheduler or apply rejected the job.
+    /// The job was rejected by the scheduler, or when its raft entry was applied.
     Declined,
     /// The job was cancelled.
     Cancelled,
@@ -102,11 +102,12 @@ pub enum Stage {
     Submitted,
     /// The scheduler has accepted or declined the job.
     Scheduled,
-    /// The job's plan or first command has started.
+    /// The job has started planning its change or running its first command.
     Executed,
     /// All of the job's commands are finished and stored.
     Finished,
-    /// The job's change has a revision, and the awaited members have applied it.
+    /// The job's change has a config revision, and the nodes that the job waits for have applied
+    /// it.
     Committed,
 }
 
@@ -115,16 +116,17 @@ pub enum Stage {
 pub enum Move {
     /// The scheduler acquired the job's locks.
     Accept,
-    /// The scheduler or apply rejected the job, or the job was cancelled before it started.
+    /// The job was rejected by the scheduler or when its raft entry was applied, or it was
+    /// cancelled before it started.
     Refuse,
-    /// The job's plan or first command started.
+    /// The job started planning its change or running its first command.
     Begin,
     /// The job ended.
     End {
-        /// Whether the job made a revision.
+        /// Whether the job created a config revision.
         revision: bool,
     },
-    /// The awaited members have applied the job's revision.
+    /// The nodes that the job waits for have applied its config revision.
     Commit,
 }
 

@@ -5,8 +5,8 @@
 //! and a pruned record leaves its digest. `daemon/docs/evidence.md` specifies it for authors of
 //! verifiers, so the hashed form must never change.
 //!
-//! This module does no I/O. Apply creates the links, and the verification of a directory checks
-//! them.
+//! This module does no I/O. The links are created when raft entries are applied, and checked when a
+//! job file directory is verified.
 
 use crate::canonical;
 use crate::chain::{self, Hash};
@@ -19,7 +19,8 @@ use std::sync::LazyLock;
 /// Domain separator for the links of the second chain.
 const DOMAIN: &[u8] = b"tiebeam record 2\0";
 
-/// The fields of a salted command or result that can be erased without breaking the chain.
+/// The fields of a salted command or result that can be erased from a record without breaking the
+/// second hash chain.
 const ERASABLE: [&str; 6] =
     ["output", "output_sha256", "result_desc", "result_output", "result_warnings", "salt"];
 /// The keys of a record, besides the list `commands`, whose values have erasable fields.
@@ -42,7 +43,8 @@ fn has_salt(canonical: &[u8]) -> bool {
     FINDER.find(canonical).is_some()
 }
 
-/// The record with each group of erasable fields replaced by its digest.
+/// The form of a record that is hashed: its JSON with each group of erasable fields replaced by the
+/// group's digest.
 fn encode_for_hashing(canonical: &[u8]) -> Option<Vec<u8>> {
     let mut record: Value = serde_json::from_slice(canonical).ok()?;
     let fields = record.as_object_mut()?;
@@ -60,8 +62,8 @@ pub fn is_tombstone(record: &Value) -> bool {
     record.as_object().is_some_and(|members| members.keys().eq(["erased_by", "job"]))
 }
 
-/// Whether any part of a record was erased. If so, its hash in the first chain cannot be
-/// recomputed.
+/// Whether any part of a record was erased. If so, the record's hash in the first hash chain, which
+/// covers complete records, cannot be recomputed.
 pub fn is_erased(record: &Value) -> bool {
     let commands = record["commands"].as_array().into_iter().flatten();
     is_tombstone(record)
@@ -101,14 +103,14 @@ pub const LINES_NAME: &str = "proof.jsonl";
 pub struct ProofLine {
     /// The record's digest.
     pub digest: String,
-    /// The record's number in the first chain.
+    /// The record's index in the history.
     pub index: u64,
-    /// The link of the record before it.
+    /// The chain link of the preceding record.
     pub previous: String,
 }
 
 impl ProofLine {
-    /// The line with its newline, the same bytes on every node.
+    /// Serializes the line, including its newline. The bytes are the same on every node.
     pub fn to_line(&self) -> String {
         // Serializing strings and a number cannot fail.
         let mut line = serde_json::to_string(self).unwrap_or_default();

@@ -39,7 +39,7 @@ pub struct RequestFacts {
     /// Size of the body in bytes.
     #[serde(default)]
     pub bytes: u64,
-    /// Headers by allow-list; `authorization` as scheme and user.
+    /// The allow-listed HTTP headers. `authorization` is reduced to its scheme and user.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
     /// The path, without its query.
@@ -62,7 +62,7 @@ pub struct RequestFacts {
 /// The TLS session of a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TlsFacts {
-    /// The suite's standard name.
+    /// The standard name of the TLS cipher suite.
     pub cipher: String,
     /// Subject of a verified client certificate.
     pub client_certificate: Option<String>,
@@ -74,19 +74,19 @@ pub struct TlsFacts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// At once.
+    /// The job runs immediately.
     #[default]
     Immediate,
-    /// By a schedule.
+    /// The job runs on a schedule.
     Scheduled,
-    /// Plan only.
+    /// The job only computes what it would change.
     DryRun,
 }
 
 /// The details of how a job was scheduled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scheduling {
-    /// The revision the plan was made against.
+    /// The config revision against which the job was planned.
     pub base_revision: u64,
     /// The locks, as `read path` or `write path`.
     pub locks: Arc<[String]>,
@@ -97,17 +97,17 @@ pub struct Scheduling {
     pub not_before: Option<Time>,
     /// The master's term.
     pub term: u64,
-    /// Cluster time between submission and schedule.
+    /// The time from submission until the job was scheduled, in microseconds of cluster time.
     pub waited_us: u64,
 }
 
 /// The time at which the job reached each stage. Stages that it did not reach are absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stages {
-    /// The awaited members had applied the job's revision.
+    /// The time at which the nodes that the job waited for had applied its config revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed: Option<Time>,
-    /// The plan or the first command began.
+    /// The time at which the job started planning or running its first command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executed: Option<Time>,
     /// The job ended.
@@ -137,7 +137,8 @@ pub struct CommandRecord {
     /// contains the full output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<u32>,
-    /// The raft log entries that hold the command's intent and its result.
+    /// The raft log indexes of the command's intent entry, written before it runs, and of its
+    /// result entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log: Vec<u64>,
     /// The command's key, which is unique within the job.
@@ -180,7 +181,7 @@ impl CommandRecord {
 /// The fields of the result object that are stored in the record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ResultRecord {
-    /// As in the result object.
+    /// The numeric code of the job's outcome, as returned to clients.
     pub result_code: i64,
     /// The error text of every outcome but ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -197,7 +198,8 @@ pub struct ResultRecord {
     /// Warnings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub result_warnings: Vec<String>,
-    /// The salt of a command. A result may quote outputs, so it can be erased with them.
+    /// The salt of one of the job's commands. The result may quote command output, so it is salted
+    /// too and can be erased together with that output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
 }
@@ -260,7 +262,7 @@ pub struct NodesApplied {
 /// The complete record of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobRecord {
-    /// The changes, with secrets as commitments.
+    /// The job's config changes, with secrets replaced by cryptographic commitments.
     #[serde(default, skip_serializing_if = "<[Change]>::is_empty")]
     pub change: Arc<[Change]>,
     /// The job's commands, in the order in which they started.
@@ -272,7 +274,7 @@ pub struct JobRecord {
     pub job: Arc<str>,
     /// The job's kind, which limits its effects.
     pub kind: Kind,
-    /// The raft log entries that hold the job's submission and its end. There is only one if both
+    /// The raft log indexes of the job's submission and of its end. The list has one index if both
     /// are in the same entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log: Vec<u64>,
@@ -283,16 +285,16 @@ pub struct JobRecord {
     /// The members that had applied the change when it was committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodesApplied>,
-    /// The seed of this record's salts, together with the cluster key. Absent if the record has no
-    /// commitments.
+    /// The nonce from which, together with the cluster key, this record's salts are derived. Absent
+    /// if the record has no cryptographic commitments to secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
     /// The outcome; absent while the job runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
-    /// The job's parameters, with secrets withheld or replaced by commitments.
+    /// The job's parameters, with secrets withheld or replaced by cryptographic commitments.
     pub parameters: Arc<Map<String, Value>>,
-    /// The caller's reason.
+    /// The reason that the caller gave for the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The request that submitted the job.
@@ -342,7 +344,7 @@ pub struct AuditRecord {
     pub source: Option<String>,
     /// The time of the first occurrence.
     pub time: Time,
-    /// The user; absent in totals.
+    /// The user. Absent if the record only reports a total count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }
@@ -350,7 +352,8 @@ pub struct AuditRecord {
 /// An event without a job: a new master, a node that stopped, a hand edit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EventRecord {
-    /// For a node's own observation, the last raft index that it had applied then.
+    /// For an event that a node observed locally, the last raft index that the node had applied at
+    /// the time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
     /// The node that reported the event.
@@ -412,12 +415,12 @@ pub struct TreeRecord<C = Value> {
 /// The full configuration at one revision, as stored in a record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FullTree<C = Value> {
-    /// The root's value, secrets as commitments.
+    /// The whole configuration tree, with secrets replaced by cryptographic commitments.
     pub config: C,
     /// The configuration's revision.
     pub revision: u64,
-    /// The revision's hash. It covers secrets in their sealed form, so it cannot be computed from
-    /// `config` where there are any.
+    /// The hash of the config revision. The hash covers secrets in their encrypted form, so it
+    /// cannot be recomputed from `config` if the configuration has secrets.
     pub root: String,
 }
 
@@ -427,13 +430,13 @@ pub struct FullTree<C = Value> {
 pub struct ChainLink {
     /// The record's number; the first has 1.
     pub index: u64,
-    /// The hash of the record before it.
+    /// The hash of the preceding record.
     pub previous: String,
     /// The hash of this record.
     pub this: String,
 }
 
-/// An encoded record with its chain link, as apply delivers it to the history.
+/// An encoded record with its hash chain link, as the state machine delivers it to the history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Archived {
     /// The record's link in the chain.
@@ -443,12 +446,12 @@ pub struct Archived {
 }
 
 impl JobRecord {
-    /// The permit that allowed the job.
+    /// The id of the permit (a right to run device actions) that allowed the job, if any.
     pub fn permit(&self) -> Option<u64> {
         self.right.as_ref()?.strip_prefix("permit ")?.parse().ok()
     }
 
-    /// Whether this is the dry run of an act.
+    /// Whether this is a dry run of a job that acts on nodes or devices.
     pub fn is_preview(&self) -> bool {
         self.mode == Mode::DryRun && self.kind == Kind::Act
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 /// The response of `job_result` and `job_exec`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResultObject {
-    /// 0 OK … 7 INDETERMINATE; 5 while the job runs.
+    /// The outcome's code, from 0 (`OK`) to 7 (`INDETERMINATE`). The code is 5 while the job runs.
     pub result_code: i64,
     /// The name of the result code.
     pub result_name: String,
@@ -18,7 +18,7 @@ pub struct ResultObject {
     /// Whatever the job returns, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_output: Option<Value>,
-    /// The revision the job made, if it made one.
+    /// The config revision that the job created, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_revision: Option<u64>,
     /// Warnings, if there are any.

@@ -16,8 +16,8 @@ const TEMPLATE: [u8; 27] = *b"0000-00-00T00:00:00.000000Z";
 pub struct Time(pub i64);
 
 impl Time {
-    /// The bytes of the RFC 3339 form. A job has a dozen times, so they are written without the
-    /// general formatter.
+    /// The bytes of the RFC 3339 form. Each job record has a dozen timestamps, so this avoids the
+    /// slower general formatter.
     fn to_rfc3339_bytes(self) -> [u8; TEMPLATE.len()] {
         let micros = self.0.clamp(-62_167_219_200_000_000, 253_402_207_199_999_999);
         let stamp = Timestamp::from_microsecond(micros).unwrap_or(Timestamp::UNIX_EPOCH);
@@ -42,7 +42,7 @@ impl Time {
         bytes
     }
 
-    /// Reads what [`Time::to_rfc3339_bytes`] writes; `None` for every other form.
+    /// Parses the fixed-width RFC 3339 form that records use. Returns `None` for any other form.
     fn parse_fixed_format(text: &[u8]) -> Option<Time> {
         let mut numbers = [0_i32; NUMBERS.len()];
         let mut form: [u8; TEMPLATE.len()] = text.try_into().ok()?;

@@ -1,9 +1,9 @@
 //! The XML-RPC codec, which converts calls and responses directly to and from `serde_json::Value`.
 //!
 //! This module defines the error and fault types and the type mapping, which both directions share.
-//! `rpc_parser` parses untrusted documents, `text_decoding` decodes their bytes, and `rpc_serializer` serializes documents.
-//! The codec runs on the request path, so it never panics and its errors never echo the input. It
-//! knows no methods or jobs, and treats a call as a name with values.
+//! Submodules parse untrusted documents, decode their bytes, and serialize documents. The codec
+//! runs on the request path, so it never panics and its errors never echo the input. It knows no
+//! methods or jobs, and treats a call as a name with values.
 //!
 //! | XML | JSON |
 //! |---|---|
@@ -84,7 +84,7 @@ pub enum XmlError {
         /// The approximate offset of the error.
         at: usize,
     },
-    /// A character that XML 1.0 does not have, raw or by reference.
+    /// A character that XML 1.0 forbids, written literally or as a character reference.
     #[error("a character before byte {at} is not allowed in XML 1.0")]
     Character {
         /// The end offset of the text or reference that contains the character.
@@ -96,10 +96,10 @@ pub enum XmlError {
         /// The expected content.
         expected: &'static str,
     },
-    /// A DOCTYPE, and with it entity declarations.
+    /// The document has a DOCTYPE, which could declare entities.
     #[error("the XML has a DOCTYPE, which is not accepted")]
     Doctype,
-    /// An entity other than XML's five.
+    /// A reference to an entity other than the five that XML predefines.
     #[error("the XML names an unknown entity before byte {at}")]
     UnknownEntity {
         /// The end offset of the reference.

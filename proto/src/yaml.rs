@@ -53,7 +53,8 @@ pub struct Place {
 pub enum Content {
     /// Null, a boolean, a number or a string.
     Scalar {
-        /// The resolved value, or its error. A string parameter takes the scalar in either case.
+        /// The resolved value, or the reason why it cannot be represented. A parameter of type
+        /// string accepts the scalar even if this is an error.
         value: Result<Value, String>,
         /// The original spelling without quotes, such as `8.10` for the number 8.1.
         text: String,
@@ -80,7 +81,7 @@ impl Place {
         Place { line: text.matches('\n').count() + 1, column: line.chars().count() + 1 }
     }
 
-    /// An error at this place.
+    /// Creates a parse error at this position.
     fn error_here(self, reason: impl Into<String>) -> YamlError {
         YamlError { line: self.line, column: self.column, reason: reason.into() }
     }
@@ -182,7 +183,7 @@ pub fn read_value(text: &str) -> Result<Node, YamlError> {
         let content = Content::Scalar { value, text: text.to_owned() };
         Node { place: Place { line: 1, column: 1 }, content }
     };
-    // `{<` begins the name of a file on the command line.
+    // On the command line, `{<` introduces a file name, so the value is not YAML.
     if text.starts_with(['{', '[', '"', '\'']) && !text.starts_with("{<") {
         return Ok(read(text)?.unwrap_or_else(|| scalar(Ok(Value::Null))));
     }

@@ -70,7 +70,8 @@ fn suggest_job_name(error: &clap::Error) {
     let options = global_options::Options { retry_for: 1, ..global_options::Options::default() };
     let mut session = Session::new(options, Screen::for_stderr(false));
     let jobs = session.client().ok().and_then(|client| client.job_list().ok()).unwrap_or_default();
-    // A short word such as `get` is an abbreviation of many names, and means none of them.
+    // Skip job names that are much longer than the word. A short word such as `get` occurs in many
+    // job names and identifies none of them.
     let candidates = jobs.iter().filter(|job| 3 * word.len() >= 2 * job.len());
     if let Some(job) = nearest(word, candidates.map(String::as_str)) {
         print_stderr(&format!("\nDid you mean the job `tiebeam {job}`?\n"));

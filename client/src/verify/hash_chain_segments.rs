@@ -13,7 +13,7 @@ struct ChainRun {
     this: Hash,
 }
 
-/// All lines of a chain, grouped into runs.
+/// All lines of a hash chain, grouped into runs of consecutive records.
 #[derive(Default)]
 pub(super) struct ChainRuns {
     runs: Vec<ChainRun>,
@@ -24,11 +24,11 @@ pub(super) struct ChainRuns {
 /// A problem with a line: the record index, the file, the line number and a description.
 pub(super) type ChainBreak = (u64, PathBuf, u64, String);
 
-/// The runs of a chain, joined.
+/// The range, head and breaks of a hash chain, after its segments from all files were joined.
 pub(super) struct JoinedChain {
-    /// The first record; 0 without lines.
+    /// The index of the first record, or 0 if the chain is empty.
     pub(super) from: u64,
-    /// The last record.
+    /// The index of the last record.
     pub(super) to: u64,
     /// The hash of the last record.
     pub(super) head: Hash,

@@ -1,4 +1,4 @@
-//! Accounts, as opposed to user names.
+//! Distinguishes user accounts from user names.
 //!
 //! A name can be reused after `user_delete`, and a rollback can swap the account behind a name. The
 //! new account inherits nothing from the former one. An account begins with the revision that wrote
@@ -22,7 +22,7 @@ pub struct JobViewer {
 }
 
 impl JobViewer {
-    /// The viewer whose account began with the job `first_job`.
+    /// Creates the identity of `user`, whose account's jobs begin at sequence number `first_job`.
     pub fn new(state: &State, user: &str, first_job: u64) -> JobViewer {
         JobViewer { user: user.to_owned(), sees_all: state.can_see_all_jobs(user), first_job }
     }
@@ -38,7 +38,7 @@ impl JobViewer {
     }
 }
 
-/// The revision that created the present account of this name.
+/// The config revision that created the current account with this user name.
 pub fn account_creation_revision(config: &Tree, user: &str) -> Option<u64> {
     config.get_by_segments(&["users", user, "id"]).map(|id| id.revision())
 }

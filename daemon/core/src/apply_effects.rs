@@ -16,7 +16,8 @@ pub enum Effect {
     Revision(u64),
     /// Send the event to the subscribers.
     Event(Event),
-    /// [`crate::State::due`] may return new work.
+    /// Wake the job scheduler and the command agent, because [`crate::State::due`] may return new
+    /// work.
     Due,
 }
 
@@ -68,7 +69,7 @@ pub enum EventBody {
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Arc<str>>,
     },
-    /// A cluster-wide switch, such as a new feature level.
+    /// A cluster-wide change: a new feature level or a new cluster key.
     Cluster {
         /// `feature_level` or `cluster_key`.
         change: Arc<str>,
@@ -140,11 +141,11 @@ pub enum ApplyResult {
         /// The record, if the job ended.
         record: Option<Arc<JobRecord>>,
     },
-    /// A path that the plan read has changed since, so nothing was stored.
+    /// A configuration path that the job read has changed since, so nothing was stored.
     Stale,
-    /// The same call was made before.
+    /// A call with the same request id has already created a job.
     Existing {
-        /// The first job's id.
+        /// The id of the job that the earlier call created.
         id: String,
     },
     /// The entry was refused with this error, and nothing was stored.

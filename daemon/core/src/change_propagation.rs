@@ -12,7 +12,8 @@ pub struct MemberProgress {
     pub online: bool,
 }
 
-/// The nodes that a change waits for, split into applied and pending.
+/// The nodes that must apply a configuration change, split into those that have applied it and
+/// those that have not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitStatus {
     /// The ids of the nodes that have applied the change.
@@ -23,8 +24,9 @@ pub struct CommitStatus {
 
 impl State {
     /// Splits the members into those that have applied the change at `index` and those that have
-    /// not. A member counts only if it had joined by `index` and has a snapshot. `own` is the
-    /// master, which always counts as applied because it reports only changes that it has applied.
+    /// not. A member counts only if it had joined by `index` and has a snapshot. The parameter
+    /// `own` is the master's node id. The master always counts as applied, because it reports only
+    /// changes that it has applied.
     pub fn change_propagation_status(
         &self,
         own: u32,

@@ -29,7 +29,7 @@ pub(crate) fn can_round_trip_json(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// A checked path.
+/// A validated path in the configuration tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Path(String);
@@ -100,8 +100,8 @@ impl Path {
         Ok(Path(text.to_owned()))
     }
 
-    /// Wraps the path of a diff line without validation. It is built from keys of a tree, so it may
-    /// exceed the length limit for user input.
+    /// Wraps a path from a configuration diff without validation. Such a path is built from the
+    /// tree's keys, so it may exceed the length limit for user input.
     pub fn from_unchecked(text: &str) -> Path {
         Path(text.to_owned())
     }
@@ -130,22 +130,22 @@ impl Path {
         Path(below)
     }
 
-    /// The names from the root, unescaped.
+    /// The unescaped path segments, starting at the root.
     pub fn segments(&self) -> impl Iterator<Item = Cow<'_, str>> {
         self.0.split('/').filter(|name| !name.is_empty()).map(unescape_segment)
     }
 
-    /// The number of names in the path.
+    /// The number of path segments.
     pub fn depth(&self) -> usize {
         if self.0.is_empty() { 0 } else { self.0.split('/').count() }
     }
 
-    /// The first name: the section.
+    /// The first path segment, which names the configuration section.
     pub fn section(&self) -> &str {
         self.0.split('/').next().unwrap_or("")
     }
 
-    /// Whether `self` is `other` or lies above it.
+    /// Whether `self` equals `other` or is an ancestor of `other`.
     pub fn covers(&self, other: &Path) -> bool {
         is_path_prefix(&self.0, &other.0)
     }

@@ -12,7 +12,8 @@ pub struct Section {
     pub name: &'static str,
     /// The feature level from which apply accepts the section.
     pub since_level: u32,
-    /// The jobs that change the section, worded to follow "use" in an error hint.
+    /// The jobs that change the section, as a phrase that an error hint inserts after the word
+    /// "use".
     pub changed_by: Option<&'static str>,
     /// The rule for `config_rollback` and `config_undo`.
     pub rollback: Rollback,
@@ -21,11 +22,11 @@ pub struct Section {
 /// The rule for rolling a section back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rollback {
-    /// Allowed for a caller who may run all of these jobs.
+    /// Rollback is allowed if the caller may run all of these jobs.
     With(&'static [&'static str]),
     /// Never rolled back, because the section mirrors raft's membership.
     Membership,
-    /// Never rolled back, because the jobs on devices check rules that span their sections.
+    /// Never rolled back, because the device jobs enforce rules that span several device sections.
     Devices,
     /// Never rolled back, because the section describes files and systems outside the cluster.
     External,
@@ -43,7 +44,8 @@ const fn define_section(
     Section { name, since_level, changed_by: Some(jobs), rollback }
 }
 
-/// All sections. A rollback goes in this order, so a schema comes before the values that it covers.
+/// All configuration sections. A rollback restores them in this order, so a schema is restored
+/// before the values that it covers.
 pub static SECTIONS: &[Section] = &[
     define_section("settings", 0, "general_settings", Rollback::With(&["general_settings"])),
     define_section(
@@ -89,7 +91,8 @@ pub fn find_section(name: &str) -> Option<&'static Section> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 
-/// The sections that can be rolled back, each with the jobs that the caller must be allowed.
+/// The sections that can be rolled back, each with the jobs that the caller must be authorized to
+/// run.
 pub fn restorable_sections() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
     SECTIONS.iter().filter_map(|section| match section.rollback {
         Rollback::With(jobs) => Some((section.name, jobs)),

@@ -1,7 +1,8 @@
 //! The size limit of the configuration, and the reserve above it.
 //!
-//! The limit for ordinary changes is 4 MiB. Holds, members and login fields may use a reserve above
-//! that, because they must still work when the configuration is full.
+//! The limit for ordinary changes is 4 MiB. Device holds (reservations), cluster members and login
+//! fields may use a reserve above the limit, because they must still be writable when the
+//! configuration is full.
 
 use crate::config_path::Path;
 use crate::config_tree::{Tree, TreeError};

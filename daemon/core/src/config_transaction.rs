@@ -27,7 +27,7 @@ pub struct ConfigDraft {
 }
 
 impl ConfigDraft {
-    /// A draft against this State.
+    /// Begins an empty transaction on the configuration of `base`.
     pub fn new(base: Arc<State>) -> ConfigDraft {
         ConfigDraft {
             config: base.config.clone(),
@@ -47,8 +47,8 @@ impl ConfigDraft {
         std::mem::replace(self, empty)
     }
 
-    /// The State on which the draft is based. Reads through it are not recorded, so it suits read
-    /// jobs and values that cannot change.
+    /// The State on which the transaction is based. Reads through this State are not tracked for
+    /// conflicts, so use it only for read-only jobs and for values that cannot change.
     pub fn base_state(&self) -> &Arc<State> {
         &self.base
     }
@@ -63,7 +63,7 @@ impl ConfigDraft {
         self.member = Some(change);
     }
 
-    /// Whether the draft changes anything.
+    /// Whether the transaction has no writes.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
@@ -73,8 +73,8 @@ impl ConfigDraft {
         self.reads.entry(path.as_str().to_owned()).or_insert(revision);
     }
 
-    /// Returns the value at `path`, with secrets replaced by their commitments, and records the
-    /// read.
+    /// Returns the value at `path`, with secrets replaced by their hashes (commitments), and
+    /// records the read.
     pub fn get(&mut self, path: &Path) -> Option<Value> {
         self.record_read(path);
         self.config.redacted_value(path)
@@ -86,13 +86,15 @@ impl ConfigDraft {
         self.config.get(path).is_some()
     }
 
-    /// Returns the base's revision of the last change at or below `path`, and records the read.
+    /// Returns the revision of the last change at or below `path` before this transaction, and
+    /// records the read.
     pub fn revision_at(&mut self, path: &Path) -> Option<u64> {
         self.record_read(path);
         self.base.config.revision_at(path)
     }
 
-    /// Sets the value at `path`. `$sealed` may only come from [`tree::sealed_value`].
+    /// Sets the value at `path`. A `$sealed` key (an encrypted secret) in the value may only come
+    /// from [`tree::sealed_value`].
     pub fn set(&mut self, path: &Path, value: Value) -> Result<(), TreeError> {
         self.config = self.base.set_config_within_limit(&self.config, path, &value)?;
         self.writes.push(Write::Set { path: path.as_str().to_owned(), value });
@@ -111,7 +113,7 @@ impl ConfigDraft {
         self.writes.push(write);
     }
 
-    /// Registers a secret in the output that can be derived again.
+    /// Registers a secret in the job's output that can be derived again later.
     pub fn add_derived_secret(&mut self, derived: DerivedSecretRef) {
         self.derived.push(derived);
     }
@@ -171,7 +173,8 @@ impl ConfigDraft {
     }
 }
 
-/// Whether a user's value contains the reserved name of sealed secrets anywhere.
+/// Whether a user's value contains the key `$sealed` anywhere. That key is reserved for encrypted
+/// secrets.
 pub fn contains_sealed_key(value: &Value) -> bool {
     match value {
         Value::Object(object) => {

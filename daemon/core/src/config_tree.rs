@@ -3,9 +3,9 @@
 //! Revisions share unchanged subtrees, so cloning is a pointer copy and a change copies only the
 //! nodes on its path. Maps are inner nodes. All other values, including lists, are leaves.
 //!
-//! A leaf stores the revision that wrote it, and a map stores the revision of the last change at or
-//! below it. A plan's reads are compared with these revisions. A node's hash covers only its
-//! content, so a rollback restores the earlier hash.
+//! A leaf stores the config revision that wrote it, and a map stores the revision of the last
+//! change at or below it. Conflict detection compares a job's reads with these revisions. A node's
+//! hash covers only its content, so a rollback restores the earlier hash.
 //!
 //! A map with more than [`NARROW_MAX`] children hashes them in 256 buckets by name, so that one
 //! change in a wide map re-hashes one bucket and not every child.
@@ -35,7 +35,7 @@ pub const SEALED: &str = "$sealed";
 /// A SHA-256.
 pub type Hash = [u8; 32];
 
-/// A name in a map.
+/// The key of a child in a map node.
 pub type Name = Arc<str>;
 
 /// A node of the configuration tree. Nodes are equal if their hashes and revisions are equal.
@@ -424,7 +424,7 @@ impl Tree {
         self.root.hash()
     }
 
-    /// Bytes of the tree, as its limit counts them: canonical values plus names.
+    /// The tree's size in bytes as counted for the size limit: canonical JSON values plus keys.
     pub fn size_bytes(&self) -> usize {
         self.root.size_bytes()
     }
@@ -443,7 +443,7 @@ impl Tree {
         names.iter().try_fold(&self.root, |node, name| node.as_map()?.get(name))
     }
 
-    /// The value at `path` as users see it.
+    /// The value at `path`, with each encrypted secret replaced by its digest.
     pub fn redacted_value(&self, path: &Path) -> Option<Value> {
         self.get(path).map(|node| node.to_redacted_value())
     }
@@ -561,7 +561,7 @@ fn replace_subtree(
     Ok(Arc::new(Node::Map(map.with_child(first, below, revision))))
 }
 
-/// A node's form in a snapshot. Unlike a user's value, it has revisions.
+/// A tree node as stored in a snapshot, including its config revision.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredNode {

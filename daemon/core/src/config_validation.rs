@@ -234,7 +234,7 @@ fn check_app_section(tree: &Tree, changes: &[Change]) -> Result<(), ConfigViolat
     Ok(())
 }
 
-/// Checks that a schema is valid JSON Schema, and that its marks for secrets are valid.
+/// Checks that a schema is valid JSON Schema, both as given and with its secret subschemas relaxed.
 pub fn check_schema(at: &Path, schema: &Value) -> Result<(), ConfigViolation> {
     let checked = tiebeam_schema::check_schema(schema);
     checked
@@ -280,7 +280,8 @@ pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), Con
     Ok(())
 }
 
-/// The JSON pointer at which `schema`, registered for `covered`, marks `place` as secret.
+/// Returns the JSON pointer to the subschema that marks the configuration path `place` as secret.
+/// `covered` is the path for which `schema` is registered.
 fn secret_schema_pointer(schema: &Value, covered: &Path, place: &Path) -> Option<String> {
     let (mut part, mut pointer) = (schema, String::new());
     for name in place.segments().skip(covered.depth()) {

@@ -24,8 +24,8 @@ impl Now {
         Now { clock_us, wall: Time(i64::MIN) }
     }
 
-    /// Whether neither expiry time has passed. Items issued before feature level 9 may lack
-    /// `until`.
+    /// Whether this time is before both expiry times, in cluster time and by the wall clock. Tokens
+    /// and permits issued before feature level 9 may lack the wall-clock time `until`.
     pub fn is_before_expiry(self, expires_us: u64, until: Option<Time>) -> bool {
         self.clock_us < expires_us && until.is_none_or(|until| self.wall < until)
     }
@@ -41,14 +41,16 @@ impl State {
         Now { clock_us: self.clock_us, wall: self.wall }
     }
 
-    /// The wall-clock expiry time of an item that the last entry issued.
+    /// The wall-clock expiry time of a token, permit or secret that the last applied entry issued.
+    /// Returns `None` while the wall clock is not trusted.
     pub(crate) fn wall_clock_expiry(&self, lasts_us: u64) -> Option<Time> {
         let until = Time(self.wall.0.saturating_add_unsigned(lasts_us));
         self.trusts_wall_clock().then_some(until)
     }
 
-    /// Apply ignores the wall clock while any node's clock is suspect. Only the check at admission,
-    /// which compares the voters' clocks, uses wall time then.
+    /// Whether apply may use the wall clock. Apply ignores it while any node's clock is suspected
+    /// to be wrong. Wall time is then used only when a call is admitted, by a check that compares
+    /// the voters' clocks.
     fn trusts_wall_clock(&self) -> bool {
         let is_suspect = self.clocks.values().any(|note| note.suspect_s.is_some());
         self.feature_level >= feature_level::ACCOUNTS && !is_suspect

@@ -13,19 +13,20 @@ pub const QUEUE_WAIT_MAX_US: u64 = 365 * crate::device_action::DAY_US;
 /// The limit of one user's deferred jobs. They stay in State, whose memory all users share.
 pub const DEFERRED_MAX: usize = 1000;
 
-/// When a job may begin.
+/// The time window in which a job may start, and the time that it may then run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartCondition {
-    /// Until this wall time the job is in no queue.
+    /// The job does not enter the queue before this wall-clock time.
     pub not_before: Option<Time>,
     /// Microseconds for which the job may wait in the queue.
     pub within_us: u64,
     /// Microseconds from the job's beginning to its deadline.
     pub lasts_us: u64,
-    /// Whether the job waits for a busy device. An ordinary action would be declined.
+    /// Whether the job waits for a busy device. An ordinary device action would be declined
+    /// instead.
     pub is_patient: bool,
-    /// The revision of the user's entry at submission. Any change that invalidates the user's
-    /// tokens also ends the deferred job.
+    /// The config revision of the user's entry at submission. Any change that invalidates the
+    /// user's tokens also ends the deferred job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_revision: Option<u64>,
 }

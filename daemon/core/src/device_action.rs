@@ -1,5 +1,5 @@
-//! The fields of State for jobs that act on devices. They need [`level::ACTS`](crate::level::ACTS),
-//! and no older entry has them.
+//! The replicated state of jobs that perform device actions. These fields require feature level
+//! [`level::ACTS`](crate::level::ACTS), and older log entries do not have them.
 
 use crate::live_job::{Command, Job};
 use crate::path_lock::Lock;
@@ -13,28 +13,32 @@ use tiebeam_proto::time::Time;
 pub const PAST_ACTS_MAX: usize = 8;
 /// A day of cluster time.
 pub const DAY_US: u64 = 86_400_000_000;
-/// Margin between a request's deadline and its expiry. It allows for node clocks that run at
+/// Margin between a device request's deadline and its expiry. It allows for node clocks that run at
 /// different speeds.
 pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
-/// The time after its job has ended during which a request may still take a node down.
+/// The time after a device action's job has ended during which its request may still take a cluster
+/// node down.
 const RISK_WINDOW_US: u64 = 900_000_000;
-/// The result of an expired request. Its effect is unknown, but it sends nothing further.
+/// The result of an expired device request. Its effect is unknown, but nothing further is sent to
+/// the device.
 pub const EXPIRED: &str = "expired";
-/// The key under which a job records the name of the advice that it follows.
+/// The key under which a job records the name of the advice rule that recommended its device
+/// action.
 pub const ADVICE_KEY: &str = "advice";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceScope {
-    /// The caller's permits that cover the call.
+    /// The ids of the caller's permits (rights to perform device actions) that cover the call.
     pub permits: Vec<u64>,
-    /// The job's own action; `None` if it only reads, or leaves actions to its child jobs.
+    /// The device action that the job performs itself. `None` if the job only reads, or leaves the
+    /// actions to its child jobs.
     pub aim: Option<ActTarget>,
     /// The permit that an earlier child job of the same parent has already charged for this device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paid: Option<u64>,
 }
 
-/// One act on one device.
+/// One action on one device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActTarget {
     /// The device's canonical name.
@@ -43,7 +47,7 @@ pub struct ActTarget {
     pub verb: String,
     /// Whether the action counts towards the `per_day` limit.
     pub restarts: bool,
-    /// The member that the act may take down.
+    /// The cluster node that the device action may take down.
     pub member: Option<u32>,
 }
 
@@ -64,7 +68,7 @@ impl RequestPolicy {
     }
 }
 
-/// An act that has ended after at least one request.
+/// A device action that has ended after sending at least one request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PastAct {
     /// The job's id.
@@ -77,18 +81,18 @@ pub struct PastAct {
     pub ended_us: u64,
     /// Wall-clock time of the end, for display.
     pub time: Time,
-    /// The advice that the act followed.
+    /// The advice rule that recommended this device action.
     pub advice: Option<String>,
 }
 
 impl PastAct {
-    /// The member that this act may still take down.
+    /// The cluster node that this device action may still take down.
     pub fn member_at_risk(&self, clock_us: u64) -> Option<u32> {
         let is_recent = clock_us.saturating_sub(self.ended_us) < RISK_WINDOW_US;
         self.aim.member.filter(|_| is_recent && self.outcome != Outcome::Ok)
     }
 
-    /// Whether this is a restart of the last 24 hours.
+    /// Whether this device action was a restart within the last 24 hours.
     pub fn is_recent_restart(&self, clock_us: u64) -> bool {
         self.aim.restarts && clock_us.saturating_sub(self.ended_us) < DAY_US
     }
@@ -112,7 +116,7 @@ impl Job {
         self.needs.scope.as_ref()?.aim.as_ref()
     }
 
-    /// Whether the job has recorded the intent to send a request to the device.
+    /// Whether the job has an intent entry in the log for a request to the device.
     pub fn has_device_request_intent(&self) -> bool {
         self.commands.iter().any(|command| command.terms.counts)
     }
@@ -124,7 +128,7 @@ impl Job {
 }
 
 impl State {
-    /// The last acts on a device, the oldest first.
+    /// The most recent actions on a device, oldest first.
     pub fn past_device_actions(&self, device: &str) -> &[PastAct] {
         self.acts.get(device).map_or(&[], Vec::as_slice)
     }
@@ -140,7 +144,7 @@ impl State {
             .or(doubt.map(|doubt| format!("job {} holds it in doubt; see lock_list", doubt.job)))
     }
 
-    /// The child jobs of a job that wait or run.
+    /// The waiting and running child jobs of the job `parent`.
     pub fn live_child_jobs(&self, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
         let live = self.running.iter().chain(&self.waiting).map(|job| &self.jobs[job]);
         live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == parent))

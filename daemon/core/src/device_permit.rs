@@ -1,8 +1,8 @@
 //! Permits, which authorize specific actions on specific devices.
 //!
 //! Admission finds the permits that cover a call and stores them in the call's [`DeviceScope`]. A
-//! permit's coverage never changes. Apply checks that one of them is still valid and counts its
-//! uses, so two masters cannot spend one use twice.
+//! permit's coverage never changes. Apply checks that one of those permits is still valid and
+//! counts the use, so two masters cannot consume the same use twice.
 
 use crate::credential_expiry::Now;
 use crate::device_action::DeviceScope;
@@ -11,19 +11,19 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::time::Time;
 
-/// The groups whose members act without a permit, and issue permits.
+/// The groups whose members issue permits and may run device actions without a permit.
 pub const ISSUERS: &[&str] = &["root", "exaadm"];
 
 /// A right to perform specific actions on specific devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
-    /// A user, or `group:` and a group of users.
+    /// The permit's holder: a user name, or `group:` followed by a group name.
     pub to: String,
     /// The allowed jobs, each with an optional verb, such as `device_power/cycle`.
     pub may: Vec<String>,
     /// Selectors of devices.
     pub devices: Vec<String>,
-    /// The issuer.
+    /// The user who issued the permit.
     pub by: String,
     /// The expiry time in cluster time. In a plan, this holds the lifetime in microseconds instead.
     pub expires_us: Option<u64>,
@@ -74,14 +74,14 @@ impl Permit {
             && self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
     }
 
-    /// The section and the name of the holder's entry.
+    /// The configuration path of the user or group that holds the permit, as section and name.
     pub fn holder_config_path(&self) -> [&str; 2] {
         self.to.strip_prefix("group:").map_or(["users", &self.to], |group| ["groups", group])
     }
 }
 
 impl State {
-    /// Whether a user acts without a permit.
+    /// Whether a user may issue permits and run device actions without a permit.
     pub fn is_permit_issuer(&self, user: &str) -> bool {
         self.is_user_enabled(user) && (user == "root" || self.is_in_any_group(user, ISSUERS))
     }
@@ -108,7 +108,7 @@ impl State {
     }
 
     /// Removes permits that are expired or used up, or whose holder or issuer is gone. A later user
-    /// of the same name must not inherit one.
+    /// with the same name must not inherit a permit.
     pub(crate) fn prune_permits(&mut self) {
         // A wall clock that is ahead for a moment must not destroy a permit.
         let now = Now::from_cluster_time(self.clock_us);

@@ -14,20 +14,25 @@ use crate::replicated_state::State;
 /// From this level on, an indeterminate job keeps a service lock only on the nodes whose result is
 /// unknown, and a command may leave processes running.
 pub const PER_NODE: u32 = 2;
-/// From this level on the history has a second chain, and events are records.
+/// From this feature level on, the history has a second hash chain over record digests, and stores
+/// events as records.
 pub const RECORDED: u32 = 3;
-/// From this level on the configuration has the sections of devices.
+/// From this feature level on, the configuration has sections for devices.
 pub const DEVICES: u32 = 4;
-/// From this level on there are permits and advice, and requests to devices expire.
+/// From this feature level on, there are permits for device actions and advice rules, and requests
+/// to devices expire.
 pub const ACTS: u32 = 5;
-/// From this level on there is firmware, jobs hold devices, and a job may begin later.
+/// From this feature level on, there are firmware updates, holds (reservations) on devices, and
+/// jobs with a later start time.
 pub const FIRMWARE: u32 = 6;
-/// From this level on, there are feeds, and a job can restart nodes.
+/// From this feature level on, there are notification feeds, and a job can restart nodes.
 pub const FEEDS: u32 = 7;
-/// From this level on, devices and images have the fields for vendors' PDUs and catalogs.
+/// From this feature level on, devices and firmware images have the fields for vendors' PDUs and
+/// catalogs.
 pub const MAKERS: u32 = 8;
-/// From this level on, rights end when their account is deleted and also expire by the wall clock.
-/// A full configuration still accepts holds and members, and a hand edit lists its paths.
+/// From this feature level on, rights end when their account is deleted, and also expire by the
+/// wall clock. A configuration at its size limit still accepts holds (device reservations) and new
+/// members. The event for a hand-edited configuration file lists the changed paths.
 pub const ACCOUNTS: u32 = 9;
 /// The level after the newest. Only the build for upgrade tests supports it.
 pub const NEXT: u32 = ACCOUNTS + 1;
@@ -60,7 +65,8 @@ impl State {
     }
 }
 
-/// Validates `app` with a test-only rule, which simulates a rule of the next version.
+/// Validates the configuration's `app` section with a test-only rule, which simulates a rule of the
+/// next version.
 pub(crate) fn check_next_level_rule(tree: &Tree, level: u32) -> Result<(), ConfigViolation> {
     if !cfg!(feature = "next-level") || level < NEXT {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Each feed's cursor in the history. Cursors need [`level::FEEDS`](crate::level::FEEDS).
+//! The position in the history up to which each notification feed has delivered records. Cursors
+//! require feature level [`level::FEEDS`](crate::level::FEEDS).
 
 use crate::apply_effects::ApplyResult;
 use crate::replicated_state::State;
@@ -17,8 +18,8 @@ pub struct FeedCursorMoved {
 }
 
 impl State {
-    /// A feed's cursor. The feed's configured `after` overrides a lower cursor that an earlier feed
-    /// of the same name left.
+    /// The index of the last record that a notification feed has delivered. The feed's `after`
+    /// setting overrides a lower cursor left by an earlier feed of the same name.
     pub fn feed_cursor(&self, feed: &str) -> u64 {
         let after = self
             .config

@@ -72,7 +72,7 @@ pub fn command_ended_entry(result: &str) -> Body {
     Body::CommandEnded(Box::new(CommandEnded { job: 1, key: "run-n11".into(), record }))
 }
 
-/// The intent of job 1 for the command `run-n<node>` on this node.
+/// The intent entry of job 1 for the command `run-n<node>` on this node.
 pub fn command_intent_entry(node: u32) -> Body {
     Body::Intent(Intent {
         terms: crate::device_action::RequestPolicy::default(),

@@ -1,6 +1,6 @@
-//! The general settings: the typed, documented part of the configuration that
-//! `general_settings` changes and `settings_list` shows. Settings of one node's own file are not
-//! here. A setting that is not set has its default.
+//! The cluster-wide settings: the typed, documented part of the configuration that
+//! `general_settings` changes and `settings_list` shows. Per-node settings are in `tiebeamd.yaml`
+//! instead. A setting that is not set has its default.
 
 use crate::config_path::{Path, path};
 use crate::config_tree::Tree;
@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 pub enum SettingType {
     /// An integer within bounds, both included.
     Int(i64, i64),
-    /// One of these words.
+    /// One of these strings.
     Word(&'static [&'static str]),
 }
 
-/// One setting.
+/// The definition of a cluster-wide setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
     pub section: &'static str,
@@ -91,7 +91,7 @@ pub enum SettingError {
     /// There is no such setting.
     #[error("there is no setting {0}; settings_list shows them all")]
     Unknown(String),
-    /// The value does not fit.
+    /// The value has the wrong type or is not allowed.
     #[error("{0} must be {1}")]
     Value(String, String),
 }
@@ -122,7 +122,7 @@ impl Setting {
         config.redacted_value(&self.config_path()).unwrap_or_else(|| self.default_value())
     }
 
-    /// The allowed values, in words.
+    /// A human-readable description of the allowed values.
     pub fn allowed_values(&self) -> String {
         match self.kind {
             SettingType::Int(least, most) => format!("an integer from {least} to {most}"),
@@ -138,7 +138,7 @@ impl Setting {
         }
     }
 
-    /// Checks a value.
+    /// Checks that a value is allowed for this setting.
     pub fn validate_value(&self, value: &Value) -> Result<(), SettingError> {
         let fits = match self.kind {
             SettingType::Int(least, most) => {

@@ -1,8 +1,8 @@
 //! Idempotency keys, which map a `request_id` to the job that it started.
 //!
-//! The cluster keeps the newest [`REQUEST_IDS_MAX`] keys for 24 hours of cluster time. Evicting a
-//! key raises a time floor. An unknown UUIDv7 from before the floor may have been used already, so
-//! it is refused. A temporarily wrong wall clock cannot leave the floor in the future.
+//! The cluster retains the newest [`REQUEST_IDS_MAX`] keys for 24 hours of cluster time, and tracks
+//! the time of the newest evicted key. An unknown UUIDv7 from before that time may have been used
+//! already, so it is refused. A temporarily wrong wall clock cannot leave that time in the future.
 
 use crate::raft_proposal::RequestKey;
 use imbl::OrdMap;
@@ -39,7 +39,7 @@ pub struct RequestIds {
 pub enum RequestIdLookup {
     /// The key is unknown.
     New,
-    /// This call was made before and has this job.
+    /// The key was already used for the same call, which started the job with this id.
     Same(String),
     /// The key was used for another call.
     Other,
@@ -106,7 +106,7 @@ impl RequestIds {
         self.used.len()
     }
 
-    /// Whether no key is kept.
+    /// Whether no key is stored.
     pub fn is_empty(&self) -> bool {
         self.used.is_empty()
     }

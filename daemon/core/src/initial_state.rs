@@ -21,11 +21,11 @@ pub struct Genesis {
     pub node: (u32, String, String),
     /// The first node's raft id.
     pub raft_id: u64,
-    /// SHA-256 of its public key, hex.
+    /// SHA-256 of the first node's public key, in hex.
     pub key_hash: String,
     /// PHC string of the password of `admin`.
     pub admin_hash: String,
-    /// The wall clock.
+    /// The wall-clock time at which the cluster is created.
     pub wall: Time,
 }
 

@@ -18,9 +18,9 @@ use tiebeam_proto::{ErrorCode, Kind, RpcError};
 pub struct Kwargs {
     /// The job's parameters, not yet checked.
     pub params: Map<String, Value>,
-    /// Plan only.
+    /// Whether to only compute the job's changes without applying them.
     pub dry_run: bool,
-    /// Keep no record.
+    /// Whether to run a read job without writing a history record.
     pub volatile: bool,
     /// The idempotency key.
     pub request_id: Option<String>,
@@ -31,9 +31,10 @@ pub struct Kwargs {
     pub deadline_s: Option<u64>,
     /// The job does not begin before this time.
     pub not_before: Option<Time>,
-    /// Seconds after that time in which the job may begin.
+    /// The number of seconds after `not_before` within which the job may begin.
     pub start_within_s: Option<u64>,
-    /// The revision of the preview that the job is bound to.
+    /// The config revision at which the caller previewed the change. The job is checked for
+    /// conflicts against this revision.
     pub base_revision: Option<u64>,
 }
 
@@ -49,7 +50,8 @@ fn invalid_parameter_error(field: &str, message: impl Into<String>) -> RpcError 
 }
 
 impl Kwargs {
-    /// Reads the second argument of `job_start` and `job_exec`; null is the same as nothing.
+    /// Parses the second argument of `job_start` and `job_exec`. Null is treated as an omitted
+    /// argument.
     pub fn parse(value: &Value) -> Result<Kwargs, RpcError> {
         let object = match value {
             _ if is_absent_map(value) => return Ok(Kwargs::default()),
@@ -228,8 +230,8 @@ pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), Rp
     Ok(())
 }
 
-/// Checks a job's parameters. Unknown, missing and ill-typed ones are rejected by name. Null counts
-/// as absent, and a substitute satisfies a mandatory parameter.
+/// Validates a job's parameters. The error names the unknown, missing or ill-typed parameter. Null
+/// counts as absent. A mandatory parameter may be replaced by one of its declared `substitutes`.
 pub fn check_params(
     declaration: &Declaration,
     given: &Map<String, Value>,

@@ -9,7 +9,7 @@ use crate::replicated_state::State;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{Kind, RpcError};
 
-/// A job's parameters after admission: every key is declared, every value has its type.
+/// A job's validated parameters. Every key is declared, and every value has its declared type.
 pub type Params = Map<String, Value>;
 
 /// The type of a parameter.
@@ -31,9 +31,9 @@ pub enum ParamType {
     Float,
     /// true or false.
     Bool,
-    /// A list of anything.
+    /// A list of values of any type.
     List,
-    /// A list of lines.
+    /// A list of single-line strings.
     Lines,
     /// A list of strings, which may contain any character that a program's argument can.
     Texts,
@@ -41,7 +41,7 @@ pub enum ParamType {
     Dict,
     /// A map of strings. Numbers and booleans are converted to strings.
     TextDict,
-    /// Anything.
+    /// A value of any type.
     Object,
     /// Nodes: an id, a name, a selector, or a list of them.
     Nodes,
@@ -50,7 +50,7 @@ pub enum ParamType {
 }
 
 impl ParamType {
-    /// The name on the wire.
+    /// The type's name in the responses of `job_desc` and `job_help`.
     pub const fn wire_name(self) -> &'static str {
         match self {
             ParamType::Line
@@ -98,7 +98,7 @@ pub enum Secrecy {
     Open,
     /// The record shows `{"secret": "withheld"}`.
     Password,
-    /// The record shows a salted commitment.
+    /// The record shows a salted hash (a commitment) of the value.
     Secret,
 }
 
@@ -107,7 +107,7 @@ pub enum Secrecy {
 pub struct Param {
     pub name: &'static str,
     pub kind: ParamType,
-    /// Whether it must be given.
+    /// Whether the caller must give this parameter.
     pub mandatory: bool,
     pub secrecy: Secrecy,
     /// Parameters that may be given instead of this one.
@@ -198,21 +198,25 @@ pub struct Declaration {
     pub examples: &'static [&'static str],
     /// The locks that the job holds while it runs.
     pub locks: fn(&State, &Params) -> Vec<Lock>,
-    /// Seconds from submission to its deadline; `None`: the setting jobs.deadline_s.
+    /// Seconds from the job's submission to its deadline. `None` uses the setting
+    /// `jobs.deadline_s`.
     pub deadline_s: Option<u64>,
-    /// Whether the job must leave a record (`audit: always`). If so, `volatile` is refused.
+    /// Whether the job must leave a record (`audit: always`). If so, a call with the `volatile`
+    /// (unrecorded) option is refused.
     pub always_recorded: bool,
-    /// Returns the names of further parameters that are secret because of State, such as by a
-    /// schema.
+    /// Returns the names of further parameters that the current State makes secret, for example
+    /// through a schema.
     pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
     /// Further validation, from the parameters alone.
     pub precheck: fn(&Params) -> Result<(), RpcError>,
     /// Validation against State, such as for an unknown name. It runs after authorization, and not
     /// for a repeated `request_id`. State may change before the job runs.
     pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
-    /// For a job that permits can allow: finds the permits that cover a call.
+    /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
+    /// for jobs that a permit can allow.
     pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
-    /// Whether an `act` job supports `dry_run`. An `act` job without this support would really run.
+    /// Whether a job of kind `act` supports `dry_run`. Without this support, a dry run would really
+    /// execute the job.
     pub supports_dry_run: bool,
     /// Whether the job's deadline starts only when it leaves the queue.
     pub is_patient: bool,
@@ -222,7 +226,8 @@ pub struct Declaration {
     pub since_level: u32,
 }
 
-/// The `locks` function of a job whose changes others cannot observe half done.
+/// The `locks` function of a job that needs no locks, because other jobs cannot observe its changes
+/// half done.
 pub fn no_locks(_: &State, _: &Params) -> Vec<Lock> {
     Vec::new()
 }
@@ -238,7 +243,8 @@ pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
 }
 
 impl Declaration {
-    /// The base of most declarations: a read job for root and exaadm without parameters.
+    /// The defaults for most declarations: a read-only job without parameters, which root and the
+    /// group exaadm may run.
     pub const READ: Declaration = Declaration {
         name: "",
         group: "",

@@ -8,7 +8,7 @@ use crate::replicated_state::State;
 /// Later jobs are examined once earlier ones have left the queue.
 pub const SCANNED_MAX: usize = 1_000;
 
-/// The work that is due, as a function of State.
+/// The jobs that the scheduler must start, run or commit, derived from the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DueJobs {
     /// Waiting jobs that may be scheduled, in order.
@@ -27,7 +27,7 @@ impl State {
         self.waiting.iter().filter(late).take(SCANNED_MAX).copied().collect()
     }
 
-    /// The work that is due now.
+    /// Returns the jobs that the scheduler must start, run or commit now.
     pub fn due_jobs(&self) -> DueJobs {
         let mut due = DueJobs {
             run: self.running.iter().copied().collect(),

@@ -11,7 +11,7 @@ use tiebeam_proto::outcome::{IllegalMove, Move};
 use tiebeam_proto::record::{self, JobRecord, ResultRecord, Scheduling, Stages};
 use tiebeam_proto::{Outcome, ResultObject, Stage, time::Time};
 
-/// Time for which a secret in a result may be derived again.
+/// The time for which a secret in a job's result can be derived again.
 pub const DERIVED_US: u64 = 600 * 1_000_000;
 
 /// A job that is not yet in the history.
@@ -25,21 +25,22 @@ pub struct Job {
     pub needs: Arc<RequiredRights>,
     /// The locks that the job holds or waits for.
     pub locks: Arc<[Lock]>,
-    /// The sealed parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
+    /// The encrypted parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
     pub inputs: Option<String>,
-    /// Cluster time of its submission.
+    /// Cluster time of the job's submission.
     pub submitted_us: u64,
-    /// Cluster time of its deadline.
+    /// Cluster time of the job's deadline.
     pub deadline_us: u64,
-    /// Log index of its change.
+    /// The raft log index of the job's configuration change.
     pub change_index: Option<u64>,
     /// The user who cancelled the job.
     pub cancel: Option<String>,
-    /// The commands that have an intent in the log, in log order.
+    /// The commands that have an intent entry in the log, in log order.
     pub commands: Vec<Command>,
     /// Recorded inputs of the job function.
     pub recorded: OrdMap<String, Value>,
-    /// When the job may begin, if its deadline counts from then.
+    /// The job's start window. Set only if the job's deadline counts from its start instead of its
+    /// submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::deferred_jobs::StartCondition>,
     /// Whether the account that started the job was deleted. Its name may have been reused since.
@@ -47,20 +48,21 @@ pub struct Job {
     pub is_account_deleted: bool,
 }
 
-/// A command that has an intent.
+/// A command that a job runs on a node, tracked from the moment its intent entry is in the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// Its key, unique within the job.
+    /// The command's key, unique within the job.
     pub key: String,
-    /// The node that is to run it.
+    /// The node that runs the command.
     pub node: u32,
-    /// Keyed digest of its arguments, hex.
+    /// Keyed digest of the command's arguments, in hex.
     pub digest: String,
     /// The command's specification, encrypted.
     pub spec: String,
-    /// Cluster time of its deadline.
+    /// Cluster time of the command's deadline.
     pub deadline_us: u64,
-    /// The raft term of the intent, which is the epoch in which the command may start.
+    /// The raft term of the command's intent entry, which is the epoch in which the command may
+    /// start.
     pub epoch: u64,
     /// Whether the command has ended. Its result is in the job's record.
     pub ended: bool,
@@ -75,13 +77,14 @@ pub struct Command {
 pub enum CommandRefusal {
     /// The node stayed offline for the entire wait, so the command never started.
     NotRun(String),
-    /// The node stopped responding after the intent, so the command's result is unknown.
+    /// The node stopped responding after the command's intent entry was logged, so the result is
+    /// unknown.
     Silent(String),
     /// The caller is not authorized any more.
     Denied(String),
     /// The job was cancelled.
     Cancelled(String),
-    /// Its deadline passed before the command began.
+    /// The deadline passed before the command began.
     Late(String),
     /// The command's result is unknown.
     Indeterminate(String),
@@ -105,7 +108,7 @@ pub fn parse_job_id(id: &str) -> Option<(u32, u64)> {
 }
 
 impl Job {
-    /// A job in stage submitted.
+    /// Creates a job in the stage `submitted`.
     pub fn from_submission(submission: &Submission, sequence: u64, clock_us: u64) -> Job {
         let s = submission.clone();
         let record = JobRecord {
@@ -154,7 +157,7 @@ impl Job {
         }
     }
 
-    /// The record, for changing. Other holders keep the previous version.
+    /// Mutable access to the job's record. Copies the record first if it is shared.
     pub fn record_mut(&mut self) -> &mut JobRecord {
         Arc::make_mut(&mut self.record)
     }
@@ -199,19 +202,20 @@ impl Job {
         self.record.commands.iter().any(|command| command.result == "cancelled")
     }
 
-    /// The expiring commands that have no definite result yet, each with its index.
+    /// The job's expiring commands (device requests) that have no definite result yet, each with
+    /// its index.
     pub fn unresolved_device_requests(&self) -> impl Iterator<Item = (usize, &Command)> {
         let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
         expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
     }
 
-    /// The commands that have an intent and have not ended.
+    /// The commands that have an intent entry in the log and have not ended.
     pub fn open_commands(&self) -> impl Iterator<Item = &Command> {
         self.commands.iter().filter(|command| !command.ended)
     }
 }
 
-/// The result object of a record.
+/// Converts a job's record into the result object that the API returns.
 pub fn result_object(record: &JobRecord) -> ResultObject {
     let Some(outcome) = record.outcome else { return ResultObject::unfinished(&record.job) };
     let result = &record.result;

@@ -23,32 +23,32 @@ pub enum MemberRole {
 pub enum MemberChange {
     /// A new member, a learner at first.
     Add {
-        /// Its node id.
+        /// The new member's node id.
         node: u32,
-        /// Node id × 2^16 + incarnation.
+        /// The new member's raft id: node id × 2^16 + incarnation.
         raft_id: u64,
-        /// SHA-256 of its public key, hex.
+        /// SHA-256 of the new member's public key, in hex.
         key_hash: String,
     },
     /// A learner becomes a voter.
     Promote {
-        /// Its node id.
+        /// The learner's node id.
         node: u32,
-        /// Its raft id.
+        /// The learner's raft id.
         raft_id: u64,
     },
     /// A voter becomes a learner.
     Demote {
-        /// Its node id.
+        /// The voter's node id.
         node: u32,
-        /// Its raft id.
+        /// The voter's raft id.
         raft_id: u64,
     },
     /// A member is removed.
     Remove {
-        /// Its node id.
+        /// The removed member's node id.
         node: u32,
-        /// Its raft id.
+        /// The removed member's raft id.
         raft_id: u64,
     },
 }
@@ -57,32 +57,34 @@ pub enum MemberChange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum MemberStep {
-    /// A joining member has received a snapshot, so later changes wait for it.
+    /// A joining member has received a snapshot, so later configuration changes wait for this
+    /// member to apply them.
     Joined {
-        /// Its node id.
+        /// The joining member's node id.
         node: u32,
-        /// Its raft id.
+        /// The joining member's raft id.
         raft_id: u64,
     },
     /// A member reported a supported feature level that differs from the stored one.
     Supports {
-        /// Its raft id.
+        /// The reporting member's raft id.
         raft_id: u64,
-        /// The newest level that its version supports.
+        /// The newest feature level that the member's version supports.
         level: u32,
     },
     /// A learner with `role: voter` has caught up. Valid only as the context of a raft conf change.
     Seated { change: MemberChange },
 }
 
-/// A token that lets one node join. Its text is derived, never stored.
+/// A token that lets one node join. The token string is derived from the cluster key, and is never
+/// stored.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct JoinToken {
     /// Hex SHA-256 of the token's secret.
     pub hash: String,
     /// The user who issued the token. The join runs as this user's job.
     pub issuer: String,
-    /// The role that the node gets; `None` for what the cluster's size suggests.
+    /// The role that the joining node gets. With `None`, the role depends on the cluster's size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
     /// The node id that may use the token; `None` for any.
@@ -173,14 +175,14 @@ impl State {
         self.members.iter().filter(|(_, member)| member.voter).map(|(node, m)| (*node, m))
     }
 
-    /// The voters that joined before this member. A node that has been offline since then may still
-    /// know them.
+    /// The raft ids of the voters that joined before this member. A node that has been offline
+    /// since this member joined may still know those voters.
     pub fn earlier_voters(&self, raft_id: u64) -> impl Iterator<Item = u64> {
         let since = self.member_by_raft_id(raft_id).map_or(0, |(_, member)| member.since);
         self.voters().filter(move |(_, voter)| voter.since < since).map(|(_, voter)| voter.raft_id)
     }
 
-    /// Whether the change can be made now.
+    /// Whether the membership change is valid for the current members.
     pub fn can_change_member(&self, change: &MemberChange) -> bool {
         let find_member = |node: &u32, raft_id: &u64| {
             self.members.get(node).filter(|member| member.raft_id == *raft_id)
@@ -243,7 +245,8 @@ impl State {
     }
 }
 
-/// A member's liveness as one node sees it. Suspension is in the configuration instead.
+/// A member's liveness as one node sees it. Whether a node is suspended is stored in the
+/// configuration instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
     /// A message from the node arrived within the last election timeout.

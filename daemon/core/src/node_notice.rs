@@ -1,5 +1,5 @@
-//! Status notices that a node sends without a job: a suspect wall clock, or a hand edit of the
-//! published file.
+//! Status notices that a node sends without a job: a suspect wall clock, or a manual edit of
+//! `config/cluster.yaml`.
 //!
 //! A node reports only about itself. State stores just enough to drop repeated notices, and the
 //! clock offsets that an administrator accepted.
@@ -15,8 +15,8 @@ pub enum Notice {
         node: u32,
         /// The clock's offset in seconds; `None` if the clock agrees again.
         off_s: Option<i64>,
-        /// Whether the clock is correct without any offset. If so, an offset from `clock_accept` is
-        /// cleared.
+        /// Whether the node's clock is correct without any offset. If so, the offset that the job
+        /// `clock_accept` stored is cleared.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         right: bool,
     },
@@ -27,7 +27,7 @@ pub enum Notice {
         revision: u64,
         /// The name of the saved copy of the edited file; `None` if the file was deleted.
         kept: Option<String>,
-        /// The first paths whose values differ in the edit.
+        /// The first few configuration paths whose values the edit changed.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         paths: Vec<String>,
     },

@@ -46,7 +46,7 @@ pub enum Observation {
 /// An event as the node saw it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ObservedEvent {
-    /// The event's name, in one word.
+    /// The event's name, as a single word.
     pub event: String,
     /// The node that the event is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,14 +57,15 @@ pub struct ObservedEvent {
     /// A machine-readable detail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// A detail for people.
+    /// A human-readable detail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// The time of the event, by the observing node's clock.
     pub time: Time,
 }
 
-/// The last observation of a node that State has.
+/// The position of the last observation from a node's spool file that the replicated state has
+/// applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservationCursor {
     /// The name of the spool file.

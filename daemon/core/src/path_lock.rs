@@ -1,8 +1,8 @@
 //! Read and write locks on paths, which jobs hold while they run.
 //!
-//! Two locks conflict if one path is a prefix of the other and one of them is `write`. `LockSet`
-//! implements this rule as a table. State has tables for running and waiting jobs, and the master
-//! has another for plans in flight.
+//! Two locks conflict if one path is a prefix of the other and at least one lock is a write lock.
+//! `LockSet` implements this rule as a table. State has tables for running and waiting jobs, and
+//! the master has another table for changes that are proposed but not yet applied.
 
 use crate::config_path::is_path_prefix;
 use imbl::OrdMap;
@@ -41,7 +41,7 @@ impl Lock {
         Lock { access: Access::Read, path: Arc::from(path.as_ref()) }
     }
 
-    /// Whether the two cannot be held at once.
+    /// Whether this lock and `other` cannot be held at the same time.
     pub fn conflicts_with(&self, other: &Lock) -> bool {
         (self.access == Access::Write || other.access == Access::Write)
             && (is_path_prefix(&self.path, &other.path) || is_path_prefix(&other.path, &self.path))
@@ -101,7 +101,7 @@ impl LockSet {
         LockSet::default()
     }
 
-    /// Whether nothing is held.
+    /// Whether no lock is held.
     pub fn is_empty(&self) -> bool {
         self.paths.is_empty()
     }

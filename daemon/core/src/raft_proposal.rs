@@ -1,10 +1,10 @@
-//! The payloads of raft log entries. Their numbers are a stored format, so variants are only
-//! appended.
+//! The payloads of raft log entries. Each variant's type number is stored on disk, so variants are
+//! only appended.
 //!
-//! A number is never reused and a body's fields are only ever added, with defaults; so a log of any
-//! released version can be read. Everything that depends on a job's declaration was evaluated by
-//! the proposer and travels here as plain values: apply never looks into a catalogue. Secrets are
-//! sealed or hashed before they come here.
+//! A number is never reused, and fields are only added, with defaults, so a log of any released
+//! version can be read. The proposer evaluates everything that depends on a job's declaration and
+//! stores it here as plain values, because apply never consults the job catalogue. Secrets are
+//! encrypted or hashed before they enter a proposal.
 //!
 //! Bodies are encoded as JSON, because the values are already JSON, fields can be added with
 //! defaults, and entries stay readable.
@@ -39,7 +39,7 @@ pub struct Header {
     pub proposer: u32,
 }
 
-/// An entry's content.
+/// The content of a raft log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
     /// Time and proposer.
@@ -47,7 +47,7 @@ pub struct Proposal {
     pub body: Body,
 }
 
-/// The rights that the declaration required when the job was submitted.
+/// The rights that a job's declaration required when the job was submitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequiredRights {
     /// Users by name.
@@ -62,7 +62,7 @@ pub struct RequiredRights {
     /// Whether every user may run the job.
     #[serde(default)]
     pub everyone: bool,
-    /// For a call on devices: the permits that cover it, and its action.
+    /// For a job on devices: the requested device action and the permits that cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Box<DeviceScope>>,
 }
@@ -83,17 +83,18 @@ pub struct Submission {
     pub name: Arc<str>,
     pub kind: Kind,
     pub user: Arc<str>,
-    /// The revision of the user's entry at admission. The revision at login would not work, because
-    /// a multicall that changes the caller's own entry would have its next call declined.
+    /// The config revision of the user's entry when the call was admitted. The revision at login
+    /// would not work, because a multicall that changes the caller's own entry would have its next
+    /// call declined.
     pub credential_revision: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(default)]
     pub mode: Mode,
-    /// The parameters as the record shows them.
+    /// The job's parameters, as shown in its history record.
     pub parameters: Arc<Map<String, Value>>,
-    /// The seed of the commitments' salts. The job's id cannot serve, because apply assigns it
-    /// later.
+    /// The seed for the salts of the hashes that replace secrets in the record. The job id cannot
+    /// be the seed, because apply assigns the id later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
     /// The sealed parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
@@ -109,18 +110,18 @@ pub struct Submission {
     pub locks: Arc<[Lock]>,
     /// The node id of the master that accepted the submission.
     pub master: u32,
-    /// That master's term.
+    /// The raft term of the master that accepted the submission.
     pub term: u64,
     /// Microseconds of cluster time from submission to the deadline.
     pub deadline_us: u64,
     /// When the call was admitted.
     pub submitted: Time,
-    /// When the job may begin, if its deadline counts from then.
+    /// The start condition of a deferred job. The job's deadline counts from that start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::deferred_jobs::StartCondition>,
 }
 
-/// A path that a plan read, for conflict detection.
+/// A configuration path that a job function read, recorded to detect conflicting changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanRead {
     pub path: String,
@@ -149,19 +150,19 @@ pub enum Write {
     CredentialRemove { user: String },
     /// Stores a join token.
     JoinToken {
-        /// Its id.
+        /// The join token's id.
         id: String,
         /// The stored token. `expires_us` is its lifetime in microseconds.
         token: JoinToken,
     },
     /// Binds a token to the node that joined with it.
     JoinTokenUsed {
-        /// Its id.
+        /// The join token's id.
         id: String,
         /// SHA-256 of the node's public key.
         key_hash: String,
     },
-    /// Releases the locks that an indeterminate job kept.
+    /// Releases the locks that a job still holds because its outcome is unknown (indeterminate).
     LockRelease {
         /// The job's id.
         job: String,
@@ -174,26 +175,27 @@ pub enum Write {
     },
     /// Issues a permit.
     Permit {
-        /// Its number.
+        /// The permit's number.
         id: u64,
         permit: Box<Permit>,
     },
     /// Revokes a permit.
     PermitRevoke {
-        /// Its number.
+        /// The permit's number.
         id: u64,
     },
 }
 
-/// A secret in a result that can be derived again.
+/// The inputs needed to derive a secret in a job's output again, so that the secret itself is not
+/// stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DerivedSecretRef {
-    /// Key of the output object that holds it.
+    /// The key in the job's output object that holds the secret.
     pub field: String,
     pub purpose: String,
     /// The user or node for which the secret is derived.
     pub subject: String,
-    /// The nonce it was derived with.
+    /// The nonce from which the secret is derived.
     pub nonce: String,
     /// A template in which `{}` is replaced by the secret. Without a template, the bare secret is
     /// shown.
@@ -227,10 +229,10 @@ pub struct Plan {
     pub output: Option<Arc<Value>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The plan of a dry run.
+    /// The preview of changes that a dry run returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dry_run: Option<Value>,
-    /// Secrets of the output.
+    /// References to the derived secrets in the job's output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub derived: Vec<DerivedSecretRef>,
     /// A membership change. If set, the proposal is stored as the context of a raft conf change.
@@ -243,7 +245,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan that ended without success and changes nothing.
+    /// Creates the result of a job that did not succeed and changes nothing.
     pub fn unsuccessful(base_revision: u64, outcome: Outcome, error: impl Into<String>) -> Plan {
         Plan {
             base_revision,
@@ -261,7 +263,7 @@ impl Plan {
     }
 }
 
-/// A job that is done in one entry.
+/// A job whose submission and result are stored in a single log entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunOnce {
     pub submission: Submission,
@@ -277,7 +279,7 @@ pub struct Intent {
     pub job: u64,
     /// The command's key, unique within the job.
     pub key: String,
-    /// The node that is to run it.
+    /// The node that must run the command.
     pub node: u32,
     /// Keyed digest of the arguments, hex.
     pub digest: String,
@@ -307,7 +309,7 @@ pub struct Finish {
     /// The job's sequence number.
     pub job: u64,
     pub plan: Plan,
-    /// When the plan began.
+    /// The time at which the job function started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executed: Option<Time>,
     /// The time at which the job finished.
@@ -319,7 +321,7 @@ pub struct Finish {
 pub struct Committed {
     /// Sequence numbers of the jobs.
     pub jobs: Vec<u64>,
-    /// When the awaited members had applied, or the wait ended.
+    /// The time at which all awaited members had applied the change, or the wait for them ended.
     pub time: Time,
     pub applied: Vec<u32>,
     /// The nodes that had not applied the change, each with its reason.
@@ -334,7 +336,7 @@ macro_rules! bodies {
         pub enum Body { $($(#[$doc])* $name($inner),)* }
 
         impl Body {
-            /// The number on disk.
+            /// The variant's type number, as stored in the log.
             pub fn number(&self) -> u16 {
                 match self { $(Body::$name(_) => $number,)* }
             }
@@ -357,9 +359,9 @@ macro_rules! bodies {
 }
 
 bodies! {
-    /// A job for the queue.
+    /// Adds a job to the queue.
     Submit(Box<Submission>) = 1,
-    /// A job that is done in this entry.
+    /// A job whose submission and result are both in this log entry.
     RunOnce(Box<RunOnce>) = 2,
     /// The scheduler takes a waiting job's locks, or declines it.
     Schedule(Schedule) = 3,
@@ -369,7 +371,7 @@ bodies! {
     CommandEnded(Box<CommandEnded>) = 5,
     /// A job with `ExecutionMode::Long` finished.
     Finish(Box<Finish>) = 6,
-    /// The awaited members have applied these changes.
+    /// The master has finished waiting for the members to apply these jobs' changes.
     Committed(Committed) = 7,
     /// A request to stop a job.
     Cancel(Cancel) = 8,
@@ -391,17 +393,17 @@ bodies! {
     Raise(RaiseLevel) = 16,
     /// A step of the rotation of the cluster key.
     Key(KeyStep) = 17,
-    /// A node's status notice.
+    /// A node reports a suspect wall clock or a manual edit of `config/cluster.yaml`.
     Notice(Notice) = 18,
-    /// A node's observations.
+    /// A batch of logins and events that a node observed.
     Told(ObservationBatch) = 19,
     /// A request to a device has expired.
     Expire(ExpireRequest) = 20,
-    /// A running job takes one more lock, if that is free.
+    /// A running job acquires an additional lock, if the lock is free.
     Acquire(AcquireLock) = 21,
     /// A deferred job is due.
     Enqueue(crate::deferred_jobs::Enqueue) = 22,
-    /// A feed's cursor moves.
+    /// Advances the delivery cursor of a notification feed.
     Fed(crate::feed_cursor::FeedCursorMoved) = 23,
 }
 
@@ -419,7 +421,7 @@ pub struct ExpireRequest {
 pub struct AcquireLock {
     /// The job's sequence number.
     pub job: u64,
-    /// Held until the job ends.
+    /// The lock, which the job holds until it ends.
     pub lock: Lock,
 }
 
@@ -472,23 +474,24 @@ pub struct Rehash {
 /// index that is not above the current one in State has no effect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TruncateHistory {
-    /// The lowest chain index that is kept.
+    /// The retention floor: the index of the oldest history record that is retained.
     pub floor_index: u64,
-    /// The hash of the record before the floor. The proposer reads it from the history, because
-    /// State does not have it.
+    /// The hash of the record just below the retention floor. The proposer reads this hash from the
+    /// history, because the replicated state does not store it.
     #[serde(default)]
     pub floor_previous: Hash,
-    /// The second chain's hash before the floor, if that chain exists and the proposer could
-    /// compute it.
+    /// The hash just below the retention floor in the hash chain over record digests. `None` if
+    /// that chain does not exist or the proposer could not compute the hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub floor_proof: Option<Hash>,
-    /// Records of reads below this chain index are pruned; 0 leaves that as it is.
+    /// Records of read jobs below this history index are pruned. 0 leaves the current threshold
+    /// unchanged.
     #[serde(default)]
     pub reads_below: u64,
 }
 
-/// Replaces an entry that cannot be applied. `tiebeamd recover --skip-entry` derives it from the
-/// old entry alone, so it is the same in every member's log.
+/// Replaces a log entry that cannot be applied. `tiebeamd recover --skip-entry` derives the
+/// replacement from the old entry alone, so every member writes the same replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkippedEntry {
     /// The body number of the replaced entry; 0 if it could not be read.
@@ -515,17 +518,18 @@ pub enum KeyStep {
     Made {
         /// The key's number, which is higher than all earlier ones.
         number: u32,
-        /// Its fingerprint.
+        /// The new key's fingerprint.
         print: String,
     },
     /// Every online member has the new key, so it becomes the active key.
     Used {
-        /// Its number.
+        /// The number of the key that becomes active.
         number: u32,
     },
 }
 
-/// A recorded input of a job function.
+/// A nondeterministic input of a job function, stored in the log so that a replay sees the same
+/// value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecordedValue {
     /// The job's sequence number.
@@ -540,7 +544,7 @@ pub enum DecodeError {
     /// The entry is shorter than its header.
     #[error("the entry has only {0} bytes")]
     Short(usize),
-    /// Written by a version that this one does not know.
+    /// The entry has an encoding format that this version does not support.
     #[error("the entry has format {0}; this version reads format {FORMAT}")]
     Format(u8),
     /// A proposal that this version does not know.
@@ -578,14 +582,14 @@ fn decode_header(head: &[u8; HEADER_BYTES]) -> (u16, Header) {
 }
 
 impl Proposal {
-    /// The level to which the entry wants to raise the cluster, if it is such an entry.
+    /// Returns the target feature level if the encoded entry raises the cluster's feature level.
     pub fn peek_raised_level(entry: &[u8]) -> Option<u32> {
         let (head, body) = entry.split_first_chunk::<HEADER_BYTES>()?;
         let is_raise = head[0] == FORMAT && decode_header(head).0 == RAISE;
         is_raise.then(|| decode_json_body::<RaiseLevel>(body).map_or(u32::MAX, |raise| raise.level))
     }
 
-    /// The bytes of the entry.
+    /// Encodes the proposal as the bytes of a raft log entry.
     pub fn encode(&self) -> Vec<u8> {
         // The capacity fits a typical job. The buffer is shrunk afterwards, because raft keeps
         // entries in memory.
@@ -610,7 +614,7 @@ impl Proposal {
         Proposal { header, body: Body::Skipped(SkippedEntry { number, digest }) }
     }
 
-    /// Reads an entry.
+    /// Decodes a proposal from the bytes of a raft log entry.
     pub fn decode(bytes: &[u8]) -> Result<Proposal, DecodeError> {
         let (head, body) =
             bytes.split_first_chunk::<HEADER_BYTES>().ok_or(DecodeError::Short(bytes.len()))?;

@@ -32,7 +32,7 @@ pub struct Cluster {
     pub id: String,
     /// The name that the operators chose.
     pub name: String,
-    /// Raised by restore and recover.
+    /// The cluster's incarnation number, which each restore or recovery increments.
     pub incarnation: u32,
 }
 
@@ -104,9 +104,9 @@ pub struct HistoryChain {
     pub index: u64,
     /// The newest record's hash; zero before the first record.
     pub head: Hash,
-    /// The lowest index that is kept.
+    /// The retention floor: the index of the oldest retained record.
     pub floor_index: u64,
-    /// The hash before the floor.
+    /// The hash of the record just below the retention floor.
     pub floor_previous: Hash,
     /// Records of read jobs below this index are pruned, which leaves only their hashes.
     #[serde(default)]
@@ -114,20 +114,20 @@ pub struct HistoryChain {
     /// The number of records of read jobs in the chain, including pruned ones.
     #[serde(default)]
     pub reads: u64,
-    /// The second chain.
+    /// A second hash chain over record digests, which stays verifiable after records are pruned.
     #[serde(default, skip_serializing_if = "ProofChain::is_none")]
     pub proof: ProofChain,
 }
 
-/// The head of the second chain, which hashes record digests so that every link can be recomputed
-/// after pruning ([`tiebeam_proto::proof`]).
+/// The head of a second hash chain over the history. This chain hashes record digests, so that
+/// every link can be recomputed after pruning ([`tiebeam_proto::proof`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProofChain {
-    /// The first record whose link can be computed; 0 while there is no second chain.
+    /// The index of the first record in this hash chain; 0 until the chain has started.
     pub first: u64,
-    /// The hash that the first link follows.
+    /// The seed hash that precedes the first link of the chain.
     pub begin: Hash,
-    /// The link of the newest record.
+    /// The chain hash of the newest record.
     pub head: Hash,
 }
 
@@ -137,8 +137,8 @@ impl ProofChain {
     }
 }
 
-/// A checkpoint of cluster time and read count. State uses it to derive the age and number of the
-/// read-job records that follow it.
+/// The cluster time and the number of read jobs at one point in the history. Retention uses these
+/// checkpoints to compute the age and number of later read-job records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadCheckpoint {
     /// The cluster time at the checkpoint.
@@ -147,12 +147,12 @@ pub struct ReadCheckpoint {
     pub reads: u64,
 }
 
-/// The locks that an indeterminate job still holds.
+/// The locks that a job still holds because the result of one of its commands is unknown.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InDoubtLocks {
     /// The job's id.
     pub job: String,
-    /// The locks that are still held. If there are none, only the late result is awaited.
+    /// The locks that are still held. If empty, this entry only waits for a late command result.
     pub locks: Vec<Lock>,
     /// The key and node of each command whose result is unknown.
     pub commands: Vec<(String, u32)>,
@@ -162,7 +162,7 @@ pub struct InDoubtLocks {
     /// and a new node with the same id cannot report them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gone: Vec<u32>,
-    /// The lowest chain index that the job's record can have; 0 if it is not known.
+    /// The lowest history index that the job's record can have; 0 if unknown.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub record_from: u64,
 }
@@ -170,9 +170,10 @@ pub struct InDoubtLocks {
 /// The replicated state machine. It is a function of the applied log entries only.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
-    /// [`FORMAT`] of the writer.
+    /// The snapshot [`FORMAT`] of the version that wrote this state.
     pub format: u32,
-    /// The level whose rules apply uses. Only an entry raises it.
+    /// The feature level that determines how log entries are applied. Only a log entry can raise
+    /// the level.
     pub feature_level: u32,
     pub cluster: Cluster,
     /// Index of the last applied entry.
@@ -193,8 +194,8 @@ pub struct State {
     /// The last incarnation of every node id that ever joined.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub incarnations: OrdMap<u32, u16>,
-    /// The newest feature level that members reported, by raft id, where it is not
-    /// [`State::feature_level`].
+    /// The highest feature level that each member supports, by raft id. Members whose level equals
+    /// [`State::feature_level`] are omitted.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub supported: OrdMap<u64, u32>,
     /// Identifies the newest cluster key, and never holds the key.
@@ -203,7 +204,7 @@ pub struct State {
     /// Suspect and accepted wall clocks, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub clocks: OrdMap<u32, crate::node_notice::ClockOffsets>,
-    /// Each node's last observation that was applied.
+    /// For each node, the position of the last applied observation (login or event) from that node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub told: OrdMap<u32, crate::node_observation::ObservationCursor>,
     /// Tokens with which nodes may join, by id.
@@ -231,7 +232,7 @@ pub struct State {
     /// Jobs whose `not_before` is still in the future. They do not block other jobs.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub deferred: OrdSet<u64>,
-    /// The cursor of each feed.
+    /// The delivery cursor of each notification feed.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub fed: OrdMap<String, u64>,
     /// Jobs in stages scheduled and executed.
@@ -242,18 +243,18 @@ pub struct State {
     pub last_job: u64,
     /// The locks of waiting and running jobs.
     pub locks_waiting: LockSet,
-    /// The locks of running jobs, and those in doubt.
+    /// The locks of running jobs, and of finished jobs whose outcome is unknown.
     pub locks_held: LockSet,
-    /// Locks in doubt by sequence number.
+    /// The locks and unresolved commands of jobs whose outcome is unknown, by job sequence number.
     pub doubts: OrdMap<u64, InDoubtLocks>,
     /// Idempotency keys.
     pub requests: RequestIds,
-    /// By job: the cluster time until which its result's secrets may be derived again, and those
-    /// secrets.
+    /// The derivable secrets in each job's output, with the cluster time until which they may be
+    /// derived again. Keyed by job sequence number.
     pub derived: OrdMap<u64, (u64, Vec<crate::raft_proposal::DerivedSecretRef>)>,
     pub chain: HistoryChain,
-    /// Read checkpoints, keyed by the newest record's index at their time. Those below
-    /// `chain.reads_below` are removed.
+    /// Checkpoints for the retention of read-job records, keyed by the index of the newest record
+    /// when each was taken. Checkpoints below `chain.reads_below` are removed.
     #[serde(default)]
     pub read_marks: OrdMap<u64, ReadCheckpoint>,
 }
@@ -263,11 +264,11 @@ pub struct State {
 pub enum AccessRule<'a> {
     /// The job is open to every user.
     Everyone,
-    /// The declaration names this user.
+    /// The job's declaration allows this user.
     User(&'a str),
     /// The job targets the caller's own account.
     Caller,
-    /// The declaration names one of the caller's groups.
+    /// The job's declaration allows one of the caller's groups.
     Group(&'a str),
     /// The permit with this number covers the call.
     Permit(u64),
@@ -399,7 +400,7 @@ impl State {
         user == "root" || self.is_in_any_group(user, &["exaadm"])
     }
 
-    /// The live job with this id. The node part of the id must be the one the job was given.
+    /// The live job with this id. Both parts of the id, node and sequence number, must match.
     pub fn live_job(&self, id: &str) -> Option<&Arc<Job>> {
         let (_, sequence) = crate::live_job::parse_job_id(id)?;
         self.jobs.get(&sequence).filter(|job| *job.record.job == *id)

@@ -12,7 +12,7 @@ pub enum SnapshotError {
     /// The header is missing.
     #[error("the snapshot does not begin with its header")]
     Header,
-    /// Written by a version that this one does not know.
+    /// The snapshot has a format that this version does not support.
     #[error("the snapshot has format {0}; this version reads up to format {FORMAT}")]
     Format(u32),
     /// The snapshot is from a cluster whose feature level this version does not support.
@@ -40,7 +40,7 @@ pub fn encode(state: &State) -> Vec<u8> {
     out
 }
 
-/// Reads a State.
+/// Deserializes the replicated state from a snapshot.
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     let line_end = bytes.iter().position(|byte| *byte == b'\n').ok_or(SnapshotError::Header)?;
     let header = std::str::from_utf8(&bytes[..line_end]).map_err(|_| SnapshotError::Header)?;

@@ -1,4 +1,4 @@
-//! Computes the difference between two configurations, and reverts one.
+//! Computes the diff between two configurations, and reverts a diff.
 //!
 //! Equal subtrees are recognised by hash, so the cost depends only on the size of the change. An
 //! added or removed subtree is one change. In a map that exists on both sides, each changed leaf is
@@ -44,8 +44,8 @@ fn collect_changes(
     }
 }
 
-/// The tree before `changes`, from the tree after them. Secrets come back as their commitments,
-/// so the result is for reading and comparing.
+/// Reconstructs the configuration before `changes` from the configuration after them. Secrets are
+/// restored only as their hashes (commitments), so use the result only for reading and comparing.
 pub fn revert_changes(tree: &Tree, changes: &[Change], revision: u64) -> Result<Tree, TreeError> {
     let mut tree = tree.clone();
     for change in changes.iter().rev() {

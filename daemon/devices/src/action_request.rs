@@ -1,7 +1,8 @@
-//! The request that a job sends to the probe to change a device.
+//! The request that a job sends to the probe process to change a device.
 //!
-//! An intent holds the digest of this JSON. A newly added field must therefore be omitted when it
-//! has its default value. Otherwise a job that an older version started would end as indeterminate.
+//! The job's intent entry in the log holds the digest of this request's JSON. A newly added field
+//! must therefore be omitted when it has its default value. Otherwise a job that an older version
+//! started would end as indeterminate.
 
 use crate::device_config::ProbeTarget;
 use crate::firmware::image::ImageFile;
@@ -30,10 +31,10 @@ const SEND_WINDOW_S: u64 = 30;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeviceAction {
     pub target: ProbeTarget,
-    /// The credentials that the step needs.
+    /// The credentials needed to send the request.
     pub logins: DeviceCredentials,
     pub to: DeviceRequest,
-    /// The acting node's permission to run a program. That node fills in this field.
+    /// The executing node's permission to run a program. The executing node fills in this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<Result<ExecGrant, String>>,
 }
@@ -43,8 +44,9 @@ pub struct DeviceAction {
 pub enum DeviceRequest {
     /// Asks the system to reboot.
     Ssh,
-    /// Powers off, confirms that within `down_s`, then powers on and confirms again. Uses the BMC
-    /// if `feeds` is empty.
+    /// Powers the device off, confirms the power state within `down_s` seconds, then powers it on
+    /// and confirms again. Switches the PDU outlets in `feeds`, or uses the BMC if `feeds` is
+    /// empty.
     Cycle { down_s: u64, feeds: Vec<PowerFeed> },
     /// Switches outlets on.
     Feed(Vec<PowerFeed>),
@@ -65,13 +67,15 @@ pub enum DeviceRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateRequest {
-    /// Fetch `url` for the `item` at this path, and apply it `at_once` or at the next restart.
+    /// Makes the BMC download an image from `url` for the firmware component at the Redfish path
+    /// `item`. The BMC applies the image immediately if `at_once` is set, otherwise at the next
+    /// restart.
     Fetch { url: String, item: String, at_once: bool },
     /// Upload the file in the request.
     Upload(ImageUpload),
     /// The BMC restarts itself.
     RestartBmc,
-    /// Delete the `task` at this path, if it still waits for a restart.
+    /// Deletes the BMC task at the Redfish path `task`, if the task is still waiting for a restart.
     Withdraw { task: String },
     /// Delete all jobs in the BMC's queue. With `force`, this includes a running job.
     ClearQueue { force: bool },
@@ -81,11 +85,12 @@ pub enum UpdateRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageUpload {
     pub file: ImageFile,
-    /// The path of the item that the file is for.
+    /// The Redfish path of the firmware component that the file updates.
     pub item: String,
     /// Whether the BMC is to apply the file at once, or at the next restart.
     pub at_once: bool,
-    /// The path of the acting node's complete copy of the file. That node fills in this field.
+    /// The path of the complete local copy of the file on the executing node. That node fills in
+    /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<PathBuf>,
 }
@@ -106,11 +111,11 @@ impl UpdateRequest {
 pub struct UpdateResponse {
     /// The HTTP status; `None` if there was no response.
     pub status: Option<u16>,
-    /// The path of the task that the BMC named.
+    /// The Redfish path of the task that the BMC returned.
     pub task: Option<String>,
     /// A summary of the response, for use in messages.
     pub said: String,
-    /// The seconds of the header `Retry-After`.
+    /// The value of the `Retry-After` header, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
 }
@@ -147,7 +152,7 @@ pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
 #[serde(rename_all = "snake_case")]
 pub enum PowerRequest {
     On,
-    /// Off at once.
+    /// Powers off immediately.
     Off,
     /// Off after a graceful shutdown.
     SoftOff,
@@ -173,7 +178,8 @@ impl PowerRequest {
 }
 
 impl DeviceRequest {
-    /// The time limit in seconds, counted from the intent. Nothing is sent after it.
+    /// The request's time limit in seconds, counted from its intent entry in the log. Nothing is
+    /// sent to the device after the limit.
     pub fn time_limit_s(&self) -> u64 {
         match self {
             DeviceRequest::Ssh => 15,
@@ -187,7 +193,7 @@ impl DeviceRequest {
         }
     }
 
-    /// The names of the credentials that the step needs.
+    /// The names of the credentials needed to send this request.
     pub fn required_credential_names<'a>(&'a self, target: &'a ProbeTarget) -> Vec<&'a String> {
         let of_ssh = target.ssh.iter().flat_map(|ssh| &ssh.credential);
         match self {

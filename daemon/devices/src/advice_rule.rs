@@ -52,8 +52,8 @@ impl AdviceRule {
         Ok(AdviceRule { name: name.to_owned(), filter, ..rule })
     }
 
-    /// Returns the number of successful actions that followed this rule, and their total number.
-    /// `devices` yields each device's recent actions.
+    /// Returns how many of the device actions that this advice rule recommended succeeded, and how
+    /// many there were in total. `devices` yields each device's recent actions.
     pub fn success_counts<'a>(
         &self,
         devices: impl Iterator<Item = &'a [PastAct]>,

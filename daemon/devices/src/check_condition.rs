@@ -1,4 +1,5 @@
-//! Conditions on a cell, for `where` and `want`: a value, a list, `<1`, `>8`, `~text`.
+//! Conditions on a device check's result, as used by `where` and `want`: a value, a list, `<1`,
+//! `>8` or `~text`.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -48,7 +49,7 @@ impl TryFrom<Value> for Condition {
 }
 
 impl Condition {
-    /// Whether a cell with this value meets the condition.
+    /// Whether a check result with this value meets the condition.
     pub fn matches(&self, value: &Value) -> bool {
         match (self, value) {
             (Condition::Any(all), _) => all.iter().any(|one| one.matches(value)),

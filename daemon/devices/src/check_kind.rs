@@ -24,7 +24,8 @@ pub enum Check {
     Slurm,
     Reason,
     Since,
-    /// Any other name, which refers to a program in the registry if there is one.
+    /// A check that is not built in. The name refers to a configured site program, if such a
+    /// program exists.
     Program(String),
 }
 
@@ -46,7 +47,7 @@ pub const SIMPLE_CHECKS: [(&str, Check); 14] = [
     ("since", Check::Since),
 ];
 
-/// The names that existing dashboards use.
+/// Alternative check names that existing dashboards use.
 const ALIASES: [(&str, Check); 4] = [
     ("ping", Check::Echo),
     ("ipmi", Check::Power),

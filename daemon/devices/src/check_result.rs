@@ -18,7 +18,7 @@ pub enum CheckFailureKind {
     Silent,
     /// The device explicitly refused the request.
     Refused,
-    /// The key or the machine is not the trusted one.
+    /// The device's key or machine identity differs from the pinned value.
     Changed,
     /// The check needs a login that did not work.
     Skipped,
@@ -57,8 +57,8 @@ impl CheckFailureKind {
 
 /// The prefix of the explanation when a BMC denied the login.
 pub const DENIED: &str = "the BMC denied the login";
-/// Part of that explanation if the credential has worked before, and is therefore retried after
-/// only a short pause.
+/// Text added to the login denial message if the credential has worked before. Such a credential is
+/// retried after only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
 impl CheckFailure {

@@ -62,7 +62,7 @@ pub enum WorkloadManager {
     Slurm,
 }
 
-/// The field `bmc`.
+/// The `bmc` field of a device or profile in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {address: n1-bmc}")]
 pub struct BmcEntry {
@@ -75,7 +75,7 @@ pub struct BmcEntry {
     answer_s: Option<u16>,
 }
 
-/// The field `ssh`.
+/// The `ssh` field of a device or profile in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {user: root}")]
 pub struct SshEntry {
@@ -125,7 +125,7 @@ pub struct Pins {
     pub system: Option<String>,
     /// The cipher suite of IPMI.
     pub cipher: Option<u8>,
-    /// The whole host key, because OpenSSH cannot be given a fingerprint.
+    /// The complete SSH host key, because OpenSSH cannot be given a fingerprint.
     pub ssh: Option<String>,
 }
 
@@ -151,9 +151,9 @@ impl MachineIdentity {
             .map(|(name, fact)| (name, fact.as_deref()))
     }
 
-    /// Describes the mismatch if `observed` is a different machine. Fields that either side lacks
-    /// are ignored. New firmware may respell maker and model, so an equal serial number or UUID
-    /// takes precedence over those.
+    /// Describes the mismatch if `observed` identifies a different machine. Fields that either side
+    /// lacks are ignored. New firmware may change the spelling of maker and model, so those fields
+    /// are ignored if the serial number or UUID matches.
     pub fn describe_mismatch(&self, observed: &MachineIdentity) -> Option<String> {
         let mut is_identified = false;
         for ((name, noted), (_, seen)) in
@@ -194,7 +194,8 @@ pub struct BmcConnection {
     pub authority: Option<String>,
     /// The response timeout in seconds.
     pub answer_s: Option<u16>,
-    /// The longest pause after a denied login, while the BMC starts after its own update.
+    /// The maximum pause before a denied login is retried, while the BMC restarts after its own
+    /// firmware update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denial_pause_ms: Option<u64>,
 }
@@ -315,7 +316,7 @@ impl DeviceEntry {
         self.per_day.unwrap_or(2)
     }
 
-    /// The steps of the device's restart ladder, or the default steps.
+    /// The device's reboot escalation steps, or the default steps if none are configured.
     pub fn escalation_steps(&self) -> Vec<LadderStep> {
         self.ladder.clone().unwrap_or_else(|| escalation_step::DEFAULT_LADDER.into())
     }
@@ -378,7 +379,8 @@ impl ProbeTarget {
         of_bmc.chain(self.ssh.iter().flat_map(|ssh| &ssh.credential))
     }
 
-    /// Whether the device has SSH or a port check. Only those can establish the state `up`.
+    /// Whether the device has SSH or a port check. Only these checks can show that the device is
+    /// `up`.
     pub fn has_liveness_check(&self) -> bool {
         self.ssh.is_some() || !self.ports.is_empty()
     }

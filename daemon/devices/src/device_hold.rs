@@ -1,23 +1,26 @@
-//! A hold: a claim on a device by a user, or by a job that has taken the machine out of service.
+//! A hold (reservation) on a device, placed by a user or by a job that has taken the machine out of
+//! service.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use tiebeam_core::{Tree, account_identity};
 
-/// The field `held`.
+/// A hold (reservation) on a device, as stored in the device's `held` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// The user who placed the hold. If `job` is unset, only this user may act on the device.
+    /// The user who placed the hold. If `job` is unset, only this user may run actions on the
+    /// device.
     pub by: String,
     /// The reason that the user gave.
     pub why: String,
-    /// The job that holds the device. Only its child jobs may act on it.
+    /// The job that holds the device. Only that job's child jobs may run actions on the device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// The steps that `device_return` undoes. Each is recorded before it is done.
+    /// The evacuation steps that the job `device_return` undoes. Each step is recorded before it is
+    /// performed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub undo: BTreeSet<EvacuationStep>,
-    /// The state that `device_return` waits for: `up`, `on` or `off`.
+    /// The device state that the job `device_return` waits for: `up`, `on` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
     /// The user's hold that is restored when the job's hold ends.
@@ -52,7 +55,8 @@ impl Hold {
         Some(hold)
     }
 
-    /// The user's hold: either this one, or the one that a job's hold replaced.
+    /// The hold that a user placed: either `self`, or the hold that a job's hold temporarily
+    /// replaced.
     pub fn user_hold(&self) -> Option<&Hold> {
         if self.job.is_some() { self.over.as_deref() } else { Some(self) }
     }

@@ -16,14 +16,14 @@ pub struct DeviceSelector<'a> {
     devices: &'a RegistrySection,
     /// Maps each lower-case name and alias to the device's canonical name.
     names: BTreeMap<String, &'a str>,
-    /// The parameter that errors name.
+    /// The name of the job parameter that error messages refer to.
     pub field: &'a str,
     /// The devices that match [`SINFO`], if Slurm was queried.
     pub sinfo: Option<Vec<&'a str>>,
     /// Whether an unknown name is accepted as a new device.
     pub accepts_new: bool,
-    /// Whether selectors that match nothing are ignored. Permits need this, because their devices
-    /// may be deleted.
+    /// Whether selectors that match nothing are ignored. Permits need this option, because a device
+    /// that a permit lists may have been deleted.
     pub skips_unknown: bool,
 }
 
@@ -124,7 +124,8 @@ impl<'a> DeviceSelector<'a> {
     fn resolve_name(&self, name: String) -> Result<String, RpcError> {
         let known = self.devices.keys().map(String::as_str);
         match self.canonical_name(&name) {
-            // The registry refuses a new name that differs from another one in case alone.
+            // Keep the given spelling, so that validation rejects a new name that differs from an
+            // existing name only in case.
             Some(own) if self.accepts_new && own.eq_ignore_ascii_case(&name) => Ok(name),
             Some(own) => Ok(own.to_owned()),
             None if self.accepts_new => Ok(name),

@@ -4,7 +4,7 @@
 use crate::check_result::{Cell, CheckFailureKind};
 use serde::{Deserialize, Serialize};
 
-/// The states, worst first.
+/// A device's overall state, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DeviceState {
@@ -20,8 +20,8 @@ pub enum DeviceState {
     Up,
 }
 
-/// Derives the state of a device that is not up. `signs` are the results of the echo, port and ssh
-/// checks. Returns `None` if the survey ended before there was enough evidence.
+/// Derives the state of a device that is not up. `signs` are the results of the ping, port and SSH
+/// checks. Returns `None` if the probe request timed out before the state could be determined.
 pub fn derive_state(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
     let fault = |cell: &Cell| cell.as_ref().err().map(|failure| failure.fault);
     let any = |wanted: CheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));

@@ -1,4 +1,4 @@
-//! The names of the steps of a restart's escalation, as entries and calls spell them.
+//! The steps of a reboot escalation, and their names in the configuration and in job parameters.
 
 use serde::Deserialize;
 use std::fmt;
@@ -6,7 +6,8 @@ use std::fmt;
 /// The name of the program that notifies an operator.
 pub(crate) const NOTIFY_PROGRAM: &str = "tell";
 
-/// A step of the restart ladder. `daemon/docs/acts.md` describes the request that each one sends.
+/// A step of the reboot escalation. `daemon/docs/acts.md` describes the request that each step
+/// sends.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum LadderStep {
@@ -18,7 +19,7 @@ pub enum LadderStep {
     Tell,
 }
 
-/// The ladder of a device that does not configure one.
+/// The default reboot escalation steps, for a device that configures none.
 pub const DEFAULT_LADDER: [LadderStep; 5] =
     [LadderStep::Ssh, LadderStep::Reset, LadderStep::Cycle, LadderStep::Outlet, LadderStep::Tell];
 

@@ -1,12 +1,14 @@
-//! Pure rules for devices: machines that the cluster manages, and that need not run the daemon.
+//! Logic for devices, which are machines that the cluster manages and that need not run the daemon.
 //!
-//! The [`registry`] holds each device's [`device_config`], and [`device_selector`] and [`hostlist`] choose
-//! among the devices. Jobs use the [`probe_protocol`] to query the probe, which is the process that
-//! talks to devices. The probe returns a [`check_result`] for each [`check_kind`]. [`device_state`] and
-//! [`status_table`] evaluate these results, and [`advice_rule`] suggests an action.
+//! The [`registry`] holds each device's [`device_config`], and [`device_selector`] and [`hostlist`]
+//! choose among the devices. Jobs use the [`probe_protocol`] to query the probe, which is the
+//! process that talks to devices. The probe returns a [`check_result`] for each [`check_kind`].
+//! [`device_state`] and [`status_table`] evaluate these results, and an [`advice_rule`] recommends
+//! a device action.
 //!
-//! An [`action_request`] is one request that changes a device. The `reboot_escalation` chooses the request from the
-//! [`machine_status`], and [`restart_watch`] detects whether the machine has restarted.
+//! An [`action_request`] is one request that changes a device. `reboot_escalation` chooses the
+//! request from the [`machine_status`], and [`restart_watch`] detects whether the machine has
+//! restarted.
 //!
 //! This crate does no I/O. It runs on the request path, so it returns errors and never panics.
 

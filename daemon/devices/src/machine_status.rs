@@ -1,4 +1,5 @@
-//! A machine's status from one poll. Jobs record it, so the fields are a stored format.
+//! A machine's status from one poll. Jobs store the status in the log, so the fields must stay
+//! backward compatible.
 
 use crate::check_kind::Check;
 use crate::check_result::{CheckFailure, CheckFailureKind};
@@ -7,7 +8,7 @@ use crate::probe_protocol::DeviceReport;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The checks from which a status is made.
+/// The device checks from which a machine's status is derived.
 pub const CHECKS: [Check; 4] = [Check::State, Check::Power, Check::Ssh, Check::Boot];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,7 +31,7 @@ impl MachineStatus {
             Some(Err(failure)) => Err(failure.clone()),
             _ => Err(CheckFailureKind::Skipped.into_failure(format!("the device has no {part}"))),
         };
-        // A poll that ran out of time gives the last known state.
+        // A poll that timed out reports the last known state, which is stale.
         let is_fresh = !matches!(report.cells.get(&Check::State), Some(Err(_)));
         MachineStatus {
             state: report.state.filter(|_| is_fresh),

@@ -9,13 +9,13 @@ use std::net::{IpAddr, Ipv6Addr};
 
 pub use tiebeam_inventory::name_validation::is_valid_identifier;
 
-/// The maximum number of addresses in one discovery, which equals a /20 network.
+/// The maximum number of addresses in one discovery scan, which equals a /20 network.
 pub const SWEPT_MAX: usize = 4096;
 
 /// A validated address. Its host cannot be mistaken for a program's option or for shell syntax.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Address {
-    /// In lower case, IPv6 without brackets.
+    /// The host in lower case. An IPv6 address has no brackets.
     pub host: String,
     /// The port, if one was given.
     pub port: Option<u16>,

@@ -16,15 +16,15 @@ const SENTRY_STATUS: &str = "1.3.6.1.4.1.1718.3.2.3.1.5";
 #[serde(default, deny_unknown_fields, expecting = "a map such as {kind: apc, credential: pdus}")]
 pub struct Pdu {
     kind: Option<PduKind>,
-    /// The name of the write community.
+    /// The name of the credential that holds the SNMP write community.
     pub credential: Option<String>,
     pub(crate) port: Option<u16>,
     oid: Option<String>,
     on: Option<i64>,
     off: Option<i64>,
-    /// The object to which `off` is written, if that is not `oid`.
+    /// The OID to which the value `off` is written, if it differs from `oid`.
     off_oid: Option<String>,
-    /// The object that is read, if that is not `oid`.
+    /// The SNMP object that reports the outlet's status, if it differs from `oid`.
     status: Option<PduStatusObject>,
 }
 
@@ -49,9 +49,9 @@ enum PduKind {
 pub struct SnmpSwitch {
     /// The object's OID.
     pub oid: Vec<u64>,
-    /// Its value for on.
+    /// The SNMP value that means on.
     pub on: i64,
-    /// Its value for off.
+    /// The SNMP value that means off.
     pub off: i64,
     /// The OID to which the value for off is written, if it differs from `oid`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,7 +65,7 @@ pub struct PowerFeed {
     pub name: String,
     /// The PDU's address, with its port.
     pub address: Address,
-    /// The name of the write community.
+    /// The name of the credential that holds the SNMP write community.
     pub credential: String,
     pub control: SnmpSwitch,
     pub status: SnmpSwitch,

@@ -22,12 +22,13 @@ use std::path::PathBuf;
 pub struct DeviceCredential {
     /// The user's name.
     pub user: String,
-    /// Encrypted until the acting node passes the request to its probe.
+    /// The secret, which stays encrypted until the executing node passes the request to its probe
+    /// process.
     pub secret: String,
     /// Whether the secret may be used for IPMI.
     pub ipmi: bool,
-    /// The revision that set the credential. It lets the probe try a new credential after the old
-    /// one was denied.
+    /// The config revision that set the credential. The revision lets the probe process try a
+    /// changed credential after the old credential was denied.
     pub revision: u64,
 }
 
@@ -56,15 +57,16 @@ pub struct DeviceSurvey {
     pub question: SurveyKind,
     /// The devices, each with its checks.
     pub targets: Vec<(ProbeTarget, Vec<Check>)>,
-    /// The credentials that devices and programs name.
+    /// The credentials that the devices and programs refer to.
     pub logins: DeviceCredentials,
-    /// The programs that checks name.
+    /// The site programs that the checks refer to.
     pub programs: BTreeMap<String, SiteProgram>,
-    /// The timeout in seconds for the entire survey.
+    /// The timeout in seconds for the entire probe request.
     pub timeout_s: u64,
     /// The maximum age in seconds of a cached result that may be returned.
     pub max_age_s: u64,
-    /// Whether [`SurveyKind::Slurm`] also counts each node's jobs, as the cell `jobs`.
+    /// Whether [`SurveyKind::Slurm`] also counts each node's Slurm jobs, as the result of the check
+    /// `jobs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_jobs: bool,
 }
@@ -75,15 +77,16 @@ pub enum SurveyKind {
     /// Runs the checks of each target.
     #[default]
     Checks,
-    /// Slurm's status of all its nodes. The survey has no targets.
+    /// Reads the status of all Slurm nodes. This probe request has no targets.
     Slurm,
-    /// The machine's identity and power by its BMC, and the device's IP addresses.
+    /// Reads the machine's identity and power state from its BMC, and the device's IP addresses.
     Machine,
-    /// The keys that have no pin yet, and the machine.
+    /// Reads the device's public keys that are not pinned yet, and the machine's identity.
     Trust,
-    /// Every system of a Redfish service, using the first of these credentials that it accepts.
+    /// Lists every system of a Redfish service, using the first of these credentials that the
+    /// service accepts.
     Discover(Vec<String>),
-    /// The machine and its firmware.
+    /// Reads the machine's identity and firmware inventory.
     Firmware(PollDepth),
     /// One host of a vCenter, or all hosts. The target is the vCenter.
     Hosts(Option<String>),
@@ -100,9 +103,9 @@ impl SurveyKind {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecGrant {
-    /// The file that `exec.allow` names.
+    /// The program's path, as listed in the node's `exec.allow` setting.
     pub program: PathBuf,
-    /// The user and group to change to.
+    /// The uid and gid under which the program runs.
     pub account: Option<(u32, u32)>,
 }
 
@@ -113,13 +116,13 @@ pub struct ExecGrant {
 pub struct ProbeRequest {
     /// The request's id, which matches a response to it.
     pub number: u64,
-    /// The survey, with its secrets decrypted.
+    /// The device poll to perform, with its secrets decrypted.
     pub survey: DeviceSurvey,
     /// For each program, the permission from this node's settings, or the reason for refusing it.
     pub grants: BTreeMap<String, Result<ExecGrant, String>>,
 }
 
-/// The reports by device name, or the failure of the entire survey.
+/// The reports by device name, or the failure of the entire probe request.
 pub type SurveyResult = Result<BTreeMap<String, DeviceReport>, CheckFailure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -182,24 +185,25 @@ pub struct BmcSystem {
     pub health: Option<String>,
     /// The reset types that the BMC lists; only in a discovery.
     pub reset_types: Vec<String>,
-    /// The machine's current POST step. Only polls for an action set it.
+    /// The machine's current POST step. Only polls made for a device action set this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
     /// The task in which the BMC writes firmware; only for [`SurveyKind::Machine`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updating: Option<String>,
-    /// Whether the BMC's tasks were read. Only then does a missing `updating` prove that no update
-    /// runs.
+    /// Whether the BMC's tasks were read. If they were not, a missing `updating` does not prove
+    /// that no firmware update is running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
-    /// The vendor's model number, in hex. Only [`SurveyKind::Firmware`] sets this field and the
-    /// following ones.
+    /// The vendor's model number, in hex. Only [`SurveyKind::Firmware`] sets `system_id`, `alias`
+    /// and `models_share_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system_id: Option<String>,
     /// Alternative names of maker and model, as used in image metadata.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alias: Option<MachineIdentity>,
-    /// Whether one software id stands for different firmware in different models.
+    /// Whether the vendor uses the same software id for different firmware in different machine
+    /// models.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub models_share_ids: bool,
 }

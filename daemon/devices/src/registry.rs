@@ -31,13 +31,13 @@ pub struct DeviceRegistry {
     pub devices: RegistrySection,
     /// Fields that devices share.
     pub profiles: RegistrySection,
-    /// The site's own checks and tasks.
+    /// The site-defined programs, which run as checks or device actions.
     pub programs: RegistrySection,
     /// The advice rules, which suggest an action for a device's status.
     pub advice: RegistrySection,
     /// The credentials, with their secrets still sealed.
     pub credentials: DeviceCredentials,
-    /// The vCenters that `host` may name.
+    /// The vCenters that a device's `host` field may refer to.
     pub vcenters: BTreeMap<String, Vcenter>,
     /// The remote volumes. They are included because they also refer to credentials.
     pub volumes: BTreeMap<String, RemoteVolume>,
@@ -56,7 +56,7 @@ pub fn find_entry<'a, T>(
     entries.get(name).ok_or_else(|| RpcError::no_such(field, kind, name, known))
 }
 
-/// The entries below a path, by name.
+/// Deserializes the children of a configuration path, keyed by name. Invalid children are skipped.
 pub fn parse_config_entries<T: DeserializeOwned>(
     config: &Tree,
     path: &[&str],
@@ -74,13 +74,13 @@ pub fn parse_config_entries<T: DeserializeOwned>(
 }
 
 impl DeviceRegistry {
-    /// Reads the sections.
+    /// Reads the device-related sections of the configuration.
     pub fn from_config(config: &Tree) -> DeviceRegistry {
         DeviceRegistry::from_config_filtered(config, |_| true)
     }
 
-    /// A registry with only this device, if `name` is a device's name. Parsing a whole fleet would
-    /// be slow.
+    /// Builds a registry that contains only the device `name`, because parsing a whole fleet would
+    /// be slow. If no device has exactly this name, all devices are included.
     pub fn for_device(config: &Tree, name: &str) -> DeviceRegistry {
         let is_own = config.get_by_segments(&["devices", name]).is_some();
         DeviceRegistry::from_config_filtered(config, |device| !is_own || device == name)
@@ -137,7 +137,8 @@ impl DeviceRegistry {
         deserialize_fields(self.programs.get(name)?).ok()
     }
 
-    /// The names of the programs that act, or of those that do not.
+    /// The names of the site programs that are device actions if `act` is true, or checks if it is
+    /// false.
     fn program_names(&self, act: bool) -> impl Iterator<Item = &str> {
         let fitting =
             self.programs.iter().filter(move |(_, fields)| (fields["acts"] == true) == act);

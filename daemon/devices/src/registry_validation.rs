@@ -13,7 +13,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_proto::RpcError;
 
-/// Row keys and keywords of `checks`, which cannot be used as program names.
+/// Names that site programs cannot have, because the status table uses them as row keys or as
+/// keywords of the parameter `checks`.
 const RESERVED_NAMES: [&str; 8] =
     ["acts", "advice", "bad", "device", "df", "last_act", "state_age_s", "why"];
 
@@ -126,7 +127,8 @@ impl DeviceRegistry {
         })
     }
 
-    /// Rejects a ladder that has no restart step, repeats a step, or names an unknown program.
+    /// Rejects a reboot escalation that has no restart step, repeats a step, or names an unknown
+    /// program.
     ///
     /// # Errors
     /// Returns an error for the field `ladder`.

@@ -4,13 +4,14 @@ use crate::device_config::Device;
 use crate::machine_status::MachineStatus;
 use serde::{Deserialize, Serialize};
 
-/// Polls without an answer that count as down.
+/// The number of consecutive unanswered polls after which the machine counts as down.
 const SILENT_POLLS: u32 = 3;
-/// The minimum time in seconds that those polls must span, because a switch or a busy machine may
-/// drop a few packets.
+/// The minimum time in seconds that the unanswered polls must span, because a switch or a busy
+/// machine may drop a few packets.
 const SILENT_S: u64 = 10;
 
-/// The outcome of watching a restart. Jobs record it, so the names are a stored format.
+/// The observed outcome of a restart. Jobs store this value in the log, so the variant names must
+/// not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartOutcome {
@@ -62,11 +63,13 @@ impl<'a> RestartWatch<'a> {
             self.down_after_s.get_or_insert(after_s);
         }
         let was_alive = self.is_alive(self.before);
-        // An unchanged boot id outweighs any silence, because only the network was down then.
+        // If the boot id is unchanged, the machine did not restart, and unanswered polls only mean
+        // that the network was down.
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
         let (down_s, up_s) =
             (self.device.entry.shutdown_timeout_s(), self.device.entry.boot_timeout_s());
-        // If ssh is gone, the machine is restarting, and the next step would disturb it.
+        // If SSH no longer answers, the machine is restarting, and the next escalation step would
+        // disturb the restart.
         let is_under_way = was_down || !self.is_alive(status);
         let is_unreachable = status.power.is_err() && !status.is_responsive();
         match () {

@@ -5,17 +5,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 use tiebeam_proto::RpcError;
 
-/// Keys that one program may add to a row.
+/// The maximum number of keys that one program may add to a device's row in the status table.
 const DETAILS_MAX: usize = 32;
 
-/// An entry of the section `programs`.
+/// A site-defined check or device action, as stored under `programs` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SiteProgram {
     /// The program and its arguments, with placeholders.
     pub argv: Vec<String>,
     pub on: ProgramLocation,
-    /// The form of its output.
+    /// The format of the program's output.
     pub reads: OutputFormat,
     /// The timeout in seconds.
     pub timeout_s: Option<u32>,
@@ -24,7 +24,7 @@ pub struct SiteProgram {
     /// Whether the program changes something, which makes it an action rather than a check.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub acts: bool,
-    /// Whether the machine has a new ssh host key afterwards.
+    /// Whether the machine has a new SSH host key after the program has run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rekeys: bool,
 }
@@ -46,7 +46,7 @@ pub enum OutputFormat {
     /// Exit status 0 to 3, one line, and performance data after a `|`.
     #[default]
     Nagios,
-    /// A JSON value; an object's members are details.
+    /// A JSON value. The members of an object become additional keys in the device's status row.
     Json,
     /// One number.
     Number,

@@ -14,8 +14,8 @@ fn strip_state_flags(state: &str) -> &str {
     state.trim_end_matches(STATE_FLAGS).trim_end_matches('+')
 }
 
-/// Whether the state indicates running jobs. Other states may hide jobs, such as `idle` with a
-/// suspended one.
+/// Whether the Slurm node state indicates running jobs. Other states may hide jobs. For example, an
+/// `idle` node may have a suspended job.
 pub fn has_visible_jobs(state: &str) -> bool {
     ["alloc", "mix", "completing", "draining", "failing"].iter().any(|word| state.contains(word))
 }
@@ -37,12 +37,14 @@ pub fn is_out_of_service(state: &str) -> bool {
     ["down", "drained", "draining", "fail", "failing", "inval"].contains(&strip_state_flags(state))
 }
 
-/// Builds Tiebeam's drain reason for a node that already had one, which is preserved in the string.
+/// Builds Tiebeam's drain reason for a Slurm node that already had a reason. The former reason is
+/// preserved in the string.
 pub fn append_former_reason(ours: &str, former: &str) -> String {
     format!("{ours}{FORMER_REASON_PREFIX}{former})")
 }
 
-/// The job id in a reason that Tiebeam gave, unless a person has edited that reason since.
+/// Extracts the job id from a Slurm drain reason that Tiebeam set; `None` if someone has edited the
+/// reason since.
 pub fn parse_drain_job_id(reason: &str) -> Option<&str> {
     // Some of Slurm's programs end a reason with its author and time: ` [root@2026-12-26T01:00]`.
     let stamp = reason

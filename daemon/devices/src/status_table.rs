@@ -27,7 +27,7 @@ pub struct StatusQuery {
 pub struct RowFilter {
     /// The conditions, each with the row key that it tests.
     conditions: Vec<(String, Condition)>,
-    /// The checks that produce these keys.
+    /// The device checks that produce the row keys that the conditions test.
     pub checks: Vec<Check>,
 }
 
@@ -139,7 +139,7 @@ impl StatusQuery {
         self.selectors.iter().any(|word| matches!(word, CheckSelector::All))
     }
 
-    /// All checks of these devices.
+    /// The checks to run on these devices: the displayed columns and the hidden checks.
     pub fn checks_to_run(&self, devices: &[Device]) -> Vec<Check> {
         let mut checks = self.displayed_checks(devices);
         let more = self.hidden_checks.iter().filter(|check| !checks.contains(check));
@@ -166,7 +166,8 @@ impl StatusQuery {
         checks.into_iter().filter(|check| seen.insert(*check)).cloned().collect()
     }
 
-    /// The output of `device_status`. `annotate` adds the last act and the advice to a row.
+    /// Builds the output of the job `device_status`. `annotate` adds the last device action and the
+    /// recommended action to a row.
     pub fn build_table(
         &self,
         devices: &[Device],

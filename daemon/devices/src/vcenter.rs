@@ -8,7 +8,7 @@ use crate::registry::{DeviceRegistry, find_entry};
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::RpcError;
 
-/// An entry below `vcenters`.
+/// A vCenter's connection settings, as stored under `vcenters` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Vcenter {
@@ -16,7 +16,7 @@ pub struct Vcenter {
     pub address: String,
     /// The name of the vCenter's credential.
     pub credential: String,
-    /// SHA-256 of the public key.
+    /// The pinned SHA-256 of the vCenter's public key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<String>,
 }
@@ -38,7 +38,7 @@ pub struct VcenterHost {
     pub guests: Vec<String>,
     /// The task that moves the host into maintenance mode.
     pub entering: Option<String>,
-    /// That task's progress, in percent.
+    /// The progress of the task that enters maintenance mode, in percent.
     pub progress: Option<u8>,
     /// The error of the newest task that entered or left maintenance mode.
     pub failure: Option<String>,

@@ -1,9 +1,9 @@
-//! The state machine by which a node runs its commands, from reading the journal to a result in the
-//! log. It does no I/O, so the simulation runs it too.
+//! The state machine by which a node runs its commands, from reading the command journal to
+//! reporting a result to the log. The state machine does no I/O, so the simulation can run it too.
 //!
-//! The agent acts on its node's applied State, regardless of which master wrote an intent. It waits
-//! until the node has applied everything that was committed at startup, because an older State may
-//! show commands as open that were abandoned while the node was down.
+//! The agent follows its node's applied state, regardless of which master wrote a command's intent
+//! entry. The agent waits until the node has applied everything that was committed at startup,
+//! because an older state may show commands as open that were abandoned while the node was down.
 
 use crate::command_result::{CommandEnd, CommandResult, CommandState};
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
@@ -15,12 +15,12 @@ use tiebeam_core::raft_proposal::CommandEnded;
 
 /// Delay before a report is repeated while there is no master, in microseconds.
 pub const REPORT_RETRY_US: u64 = 500_000;
-/// Delay before a command in doubt is checked again, in microseconds.
+/// Delay before a command with an unknown result is checked again, in microseconds.
 const DOUBT_RETRY_US: u64 = 5_000_000;
-/// The reason that is recorded for a fenced command.
+/// The reason that is recorded when a command is fenced, which prevents it from ever starting.
 const STOPPED: &str = "the job was stopped";
 
-/// A command, by job and key.
+/// Identifies a command by its job's sequence number and its key within the job.
 pub type CommandId = (u64, String);
 
 /// The commands that this node tracks.
@@ -32,14 +32,14 @@ pub struct CommandAgent<F = NoFaults> {
 }
 
 impl<F: FaultInjector> CommandAgent<F> {
-    /// An agent for the node `own`, without commands.
+    /// Creates an agent that tracks no commands yet. `own` is this node's id.
     pub fn new(own: u32, faults: F) -> CommandAgent<F> {
         CommandAgent { faults, own, tracked: BTreeSet::new() }
     }
 
-    /// Returns trackers for this node's open and in-doubt commands that are not tracked yet.
-    /// `caught_up` is whether the node has applied everything that was committed at startup. `term`
-    /// is the newest term that the node knows.
+    /// Returns trackers for this node's untracked commands that are open or whose job ended without
+    /// their result. `caught_up` is whether the node has applied everything that was committed at
+    /// startup. `term` is the newest term that the node knows.
     pub fn track_new_commands(
         &mut self,
         state: &State,
@@ -85,8 +85,8 @@ impl<F: FaultInjector> CommandAgent<F> {
         found
     }
 
-    /// Stops tracking a command. An in-doubt command stays tracked, because reading its journal
-    /// again would give the same result.
+    /// Stops tracking a command. A command whose job ended without its result stays tracked,
+    /// because reading the command's journal again would give the same result.
     pub fn untrack(&mut self, tracker: &CommandTracker<F>) {
         if tracker.command.is_some() {
             self.tracked.remove(&tracker.command_id);
@@ -102,11 +102,13 @@ enum TrackerStage {
     Fence,
     Stop,
     WaitForEnd,
-    /// The start failed. The command must be fenced before that is reported.
+    /// The command failed to start. It must be fenced (barred from ever starting) before the
+    /// failure is reported.
     FenceUnstarted(Box<CommandEnd>),
     Report(Box<CommandEnd>),
     ReportBackoff(Box<CommandEnd>),
-    /// The journal of a command in doubt could not be read or written, so it is tried again later.
+    /// The journal of a command with an unknown result could not be read or written, so the access
+    /// is retried later.
     RetryLater,
     Done,
 }
@@ -139,7 +141,7 @@ pub enum AgentAction {
 pub enum ActionResult {
     /// The command's current state.
     State(CommandState),
-    /// The command was started, was already running, or its start is unknown.
+    /// The command was started, was already running, or may have been started.
     Started,
     /// The command could not be started and did not run.
     StartFailed(String),
@@ -180,12 +182,12 @@ impl<F: FaultInjector> CommandTracker<F> {
         &self.job_id
     }
 
-    /// The epoch of the intent, or of the master that abandoned the command.
+    /// The raft term of the command's intent entry, or of the master that abandoned the command.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The command as State has it; `None` if its job has ended.
+    /// The command as stored in the replicated state; `None` if its job has ended.
     pub fn command(&self) -> Option<&Command> {
         self.command.as_ref()
     }
@@ -239,9 +241,9 @@ impl<F: FaultInjector> CommandTracker<F> {
             {
                 TrackerStage::Report(none(CommandResult::Failed, why))
             }
-            // Fence before reporting. If the daemon exits before the report is in the log, it finds
-            // the command open after a restart, and must not start a command that it reported as
-            // not run.
+            // Fence the command before reporting that it did not run. If the daemon exits before
+            // the report is in the log, the command is still open after the restart, and the fence
+            // prevents the daemon from starting it.
             (TrackerStage::Start, ActionResult::StartFailed(why)) => {
                 TrackerStage::FenceUnstarted(none(CommandResult::Failed, why))
             }
@@ -312,8 +314,8 @@ impl<F: FaultInjector> CommandTracker<F> {
         })
     }
 
-    /// Whether only a report or a retry remains. A node that shuts down need not wait for these,
-    /// because it resumes them after its next start.
+    /// Whether only a report or a retry remains for this command. A node that shuts down need not
+    /// wait for either, because the node resumes the command after its next start.
     pub fn can_resume_later(&self) -> bool {
         matches!(
             self.stage,

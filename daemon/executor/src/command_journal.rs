@@ -1,12 +1,13 @@
-//! The lines of a command's journal, their summary, and the decisions that follow from it.
+//! A command's journal file on its node: the lines, their summary, and the decisions based on them.
 //!
-//! The daemon and the shim are the only writers, and each decision locks, reads and then appends.
-//! So if a starting shim races with a fencing daemon, the second one sees the line of the first.
-//! `P` is the driver's type for identifying a process.
+//! The only writers are the daemon and the shim, which is the process that supervises the command.
+//! Each writer locks the journal, reads it and then appends. So if a starting shim races with a
+//! daemon that forbids the start, the later writer sees the earlier writer's line. `P` is the
+//! caller's type for identifying a process.
 //!
 //! The usual order of lines is `intent` (daemon, before the spawn) → `running` (shim, before it
 //! starts the program) → `spawned` → `ended` (shim). An `intent` without `running` means that the
-//! program did not run. `void` withdraws that intent, and `refused` forbids all later ones. The
+//! program did not run. `void` withdraws that intent, and `refused` forbids all later intents. The
 //! daemon writes `lost` if a shim exited without writing `ended`.
 
 use crate::command_result::JournalEndLine;
@@ -23,7 +24,7 @@ pub enum JournalLine<P> {
     Intent {
         /// Identifies this attempt. Only the shim that received this nonce may start the program.
         nonce: String,
-        /// The epoch of the master that requested the command.
+        /// The raft term of the master that requested the command.
         epoch: u64,
         /// The digest of the arguments, as in the intent entry of the log.
         digest: String,
@@ -36,14 +37,14 @@ pub enum JournalLine<P> {
         nonce: String,
         /// The shim's process.
         shim: P,
-        /// The cgroup of the program's tree, if one could be made.
+        /// The cgroup of the program's process tree, if a cgroup could be created.
         cgroup: Option<PathBuf>,
         /// Wall clock, microseconds.
         at_us: i64,
     },
     /// The program's process exists.
     Spawned {
-        /// Its process id.
+        /// The program's process id.
         pid: i32,
     },
     /// The program and its process tree have ended.
@@ -54,9 +55,9 @@ pub enum JournalLine<P> {
         nonce: String,
         why: String,
     },
-    /// The command was fenced before it ran, and never will run.
+    /// The command was fenced (barred from starting) before it ran, and never will run.
     Refused {
-        /// The epoch of the master that requested the fence.
+        /// The raft term of the master that barred the command from starting.
         epoch: u64,
         why: String,
         /// Wall clock, microseconds.
@@ -72,7 +73,7 @@ pub enum JournalLine<P> {
 
 #[derive(Clone, Debug)]
 pub struct JournalSummary<P> {
-    /// The nonce, epoch and digest of the current attempt.
+    /// The nonce, the master's raft term and the argument digest of the current start attempt.
     pub intent: Option<(String, u64, String)>,
     /// The shim, its cgroup and its start time.
     pub running: Option<(P, Option<PathBuf>, i64)>,
@@ -80,7 +81,8 @@ pub struct JournalSummary<P> {
     pub program: Option<i32>,
     pub ended: Option<Box<JournalEndLine>>,
     pub refused: Option<String>,
-    /// The evidence about a shim that vanished.
+    /// Diagnostic details if the supervising shim process exited without recording the command's
+    /// end.
     pub lost: Option<String>,
     /// The number of complete lines that fail their checksum, because of an external edit or disk
     /// corruption.
@@ -103,7 +105,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         (summary, complete as u64)
     }
 
-    /// Adds a line.
+    /// Updates the summary with one journal line.
     pub fn add_line(&mut self, line: JournalLine<P>) {
         match line {
             JournalLine::Intent { nonce, epoch, digest, .. } => {
@@ -124,13 +126,13 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         }
     }
 
-    /// Whether the shim of the attempt `nonce` may start the program.
+    /// Whether the shim process of the start attempt with this nonce may start the program.
     pub fn can_start_program(&self, nonce: &str, faults: &impl FaultInjector) -> bool {
         self.is_attempt_pending(nonce) || faults.should_skip_step(SkippableStep::ReadJournal)
     }
 
-    /// Whether `nonce` is the current attempt and has not started. Only such an attempt may be
-    /// withdrawn.
+    /// Whether the start attempt with this nonce is the current attempt and has not started the
+    /// program. Only such an attempt may be withdrawn.
     pub fn is_attempt_pending(&self, nonce: &str) -> bool {
         self.intent.as_ref().is_some_and(|intent| intent.0 == nonce)
             && self.running.is_none()
@@ -152,20 +154,22 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         }
     }
 
-    /// Whether an abandoned command can be fenced with a `refused` line. It cannot if it may have
-    /// run or is already fenced.
+    /// Whether a `refused` line may be written to bar an abandoned command from starting. False if
+    /// the command may have run or is already barred.
     pub fn can_fence_command(&self) -> bool {
         let may_have_run = self.running.is_some() || self.ended.is_some() || self.damaged > 0;
         !may_have_run && self.refused.is_none()
     }
 
-    /// Whether the command has an attempt that has neither ended nor been fenced.
+    /// Whether the command has a start attempt that has neither ended nor been barred from
+    /// starting.
     pub fn has_active_attempt(&self) -> bool {
         self.intent.is_some() && self.ended.is_none() && self.refused.is_none()
     }
 
-    /// The nonce of an attempt that no shim has picked up. A restarted daemon voids it, because its
-    /// shim belonged to the previous daemon. If that shim still starts, it finds the `void` line.
+    /// The nonce of a start attempt that no shim process has picked up. A restarted daemon voids
+    /// such an attempt, because the previous daemon spawned its shim. If that shim still starts, it
+    /// finds the `void` line and does not run the program.
     pub fn orphaned_attempt_nonce(&self) -> Option<&str> {
         let nonce = self.intent.as_ref().map(|intent| intent.0.as_str());
         nonce.filter(|nonce| self.is_attempt_pending(nonce))
@@ -194,7 +198,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         }
     }
 
-    /// Decides how to handle the failed start attempt `nonce`.
+    /// Decides how to handle the failure of the start attempt with this nonce.
     pub fn classify_failed_start(&self, nonce: &str) -> FailedStart<'_> {
         match (&self.running, &self.refused) {
             _ if self.is_attempt_pending(nonce) => FailedStart::Void,
@@ -207,7 +211,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartDecision {
-    /// `intent` is written, then a shim is started.
+    /// The caller writes the `intent` line, then starts the shim process that runs the command.
     Begin,
     /// The key was used for a command with other arguments.
     OtherArguments,
@@ -219,7 +223,8 @@ pub enum StartDecision {
 pub enum JournalStatus<'a> {
     /// The command has not run and may be started.
     NotStarted,
-    /// The intent is in the journal, but the shim has not started the program yet.
+    /// The journal has the `intent` line, but the supervising shim process has not started the
+    /// program yet.
     Starting,
     /// The command's shim is running.
     Running,
@@ -239,13 +244,13 @@ pub enum FailedStart<'a> {
     Void,
     /// The shim did start the program.
     Begun,
-    /// The command was refused meanwhile.
+    /// The command was barred from starting in the meantime, for this reason.
     Refused(&'a str),
     /// The start failed, and the shim has already voided the attempt.
     AlreadyVoid,
 }
 
-/// A line as bytes: CRC-32C in hex, a space, JSON, a line feed.
+/// Encodes a journal line as its CRC-32C in hex, a space, the JSON and a line feed.
 ///
 /// # Errors
 /// The line cannot be written as JSON.

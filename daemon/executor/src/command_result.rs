@@ -35,7 +35,8 @@ impl CommandResult {
     }
 }
 
-/// The end of a command as the shim writes it into the journal.
+/// A command's exit details, as the supervising shim process writes them into the command's
+/// journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JournalEndLine {
     pub result: CommandResult,
@@ -79,7 +80,7 @@ pub struct CommandEnd {
     pub truncated: bool,
     /// Whether the stored output is in `blobs/`, named by its digest.
     pub blob: bool,
-    /// Nodes that have the blob.
+    /// The nodes that have a copy of the command's stored output.
     #[serde(default)]
     pub holders: Vec<u32>,
     /// The reason for a refused or indeterminate result, and other remarks.
@@ -132,9 +133,10 @@ impl CommandEnd {
 pub enum CommandState {
     /// The command has not run and may be started.
     NotStarted,
-    /// The intent is in the journal, but the shim has not started the program yet.
+    /// The command's intent is in its journal, but the supervising shim process has not started the
+    /// program yet.
     Starting,
-    /// The command's shim is running.
+    /// The shim process that supervises the command is running.
     Running,
     Ended(Box<CommandEnd>),
     /// The command did not run and never will.
@@ -147,7 +149,7 @@ pub enum CommandState {
     },
 }
 
-/// The result of fencing a command on its node.
+/// The result of trying to prevent a command from ever starting on its node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FenceResult {
     /// The command has not run, and the fence prevents it from starting.

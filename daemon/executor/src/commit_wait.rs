@@ -21,8 +21,9 @@ pub fn commit_timeout_us(state: &State) -> u64 {
     general_settings::integer_setting(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
 }
 
-/// Whether the master `own` is in contact with a majority of the voters, including itself. A master
-/// without a quorum may have been deposed without knowing it, so it reports no change as committed.
+/// Whether the master is in contact with a majority of the voters, including itself. `own` is the
+/// master's node id. A master without a quorum may have been deposed without knowing it, so it
+/// reports no change as committed.
 pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
     let voters = || state.members.iter().filter(|(_, member)| member.voter);
     let online =
@@ -30,8 +31,8 @@ pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
     online.count() > voters().count() / 2
 }
 
-/// The highest index that all awaited online members have applied, as far as the master `own`
-/// knows. Returns 0 without a quorum.
+/// The highest log index that all other online members are known to have applied, ignoring members
+/// that are still joining. `own` is the master's node id. Returns 0 without a quorum.
 pub fn lowest_applied_index(state: &State, own: u32, members: &impl MemberView) -> u64 {
     if !has_quorum(state, own, members) {
         return 0;
@@ -62,7 +63,7 @@ impl CommitWait {
         CommitWait { index, term: leadership.term, until_us }
     }
 
-    /// The index that is waited for.
+    /// The log index that the other nodes must apply.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -79,7 +80,8 @@ impl CommitWait {
     }
 
     /// The nodes that have and have not applied the change. `None` if this node has lost its
-    /// leadership or its quorum since the wait began, because it cannot know then.
+    /// leadership or its quorum since the wait began, because its view of the other nodes may then
+    /// be stale.
     pub fn status(
         &self,
         state: &State,

@@ -1,15 +1,16 @@
-//! Deadlines of requests to devices. An expired request sends nothing, so a lost result becomes
-//! definite and no lock stays in doubt.
+//! Deadlines of requests to devices. A node never sends an expired request, so a job can end and
+//! release its locks even if the request's result was lost.
 
 use crate::job_function_driver::should_stop_commands;
 use tiebeam_core::State;
 
-/// The maximum number of concurrent device requests per node, which is half of its limit on
-/// commands.
+/// The maximum number of concurrent device requests per node, which is half of a node's limit on
+/// concurrent commands.
 const REQUESTS_MAX: usize = 128;
 
-/// The microseconds left in which a node may send a request. This uses the master's State and
-/// clock, because a node that was partitioned applies an old intent as if it were new.
+/// The microseconds left in which a node may send a device request. The master's state and clock
+/// are used, because a node that was partitioned applies an old intent entry as if the entry were
+/// new.
 pub fn remaining_send_time_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
     let open = state.jobs.get(&job).and_then(|job| job.open_commands().find(|one| one.key == key));
     let wanted =
@@ -24,7 +25,7 @@ pub fn request_expiry_us(state: &State, (job, key): (u64, &str)) -> Option<u64> 
     Some(request.expiry_us())
 }
 
-/// Whether a member can take one more request.
+/// Whether a node can take one more concurrent device request.
 pub fn can_take_device_request(state: &State, node: u32) -> bool {
     let open = state.running.iter().flat_map(|job| state.jobs[job].open_commands());
     open.filter(|one| one.node == node && (one.terms.expires || one.terms.counts)).count()

@@ -7,9 +7,9 @@
 /// A step that a test can leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SkippableStep {
-    /// Waiting jobs are scheduled, or given up at their deadline.
+    /// Waiting jobs are scheduled, or time out at their deadline.
     ScheduleWaiting,
-    /// A plan is proposed together with its reads.
+    /// A job's proposed result includes the paths that the job read, for conflict detection.
     SendReads,
     /// A call is proposed together with its request id.
     SendRequestId,
@@ -17,7 +17,8 @@ pub enum SkippableStep {
     DigestCall,
     /// The agent reads the journal, so that it starts no command twice.
     ReadJournal,
-    /// A command that could not be started is fenced before that is reported.
+    /// A command that failed to start is fenced (barred from ever starting) before the failure is
+    /// reported.
     FenceFirst,
     /// A command with an unknown result is reported as indeterminate.
     AdmitDoubt,
@@ -28,7 +29,7 @@ pub trait FaultInjector: Copy {
     fn should_skip_step(&self, step: SkippableStep) -> bool;
 }
 
-/// No step is left out.
+/// The production fault injector, which never skips a step.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoFaults;
 

@@ -1,9 +1,9 @@
-//! Admission of a call: validation, idempotency, and the choice between running in one entry and
-//! queueing for locks.
+//! Admission of a job call: validation, idempotency, and the choice between running the job in a
+//! single log entry and queueing it for its locks.
 //!
 //! The checks run in this order: validation of kwargs and parameters, authorization, and
-//! idempotency. The driver supplies everything that is secret or random: the nonce, the commitments
-//! and the sealed parameters.
+//! idempotency. The caller of this module supplies everything that is secret or random: the nonce,
+//! the salted hashes of secrets, and the encrypted parameters.
 
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
 use serde_json::{Map, Value, json};
@@ -28,7 +28,7 @@ pub enum AdmissionError {
     Denied(String),
 }
 
-/// A call that passed its checks.
+/// A job call that passed validation and authorization.
 #[derive(Clone)]
 pub struct AdmittedCall<F = NoFaults> {
     /// The job's declaration.
@@ -38,7 +38,7 @@ pub struct AdmittedCall<F = NoFaults> {
     pub kwargs: Kwargs,
     pub user: String,
     pub request: Arc<RequestFacts>,
-    /// The seed of the commitments' salts.
+    /// The seed for the salts of the hashes that replace secrets in the job's record.
     pub nonce: String,
     /// The time of admission.
     pub submitted: Time,
@@ -49,23 +49,25 @@ pub struct AdmittedCall<F = NoFaults> {
     faults: F,
 }
 
-/// The caller, and the random values that the driver drew for the call.
+/// The calling user, and the request metadata, nonce and time that the daemon supplies for a job
+/// call.
 #[derive(Clone, Debug)]
 pub struct CallContext {
     pub user: String,
     pub request: Arc<RequestFacts>,
     /// A nonce that no other call has.
     pub nonce: String,
-    /// The wall clock.
+    /// The wall-clock time at which the call was submitted.
     pub submitted: Time,
 }
 
 /// A job's parameters as its record shows them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RedactedParams {
-    /// By name.
+    /// The parameter values by name, with secrets withheld or hashed.
     pub parameters: Map<String, Value>,
-    /// Whether any parameter is a commitment, in which case the record must store the nonce.
+    /// Whether any parameter was replaced by a salted hash, in which case the record must store the
+    /// nonce.
     pub has_commitment: bool,
 }
 
@@ -142,8 +144,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
         }
     }
 
-    /// The parameters as the record shows them; `commit` makes the commitment to the value of a
-    /// parameter.
+    /// The job's parameters as shown in its history record, with secrets redacted. `commit`
+    /// computes the salted hash that replaces a secret parameter's value.
     ///
     /// # Errors
     /// Returns the error of `commit`.
@@ -222,7 +224,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
         })
     }
 
-    /// Builds the single log entry of a job that was planned between these two wall times.
+    /// Builds the single log entry that holds a job's submission and result. `scheduled` and
+    /// `finished` are the wall-clock times at which the job function started and returned.
     pub fn build_single_entry_job(
         &self,
         submission: Submission,
@@ -242,9 +245,9 @@ impl<F: FaultInjector> AdmittedCall<F> {
         RunOnce { submission, plan, times }
     }
 
-    /// Whether the job can run in a single entry. Its declaration must allow that, and its locks
-    /// must not conflict with held, awaited or in-flight ones. On success, the locks stay reserved
-    /// until they are released.
+    /// Reserves the job's locks if the job can run in a single log entry, and returns whether it
+    /// can. The job's declaration must allow that mode, and its locks must not conflict with held,
+    /// awaited or in-flight locks. The locks stay reserved until they are released.
     pub fn try_reserve_single_entry(
         &self,
         state: &State,
@@ -256,8 +259,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
     }
 }
 
-/// The locks of plans that are proposed but not yet applied. They complement the locks of running
-/// and waiting jobs in State.
+/// The locks of single-entry jobs that are proposed but not yet applied. The replicated state
+/// tracks only the locks of running and waiting jobs.
 #[derive(Clone, Debug, Default)]
 pub struct InflightLocks {
     locks: LockSet,
@@ -291,13 +294,13 @@ pub struct StartedJob {
 pub enum SubmitOutcome {
     /// The job was accepted and has an id.
     Started(StartedJob),
-    /// A path that the plan read has changed since.
+    /// A configuration path that the job function read has changed since the read.
     Stale,
     /// The call was refused, and no job was created.
     Refused(RpcError),
 }
 
-/// Translates apply's result for the caller.
+/// Converts the result of applying a job submission into the outcome for the caller.
 pub fn to_submit_outcome(answer: ApplyResult) -> SubmitOutcome {
     match answer {
         ApplyResult::Job { id, record } => SubmitOutcome::Started(StartedJob { id, record }),
@@ -313,19 +316,20 @@ pub fn to_submit_outcome(answer: ApplyResult) -> SubmitOutcome {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryDecision {
-    /// Plan again, against the newest State.
+    /// Run the job function again, against the newest replicated state.
     Replan,
-    /// The call drops its plan and queues for its locks. Either another job took them first, or
-    /// every plan was stale.
+    /// Discard the job function's result and queue the job for its locks. Either another job took
+    /// the locks first, or every attempt conflicted with a concurrent change.
     Queue,
 }
 
-/// Counts how often a job that needs one log entry was planned.
+/// Counts how often a single-entry job was run again because of conflicting changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlanAttempts(u32);
 
 impl PlanAttempts {
-    /// The conflict plan of a job that has used up its replans; `None` if its function may run.
+    /// Returns a result with the outcome `conflict` if the job has used up its retries; `None` if
+    /// the job function may run.
     pub fn replans_exhausted_result(&self, revision: u64) -> Option<Plan> {
         (self.0 >= REPLANS_MAX).then(|| {
             let why =
@@ -334,7 +338,8 @@ impl PlanAttempts {
         })
     }
 
-    /// Decides how to retry after a stale plan. `newest` is the current State.
+    /// Decides how to retry a job whose result conflicted with a concurrent change. `newest` is the
+    /// current replicated state.
     pub fn decide_retry_after_conflict(&mut self, newest: &State, locks: &[Lock]) -> RetryDecision {
         if self.0 >= REPLANS_MAX || newest.has_lock_conflict(locks) {
             return RetryDecision::Queue;

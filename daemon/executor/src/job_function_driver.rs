@@ -18,8 +18,9 @@ use tiebeam_proto::{Kind, Outcome, time::Time};
 /// The grace period in microseconds for a job's commands to stop. A node kills a command 10 s after
 /// asking it to terminate, and the job must end within another 2 s.
 pub const STOP_GRACE_US: u64 = 11_500_000;
-/// The minimum time in microseconds that a job function gets. A master that takes over after the
-/// grace period still needs time to collect recorded results and repeated reports.
+/// The minimum time in microseconds that a job function may run. A master that takes over after the
+/// job's grace period still needs time to collect recorded command results and the reports that
+/// nodes resend.
 const RUN_MIN_US: u64 = 2 * REPORT_RETRY_US;
 /// The delay in microseconds before a job's finish is proposed again after a failed proposal.
 const FINISH_RETRY_US: u64 = 50_000;
@@ -67,7 +68,7 @@ pub enum ProposalOutcome<'a> {
 pub enum RunAction {
     /// Run the job function again, against the newest State.
     Replan,
-    /// Propose the job's finish again after this many microseconds. The function need not run
+    /// Propose the job's result again after this many microseconds. The job function need not run
     /// again.
     ProposeIn(u64),
     /// Stop, because the job has ended or another master has taken it over.
@@ -92,19 +93,20 @@ pub struct JobDriver<F = NoFaults> {
     executed: Time,
     deadline_us: u64,
     grace_us: u64,
-    /// The time after which the function is abandoned, the same on every master.
+    /// The time after which the job function is abandoned. Every master computes the same point in
+    /// time.
     abandon_at_us: u64,
     view: Arc<State>,
     attempts: u32,
-    /// The reason for stopping the job, and its time.
+    /// The reason for stopping the job, and the time at which stopping began.
     stop: Option<(StopReason, u64)>,
     /// Whether a device request may have used up the previous grace period.
     had_requests: bool,
 }
 
 impl<F: FaultInjector> JobDriver<F> {
-    /// Begins to run a job's function on this master. `grace_us` is the time that its commands get
-    /// to stop.
+    /// Creates the driver for a job function that starts on this master. `grace_us` is the time
+    /// that the job's commands get to stop.
     pub fn begin(
         state: &Arc<State>,
         job: &Arc<Job>,
@@ -136,12 +138,13 @@ impl<F: FaultInjector> JobDriver<F> {
         &self.job
     }
 
-    /// The State that the function sees.
+    /// The replicated state that the job function sees.
     pub fn visible_state(&self) -> &Arc<State> {
         &self.view
     }
 
-    /// The conflict plan of a job that has used up its replans; `None` if its function may run.
+    /// Returns a result with the outcome `conflict` if the job has used up its retries after
+    /// conflicting changes; `None` if the job function may run.
     pub fn replans_exhausted_result(&self) -> Option<Plan> {
         (self.attempts >= REPLANS_MAX).then(|| {
             let why = format!("what the job looked at changed {REPLANS_MAX} times under it");
@@ -149,8 +152,8 @@ impl<F: FaultInjector> JobDriver<F> {
         })
     }
 
-    /// Returns true once the job was cancelled or its deadline has passed. The nodes' agents then
-    /// stop the commands, and the function returns when those have ended.
+    /// Returns true once the job was cancelled or its deadline has passed. The nodes then stop the
+    /// job's commands, and the job function returns when those commands have ended.
     pub fn check_stop_requested(&mut self, state: &State, now_us: u64) -> bool {
         if self.stop.is_none() {
             let by = state.jobs.get(&self.job.sequence).and_then(|job| job.cancel.as_deref());
@@ -162,8 +165,9 @@ impl<F: FaultInjector> JobDriver<F> {
         self.stop.is_some()
     }
 
-    /// The latest time at which to call [`JobDriver::check_stop_requested`] or, once that has returned true,
-    /// to abandon the function. In microseconds on the monotonic clock.
+    /// The latest time at which to call [`JobDriver::check_stop_requested`]. Once the job is
+    /// stopping, this is the time at which to abandon the job function. In microseconds on the
+    /// monotonic clock.
     pub fn next_deadline_us(&self) -> u64 {
         match &self.stop {
             Some((_, since_us)) => since_us.saturating_add(self.grace_us).min(self.abandon_at_us),
@@ -172,7 +176,7 @@ impl<F: FaultInjector> JobDriver<F> {
     }
 
     /// Restarts the grace period of a job on devices, until one full period has passed with no
-    /// request in progress. Returns false if the function must be abandoned.
+    /// device request in progress. Returns false if the job function must be abandoned.
     pub fn extend_grace_period(&mut self, state: &State, now_us: u64) -> bool {
         let Some((_, since_us)) = &mut self.stop else { return false };
         let has_requests =
@@ -184,7 +188,7 @@ impl<F: FaultInjector> JobDriver<F> {
         extends
     }
 
-    /// The final plan of a job whose function did not return within the grace period.
+    /// The final result of a job whose job function did not return within the grace period.
     pub fn abandoned_job_result(&self, state: &State) -> Plan {
         let why =
             self.stop.as_ref().map_or_else(StopReason::deadline_passed, |(why, _)| why.clone());
@@ -192,15 +196,16 @@ impl<F: FaultInjector> JobDriver<F> {
         self.final_job_result(state, self.next_deadline_us(), plan)
     }
 
-    /// The job's final plan, from its function's result at this monotonic time.
+    /// The job's final result, given the result that the job function returned at the monotonic
+    /// time `now_us`.
     pub fn final_job_result(&self, state: &State, now_us: u64, mut plan: Plan) -> Plan {
         if self.faults.should_skip_step(SkippableStep::SendReads) {
             plan.reads.clear();
         }
         let live = state.jobs.get(&self.job.sequence);
         if plan.outcome == Outcome::Indeterminate && plan.open.is_empty() {
-            // If all of these results are known by the time of apply, the job's outcome is decided
-            // again.
+            // List the commands with unknown results. If all of their results are known when the
+            // entry is applied, apply decides the job's outcome again.
             plan.open = unresolved_commands(live).map(|command| command.name.clone()).collect();
         }
         if plan.outcome == Outcome::Ok {
@@ -215,7 +220,8 @@ impl<F: FaultInjector> JobDriver<F> {
                 _ => plan,
             };
         }
-        // A BMC keeps writing firmware after a cancel, and only the job function knows about that.
+        // A BMC keeps writing firmware after a job is cancelled, and only the job function knows
+        // whether a write is in progress.
         if plan.outcome == Outcome::Indeterminate && self.job.excludes_queue_from_deadline() {
             return plan;
         }
@@ -243,8 +249,8 @@ impl<F: FaultInjector> JobDriver<F> {
         stopped_job_result(live, Plan { error: None, ..plan }, why)
     }
 
-    /// The proposal that finishes the job. `None` if this node no longer leads in the term in which
-    /// the function began.
+    /// The proposal that finishes the job. `None` if this node is not the leader of the term in
+    /// which the job function began.
     pub fn build_finish_proposal(
         &self,
         leadership: Leadership,
@@ -256,7 +262,8 @@ impl<F: FaultInjector> JobDriver<F> {
         leadership.is_leader_in(self.term).then_some(Finish { job, plan, executed, finished })
     }
 
-    /// Decides the next step after the job's end was proposed. A new plan is made against `newest`.
+    /// Decides the next step after the job's result was proposed. If the result was stale, the job
+    /// function runs again against the state `newest`.
     pub fn on_proposal_outcome(
         &mut self,
         outcome: ProposalOutcome<'_>,
@@ -266,8 +273,8 @@ impl<F: FaultInjector> JobDriver<F> {
         match outcome {
             ProposalOutcome::Applied(ApplyResult::Stale) => {
                 self.attempts += 1;
-                // Apply has updated the job's base revision, so another master would start from the
-                // same view.
+                // Apply has updated the job's base config revision, so another master would give
+                // the job function the same state.
                 let live = newest.jobs.get(&self.job.sequence);
                 self.view = state_visible_to_job(newest, live.unwrap_or(&self.job));
                 RunAction::Replan
@@ -284,9 +291,10 @@ impl<F: FaultInjector> JobDriver<F> {
     }
 }
 
-/// The State that the job function sees. A job that may have recorded commands gets the
-/// configuration of its base revision, which is where it was scheduled or last found stale. A job
-/// that only modifies the configuration gets the newest one.
+/// The replicated state that the job function sees. A job that may have recorded commands gets the
+/// configuration of its base revision. That is the config revision at which the job was scheduled
+/// or its result was last found stale. A job that only modifies the configuration gets the newest
+/// configuration.
 fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
     let base = job.record.scheduling.base_revision;
     match state.bases.get(&base) {
@@ -300,8 +308,8 @@ fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
     }
 }
 
-/// Replaces a plan that is too large for a log entry. Its writes are dropped, so a success becomes
-/// a failure. Any other outcome only loses its output.
+/// Replaces a job result that is too large for a log entry. The result's writes are dropped, so a
+/// success becomes a failure. Any other outcome only loses its output.
 pub fn replace_oversized_plan(plan: Plan) -> Plan {
     let outcome = match plan.outcome {
         Outcome::Ok => Outcome::Failed,
@@ -317,8 +325,8 @@ fn unresolved_commands(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<Com
     commands.iter().filter(|command| !command.is_definite())
 }
 
-/// The plan of a job that was stopped. It has the requested outcome, unless a command's result is
-/// unknown.
+/// The result of a job that was stopped. The outcome is taken from the stop reason, or is
+/// indeterminate if a command's result is unknown.
 fn stopped_job_result(live: Option<&Arc<Job>>, plan: Plan, why: StopReason) -> Plan {
     let unknown: Vec<_> = unresolved_commands(live).collect();
     if !unknown.is_empty() {

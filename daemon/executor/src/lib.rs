@@ -5,11 +5,11 @@
 //! without clocks, threads, files or randomness. The two drivers are the daemon and the simulation.
 //! A driver performs the requested actions and reports their results, but makes no decisions.
 //!
-//! On the master, [`job_admission`] admits a call, [`scheduler`] starts due jobs, [`job_function_driver`] drives
-//! one job function, [`node_command_steps`] handles that function's commands, and [`commit_wait`] waits for
-//! the nodes to apply a change. On each node, [`command_agent`] runs the commands, [`command_journal`] records
-//! their progress, and [`command_result`] describes their results. [`fault_injection`] lets a test
-//! skip a step.
+//! On the master, [`job_admission`] admits a call, [`scheduler`] starts due jobs,
+//! [`job_function_driver`] drives one job function, [`node_command_steps`] handles that job
+//! function's commands, and [`commit_wait`] waits for the nodes to apply a change. On each node,
+//! [`command_agent`] runs the commands, [`command_journal`] records their progress, and
+//! [`command_result`] describes their results. [`fault_injection`] lets a test skip a step.
 
 pub mod command_agent;
 pub mod command_journal;

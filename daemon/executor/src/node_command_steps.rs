@@ -11,23 +11,24 @@ pub use tiebeam_core::live_job::CommandRefusal;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
-/// The delay in microseconds before an intent or a child job's cancel is proposed again after a
-/// failed proposal.
+/// The delay in microseconds before a command's intent entry or a child job's cancellation is
+/// proposed again after a failed proposal.
 const PROPOSAL_RETRY_US: u64 = 50_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandAction {
     /// The command has ended with this record.
     Ended(Box<CommandRecord>),
-    /// The command's intent is in the log, so the caller awaits its result.
+    /// The log has the command's intent entry, so the caller awaits the command's result.
     Await,
-    /// The command has no intent yet. The caller proposes one, and asks again.
+    /// The log has no intent entry for the command yet. The caller proposes that entry, then asks
+    /// for the next action again.
     ProposeIntent,
-    /// The command's node is offline, so the caller waits for it. No intent is proposed, because
-    /// the command could then start there at any later time.
+    /// The command's node is offline, so the caller waits for the node. No intent entry is
+    /// proposed, because the command could then start on that node at any later time.
     AwaitNode,
-    /// The wait for the node timed out. The caller records that under this key, so that later runs
-    /// of the job function see it too, and then asks again.
+    /// The wait for the node timed out. The caller records the timeout under this key, so that
+    /// later runs of the job function see it too, and then asks for the next action again.
     GiveUpNode(String),
     /// The job function gets this refusal instead of a result.
     Refused(CommandRefusal),
@@ -36,11 +37,12 @@ pub enum CommandAction {
 /// The liveness of a command's node, as the job's master sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodePresence {
-    /// The node responds, or is not awaited. The log then decides whether the command may start.
+    /// The node responds, or the job does not wait for the node. The log then decides whether the
+    /// command may start.
     Online,
-    /// The node is offline, and is still awaited.
+    /// The node is offline, and the job is still waiting for it.
     Offline,
-    /// The node is offline, and was awaited for the command's whole timeout.
+    /// The node stayed offline for the command's entire timeout.
     TimedOut,
 }
 
@@ -56,9 +58,9 @@ impl NodePresence {
     }
 }
 
-/// Decides the next action for a function that requests the command `key` with this digest. With
-/// `given_up`, the job is being stopped and its grace period is over: nothing is started or
-/// awaited, and the function ends with the known results.
+/// Decides the next action for a job function that requests the command `key` with this argument
+/// digest. If `given_up` is true, the job is being stopped and its grace period is over. No command
+/// is then started or awaited, and the job function ends with the results known so far.
 pub fn next_command_action(
     state: &State,
     (job, key): (u64, &str),
@@ -110,9 +112,9 @@ pub fn recorded_value(state: &State, job: u64, key: &str) -> Option<Value> {
     state.jobs.get(&job)?.recorded.get(key).cloned()
 }
 
-/// The key of a recorded command that the job function did not request in this run. This detects
-/// whether this version can continue a job that another version started. Comparing version numbers
-/// instead would make every long job indeterminate at an upgrade.
+/// The key of a command in the log that the job function did not request in this run. Such a
+/// command shows that this daemon version cannot continue a job that another version started.
+/// Comparing version numbers instead would make every long job indeterminate at an upgrade.
 pub fn unrequested_recorded_command(
     state: &State,
     job: u64,
@@ -125,15 +127,17 @@ pub fn unrequested_recorded_command(
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntentOutcome {
-    /// Call [`next_command_action`] again after this many microseconds. By then the command has its intent,
-    /// or it is proposed again. Apply treats a duplicate intent as the original.
+    /// Call [`next_command_action`] again after this many microseconds. By then the log has the
+    /// command's intent entry, or the entry is proposed again. Apply treats a duplicate intent
+    /// entry as the original.
     RetryIn(u64),
     /// The job function gets this refusal instead of a result.
     Refused(CommandRefusal),
 }
 
-/// Decides the next step after an intent or a recorded value was proposed. An unknown proposal
-/// outcome does not make the job indeterminate, because only commands in State ever run.
+/// Decides the next step after an intent entry or a recorded value was proposed. An unknown
+/// proposal outcome does not make the job indeterminate, because a command runs only once its
+/// intent entry is applied.
 pub fn handle_intent_outcome(
     state: &State,
     job: u64,
@@ -156,7 +160,8 @@ pub fn handle_intent_outcome(
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.is_leader => {
             IntentOutcome::RetryIn(PROPOSAL_RETRY_US)
         }
-        // This is not the job's outcome, because the next master runs the function again.
+        // This refusal does not become the job's outcome, because the next master runs the job
+        // function again.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => IntentOutcome::Refused(
             CommandRefusal::Indeterminate("this node is not the master".to_owned()),
         ),

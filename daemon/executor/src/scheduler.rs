@@ -1,9 +1,9 @@
 //! The master's scheduler. It decides which of the due jobs to start, time out and mark as
 //! committed.
 //!
-//! The scheduler acts only on [`State::due`], so a takeover after a crash needs no special
-//! handling. The functions of running jobs are run again, and their recorded results are returned
-//! at once. The driver performs the actions in order.
+//! The scheduler acts only on [`State::due_jobs`], so a takeover after a crash needs no special
+//! handling. The job functions of running jobs are run again, and their recorded command results
+//! are returned at once. The caller performs the scheduler's actions in order.
 
 use crate::Leadership;
 use crate::commit_wait::{self, MemberView};
@@ -157,8 +157,8 @@ impl<F: FaultInjector> Scheduler<F> {
         overdue
     }
 
-    /// Records that this job's function has stopped running on this node. If State still has the
-    /// job as running, the next step runs it again.
+    /// Records that this job's job function has stopped running on this node. If the replicated
+    /// state still lists the job as running, the scheduler's next step runs the job function again.
     pub fn on_job_exit(&mut self, job: u64) {
         self.running.remove(&job);
     }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_proto::limits::{OPEN_CALLS_BYTES_MAX, SMALL_CALL_BYTES};
 use tiebeam_proto::{ErrorCode, RpcError};
 
-/// The bytes that each user holds.
+/// The memory that each user's open calls and unsent responses occupy, in bytes.
 #[derive(Debug, Default)]
 pub struct CallMemoryTracker {
     total: AtomicUsize,

@@ -1,7 +1,8 @@
-//! `/rest`: the two JSON forms that ConfD's clients send.
+//! `/rest`: the two JSON request formats that clients of the legacy ConfD daemon send.
 //!
-//! Form 1 has `method` and `job` keys and returns the bare result. Form 2 is JSON-RPC whose method
-//! is the name of a job, run as `job_exec`. Used by `http`.
+//! The bare format has `method` and `job` keys and returns the result without an envelope. The
+//! enveloped format is JSON-RPC whose method is the name of a job, run as `job_exec`. Used by
+//! `http`.
 
 use super::FrontShared;
 use super::http_response::{self, HttpResponse};
@@ -30,13 +31,13 @@ const KWARGS: [&str; 11] = [
 /// A parsed `/rest` request body.
 #[derive(Debug)]
 pub enum Message {
-    /// Form 1: `method`, `job` and `params` without a JSON-RPC envelope.
+    /// A bare request: `method`, `job` and `params` without a JSON-RPC envelope.
     Bare(Result<(String, Params), RpcError>),
-    /// Form 2: a JSON-RPC request.
+    /// A JSON-RPC request, whose method may be the name of a job.
     Enveloped(BatchItem),
 }
 
-/// Parses a body in either form. Form 2 needs `shared` to distinguish method names from job names.
+/// Parses a bare or JSON-RPC body. `shared` is needed to distinguish method names from job names.
 pub fn parse(body: &[u8], shared: &FrontShared) -> Message {
     match jsonrpc::parse_json(body) {
         Err(error) => Message::Bare(Err(error)),
@@ -81,7 +82,7 @@ fn parse_bare_request(value: Value) -> Result<(String, Params), RpcError> {
     Ok((method, Params::Positional(list)))
 }
 
-/// Refuses an unknown key, so that it is not silently ignored.
+/// Builds the error for an unknown request key, which must not be silently ignored.
 fn unknown_key_error(key: &str) -> RpcError {
     let shown: String = key.chars().filter(|c| !c.is_control()).take(64).collect();
     let message = format!("there is no key {shown:?} beside `method`, `job` and `params`");
@@ -126,7 +127,7 @@ fn parse_enveloped_request(value: Value, shared: &FrontShared) -> BatchItem {
         let kwargs = to_kwargs(params)?;
         Ok(("job_exec".to_owned(), Params::Positional(vec![name.into(), kwargs])))
     });
-    // Every form-2 request is answered: ConfD's clients wait for it.
+    // Respond even to a request without an id, because ConfD's clients wait for a response.
     BatchItem { id: Some(id.unwrap_or_default()), call }
 }
 
@@ -149,7 +150,7 @@ fn is_kwargs(map: &Map<String, Value>) -> bool {
 }
 
 impl Message {
-    /// The call, if it can be run.
+    /// The method and its parameters, or `None` if the request is invalid.
     pub fn parsed_call(&self) -> Option<&(String, Params)> {
         match self {
             Message::Bare(call) => call.as_ref().ok(),

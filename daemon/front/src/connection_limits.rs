@@ -1,9 +1,9 @@
 //! Limits on connections, on total and per-source handshakes, and on the bytes of request bodies.
 //!
 //! This module has only counters and semaphores. `listen` checks them before it serves a
-//! connection, and `body` before it buffers bytes. A connection over the limit is closed at once. A
-//! handshake over its limit waits within its own timeout of ten seconds, so that a burst of
-//! legitimate clients gets in and a flood from one source delays only that source.
+//! connection, and `request_body` checks them before it buffers bytes. A connection over the limit
+//! is closed at once. A handshake over its limit waits within its own timeout of ten seconds, so
+//! that a burst of legitimate clients gets in and a flood from one source delays only that source.
 
 use nix::sys::resource::{Resource, getrlimit};
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ fn connections_max() -> usize {
     usize::try_from(files / 8 * 5).map_or(CONNECTIONS_MAX, |most| most.min(CONNECTIONS_MAX))
 }
 
-/// The connection, handshake and body limits that all listeners of a front share.
+/// The connection, handshake and request body limits that all listeners of the API server share.
 #[derive(Debug)]
 pub struct ConnectionLimits {
     connections_max: usize,
@@ -71,8 +71,8 @@ impl Drop for SourceGuard {
     }
 }
 
-/// The key by which a source is limited. IPv6 addresses are reduced to their /64, because one host
-/// controls at least that many.
+/// The key under which a client address's handshakes are limited. IPv6 addresses are reduced to
+/// their /64 prefix, because one host controls at least a /64.
 fn rate_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64)),
@@ -113,7 +113,7 @@ impl ConnectionLimits {
     }
 
     /// Waits for a handshake permit. The caller must apply a timeout. Returns `None` only if a
-    /// semaphore is closed, which never happens while the front runs.
+    /// semaphore is closed, which never happens while the API server runs.
     pub async fn acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
         let (turns, entry) = self.register_source(address);
         let own = turns.acquire_owned().await.ok()?;

@@ -1,9 +1,9 @@
-//! Graceful shutdown of the front: a stop signal, and a count of open connections.
+//! Graceful shutdown of the API server: a stop signal, and a count of open connections.
 //!
 //! Every request that was read gets a response. Draining therefore closes the listeners first, then
 //! the idle connections. The other connections finish their requests, and waiting calls return when
 //! they see the stop signal. This module sets no timeout on a request, so only killing the process
-//! cuts one short.
+//! aborts a request.
 
 use std::future::Future;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// A drain that has not begun.
+    /// Creates the shutdown signals in their initial, untriggered state.
     pub fn new() -> Drain {
         Drain::default()
     }

@@ -1,5 +1,5 @@
-//! Serves one connection: it identifies the peer, and runs hyper with the front's timeouts.
-//! `listen` and `unix` accept connections, and `http` handles their requests.
+//! Serves one client connection: identifies the peer, and runs hyper with the server's timeouts.
+//! `listen` and `unix` accept connections, and `request_router` handles their requests.
 
 use super::FrontShared;
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
@@ -90,8 +90,8 @@ pub enum ConnectionRole {
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
     Metrics,
-    /// Only `POST /join`. This role exists because clients must present a certificate, and a
-    /// joining node has none yet.
+    /// Only `POST /join`. A joining node has no certificate yet, so it gets this restricted role
+    /// when client certificates are required.
     Join,
 }
 
@@ -105,7 +105,7 @@ pub struct ConnectionTimeouts {
 }
 
 impl Default for ConnectionTimeouts {
-    /// The limits that the protocol defines.
+    /// The default timeouts, as the wire protocol's limits define them.
     fn default() -> ConnectionTimeouts {
         ConnectionTimeouts { head: HEAD_READ, idle: IDLE }
     }
@@ -115,7 +115,7 @@ impl Default for ConnectionTimeouts {
 pub struct Connection {
     /// The state that all connections share.
     pub shared: Arc<FrontShared>,
-    /// The other end.
+    /// The client at the other end of the connection.
     pub peer: Peer,
     pub role: ConnectionRole,
     /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's

@@ -1,4 +1,5 @@
-//! Builds every HTTP response of the front, so that statuses, headers and challenges are uniform.
+//! Builds every HTTP response of the API server, so that statuses, headers and authentication
+//! challenges are uniform.
 
 use super::call_memory_limit::CallMemoryGuard;
 use bytes::Bytes;
@@ -23,12 +24,13 @@ impl ResponseBody {
         self.0 = None;
     }
 
-    /// The number of bytes.
+    /// The body's length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.0.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Attaches `charge` to the bytes, so that it is released when they are freed.
+    /// Ties the memory guard to the body, so that the body counts against the user's memory limit
+    /// until it is freed.
     pub(crate) fn attach_memory_guard(&mut self, charge: CallMemoryGuard) {
         self.0 =
             self.0.take().map(|bytes| Bytes::from_owner(ChargedBytes { bytes, _charge: charge }));
@@ -66,7 +68,7 @@ impl Body for ResponseBody {
     }
 }
 
-/// A response of the front.
+/// An HTTP response with a fully buffered body.
 pub type HttpResponse = Response<ResponseBody>;
 
 /// The header that carries this node's applied index.
@@ -80,7 +82,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A response with a body.
+/// Builds a response with the given body and `Cache-Control: no-store`.
 pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>) -> HttpResponse {
     let length = bytes.len();
     let body = ResponseBody((length > 0).then(|| Bytes::from(bytes)));
@@ -102,7 +104,7 @@ pub fn no_content() -> HttpResponse {
     answer
 }
 
-/// One JSON value.
+/// Builds a response whose body is `value` as JSON.
 pub fn json(status: StatusCode, value: &Value) -> HttpResponse {
     with_body(status, JSON, value.to_string().into_bytes())
 }
@@ -125,8 +127,9 @@ pub fn metrics(text: String, open: bool) -> HttpResponse {
     with_body(StatusCode::OK, content_type, text.into_bytes())
 }
 
-/// 401 for wrong or missing credentials. A browser's `fetch` gets no `basic` challenge, because the
-/// browser would prompt for a password on behalf of whatever page is open.
+/// Builds a 401 response for wrong or missing credentials. `basic` is the Basic challenge. It is
+/// `None` for a browser's `fetch`, because the browser would prompt for a password on behalf of
+/// whatever page is open.
 pub fn unauthorized(basic: Option<&'static str>) -> HttpResponse {
     let mut answer = text(StatusCode::UNAUTHORIZED, "login required");
     let headers = answer.headers_mut();
@@ -170,7 +173,7 @@ pub fn no_master() -> HttpResponse {
     unavailable("there is no master now")
 }
 
-/// 503 with the reason, to be tried again in a second.
+/// Builds a 503 response with the reason and `Retry-After: 1`.
 pub fn unavailable(line: &str) -> HttpResponse {
     let mut answer = text(StatusCode::SERVICE_UNAVAILABLE, line);
     answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));

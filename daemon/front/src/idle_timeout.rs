@@ -6,7 +6,7 @@
 //! itself.
 //!
 //! Writing response bytes counts as activity. A slow reader therefore gets the full response, and a
-//! client that stops reading becomes idle. `connection` creates one `ConnectionActivity` per
+//! client that stops reading becomes idle. `http_connection` creates one `ConnectionActivity` per
 //! connection.
 
 use std::io;
@@ -109,7 +109,7 @@ impl ConnectionActivity {
     }
 }
 
-/// An open request.
+/// Counts a request as open until this guard is dropped.
 #[derive(Debug)]
 pub struct RequestGuard(Arc<ConnectionActivity>);
 

@@ -1,8 +1,8 @@
 //! `/join`: the endpoint for nodes that are not members yet.
 //!
 //! The request needs no login, because its body carries a join token that the service checks. Only
-//! the master handles it, so that wrong tokens are counted and throttled in one place. Other nodes
-//! redirect to the master. Called by `http`.
+//! the master handles the request, so that wrong tokens are counted and throttled in one place.
+//! Other nodes redirect to the master. Called by `request_router`.
 
 use super::http_connection::Connection;
 use super::http_response::{self, HttpResponse};

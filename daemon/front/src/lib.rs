@@ -1,17 +1,19 @@
-//! The daemon's front: connections, TLS, HTTP and the protocols on it, up to the call of a method.
+//! The daemon's API server (the front): connections, TLS, HTTP and the RPC protocols, up to the
+//! call of a method.
 //!
 //! A request passes through these modules. `tcp_listener` or `unix_listener` accepts the connection and
 //! `connection_limits` admits it. `tls_handshake` sets up TLS with the configuration from `tls_config`.
-//! `http_connection` runs hyper with the timers of `idle_timeout`. `request_router` checks `origin_check`, `request_credentials` and `request_body` in
-//! a fixed order. `rpc_body` selects the protocol: `jsonrpc`, `xmlrpc` or `confd_rest`. The other
-//! endpoints are in `websocket`, `api_v1` and `status_endpoints`. `rpc_dispatch` and `method_table` pass the call to
-//! [`service::Service`]. `request_metadata` collects the details for its record, and `http_response` builds
-//! the response. `graceful_shutdown` shuts everything down.
+//! `http_connection` runs hyper with the timers of `idle_timeout`. `request_router` checks
+//! `origin_check`, `request_credentials` and `request_body` in a fixed order. `rpc_body` selects the protocol:
+//! `jsonrpc`, `xmlrpc` or `confd_rest`. The other endpoints are in `websocket`, `api_v1` and `status_endpoints`.
+//! `rpc_dispatch` and `method_table` pass the call to [`service::Service`]. `request_metadata`
+//! collects the details for the call's record, and `http_response` builds the response.
+//! `graceful_shutdown` stops the server.
 //!
 //! Connections from other nodes go to the peer acceptor right after the ClientHello.
 //!
-//! The front knows nothing of State, jobs or passwords, reads no file but its socket, and never
-//! panics on a request.
+//! This crate knows nothing of the replicated state, jobs or passwords, reads no file but its
+//! socket, and never panics on a request.
 
 mod api_v1;
 pub mod call_memory_limit;
@@ -59,7 +61,7 @@ use tokio_util::sync::CancellationToken;
 
 /// State shared by all connections.
 pub struct FrontShared {
-    /// The rest of the daemon.
+    /// The daemon's implementation of logins and RPC methods.
     pub service: Arc<dyn Service>,
     /// The JSON-RPC method table.
     pub table: MethodTable,
@@ -71,7 +73,8 @@ pub struct FrontShared {
     pub timers: ConnectionTimeouts,
     /// The next `/ws` session id.
     pub sessions: AtomicUsize,
-    /// The acceptor for peer connections. Unset while this front serves only clients.
+    /// The acceptor for connections from other cluster nodes. Unset while the server accepts only
+    /// clients.
     pub peers: OnceLock<Arc<dyn PeerAcceptor>>,
 }
 
@@ -94,10 +97,10 @@ impl std::fmt::Debug for FrontShared {
     }
 }
 
-/// An error in starting the front.
+/// An error in starting the API server.
 #[derive(Debug, thiserror::Error)]
 pub enum FrontError {
-    /// Two methods of the service have one name.
+    /// Two RPC methods of the service have the same name.
     #[error("a method is registered twice")]
     Methods(#[source] jsonrpsee::core::RegisterMethodError),
     /// The unix socket cannot be created.
@@ -105,7 +108,8 @@ pub enum FrontError {
     Socket(#[source] unix_listener::SocketError),
 }
 
-/// The front of one daemon. It serves from the first listener given to it until [`Front::shut_down_gracefully`].
+/// The daemon's API server. It serves requests from the time it gets its first listener until
+/// [`Front::shut_down_gracefully`] is called.
 #[derive(Debug)]
 pub struct Front {
     shared: Arc<FrontShared>,
@@ -136,7 +140,7 @@ impl ListenerHandle {
 }
 
 impl Front {
-    /// A front for a service, without listeners.
+    /// Creates an API server for a service, without any listeners.
     ///
     /// # Errors
     ///
@@ -145,7 +149,7 @@ impl Front {
         Front::with_timeouts(service, ConnectionTimeouts::default())
     }
 
-    /// Creates a front with custom timeouts, for tests.
+    /// Creates an API server with custom connection timeouts, for tests.
     ///
     /// # Errors
     ///
@@ -167,8 +171,8 @@ impl Front {
         Ok(Front { shared: Arc::new(shared) })
     }
 
-    /// Hands peer connections on all TLS listeners to `acceptor`. The drain does not wait for those
-    /// connections. Only the first call has an effect.
+    /// Hands connections from other cluster nodes on all TLS listeners to `acceptor`. Graceful
+    /// shutdown does not wait for those connections. Only the first call has an effect.
     pub fn set_peer_acceptor(&self, acceptor: Arc<dyn PeerAcceptor>) {
         if self.shared.peers.set(acceptor).is_err() {
             tracing::debug!("the front takes peers already");
@@ -198,7 +202,7 @@ impl Front {
         ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) }
     }
 
-    /// Makes the unix socket and serves it.
+    /// Creates the unix socket at `path` and serves clients on it.
     ///
     /// # Errors
     ///
@@ -211,7 +215,7 @@ impl Front {
         Ok(ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) })
     }
 
-    /// Connections that are open, for the metrics.
+    /// The number of open connections, for the metrics.
     pub fn connections_open(&self) -> usize {
         self.shared.admission.connections_open()
     }

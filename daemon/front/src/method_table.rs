@@ -47,7 +47,7 @@ pub struct MethodReply {
     pub code: Option<ErrorCode>,
 }
 
-/// The methods, for all connections.
+/// The JSON-RPC methods and subscriptions, shared by all connections.
 #[derive(Debug)]
 pub struct MethodTable {
     calls: Methods,
@@ -57,16 +57,16 @@ pub struct MethodTable {
 /// The subscriptions of one `/ws` connection, and the channel for its notifications.
 #[derive(Debug)]
 pub struct Subscriber {
-    /// Unique among the open connections.
+    /// The connection's id, which is unique among the open connections.
     pub connection: usize,
     /// The channel for the connection's outgoing messages.
     pub out: mpsc::Sender<Box<RawValue>>,
-    /// The limit of its subscriptions.
+    /// Limits the number of subscriptions on this connection.
     pub limit: BoundedSubscriptions,
 }
 
 impl MethodTable {
-    /// The service's methods and the front's own.
+    /// Registers the service's `methods` and the built-in methods of the HTTP front end.
     ///
     /// # Errors
     ///
@@ -92,7 +92,7 @@ impl MethodTable {
         Ok(MethodTable { calls: calls.into(), subscriptions: subscriptions.into() })
     }
 
-    /// Calls a method and writes its response under `id`.
+    /// Calls a method and returns the serialized response with the request's `id`.
     pub async fn call(
         &self,
         context: &Arc<RequestContext>,
@@ -170,7 +170,7 @@ fn missing_context_error() -> ErrorObjectOwned {
     to_jsonrpsee_error(&RpcError::new(ErrorCode::Internal, "the call lost its context"))
 }
 
-/// Serves one subscription until its events, its connection or the daemon end.
+/// Serves one subscription until its event stream ends, the connection closes or the daemon stops.
 async fn serve_subscription(pending: PendingSubscriptionSink, extensions: Extensions) -> Close {
     let Some(frame) = extensions.get::<Arc<CallExtension>>() else {
         pending.reject(missing_context_error()).await;

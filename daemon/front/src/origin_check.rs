@@ -40,7 +40,7 @@ pub fn is_browser_fetch(parts: &Parts) -> bool {
     parts.headers.contains_key("sec-fetch-mode") && !is_browser_navigation(parts)
 }
 
-/// Checks `Origin`, `Sec-Fetch-Site` and, if `check_host`, `Host`.
+/// Checks the headers `Origin` and `Sec-Fetch-Site`. Also checks `Host` if `check_host` is set.
 pub fn check_origin(
     parts: &Parts,
     service: &dyn Service,

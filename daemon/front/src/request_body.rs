@@ -75,13 +75,14 @@ pub async fn read_body(
     if length > max {
         return Err(BodyError::TooLarge);
     }
-    // Reading makes the client send the body. Remove `Expect`, so that `drain` does not treat the
-    // body as unsent.
+    // Reading makes the client send the body. Remove `Expect`, so that `discard_remaining_body`
+    // does not treat the body as unsent.
     let expects = parts.headers.remove(EXPECT).is_some();
     let mut permit = admission.new_body_permit();
     let mut bytes = Vec::new();
     let reading = async {
-        // Over HTTP/1.1 reading sends `100 Continue`. Over HTTP/2 nothing does.
+        // Over HTTP/1.1, hyper sends `100 Continue` when the body is read. Over HTTP/2, hyper never
+        // sends it.
         let mut next = match expects && parts.version == Version::HTTP_2 {
             true => tokio::time::timeout(CONTINUE_TIMEOUT, next_chunk(body))
                 .await

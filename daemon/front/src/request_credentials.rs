@@ -22,7 +22,7 @@ pub enum LoginClaim {
     None,
     /// The credentials cannot be parsed. The response is the same as for a wrong password.
     Malformed,
-    /// A login that is to be verified.
+    /// Well-formed credentials that still have to be verified.
     Login(Credentials),
 }
 
@@ -85,7 +85,7 @@ pub fn challenge(parts: &Parts) -> HttpResponse {
     })
 }
 
-/// The scheme of a verified claim, for the record: `Basic` or `Bearer`.
+/// The scheme of the `Authorization` header, `Basic` or `Bearer`, for the job's history record.
 pub fn auth_scheme(headers: &HeaderMap) -> Option<&'static str> {
     let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
     match header.split_once(' ')?.0 {

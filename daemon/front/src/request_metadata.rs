@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use tiebeam_proto::limits::HEADER_BYTES_MAX;
 use tiebeam_proto::record::RequestFacts;
 
-/// Headers that are recorded under their own value. `host` and `authorization` are recorded
-/// separately, with credentials removed.
+/// Headers whose values are stored in the job's record. `host` and `authorization` are handled
+/// separately, because their credentials must be removed.
 const RECORDED_HEADERS: [&str; 5] =
     ["user-agent", "content-type", "content-length", "x-request-id", "traceparent"];
 

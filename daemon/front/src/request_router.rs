@@ -1,12 +1,12 @@
 //! Routes an HTTP request to its endpoint, and runs the checks on it in order.
 //!
 //! `Origin` and `Host` are checked first. An RPC call then goes through these steps. The body is
-//! read and parsed within its limits. Missing credentials get 401. A call for the master on another
-//! node gets 302 or 503, without verifying the credentials. The login is verified, and the call
-//! runs.
+//! read and parsed within its limits. Missing credentials get 401. If the call needs the master and
+//! this node is not the master, the response is 302 or 503, without verifying the credentials. The
+//! login is verified, and the call runs.
 //!
-//! A response that is sent before the body was read drains the body first. `connection` calls
-//! [`handle_request`] once per request.
+//! If a response is ready before the body was read, the body is drained first. `http_connection`
+//! calls [`handle_request`] once per request.
 
 use super::api_v1;
 use super::http_connection::{Connection, ConnectionRole};
@@ -40,7 +40,7 @@ enum Endpoint {
     Facade(&'static str),
     /// A page, file or session endpoint of the console, with its allowed HTTP methods.
     Console(&'static str),
-    /// A call of the console.
+    /// An RPC call from the web console.
     ConsoleRpc,
     Join,
     WebSocket,
@@ -164,7 +164,7 @@ async fn route_request(connection: &Arc<Connection>, parts: Parts, body: Incomin
         Endpoint::Console(_) => {
             Box::pin(web_console::handle_request(connection, parts, body)).await
         }
-        // No route reads a body.
+        // No `/api/v1` route reads a request body, so the body is only drained.
         Endpoint::Facade(_) => {
             drain_and_respond(
                 &parts,
@@ -219,8 +219,8 @@ pub(super) async fn authenticate(
     })
 }
 
-/// Returns a redirect or 503 if this node neither runs nor forwards a call of `class`. Nothing of
-/// the call has been proposed at that point. Calls on the unix socket are never redirected.
+/// Returns a redirect or 503 if this node neither runs nor forwards calls of this method class. The
+/// call has not been proposed to raft at that point. Calls on the unix socket are never redirected.
 pub(super) fn redirect_to_master(
     connection: &Connection,
     parts: &Parts,
@@ -287,8 +287,9 @@ async fn handle_rpc(
         (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
     };
     let credentials = match claim {
-        // If TLS requires certificates, every request has one, so the call's own credentials are
-        // the login.
+        // If TLS requires client certificates, every request carries a certificate. A login call
+        // with a certificate that names no cluster user or node therefore authenticates by its own
+        // arguments.
         LoginClaim::Login(Credentials::Certificate(own))
             if message.is_login_call() && is_foreign_cert(&own) =>
         {

@@ -1,5 +1,5 @@
-//! Parses and runs the body of an RPC request in any of the three protocols, so that `http` needs
-//! to know none.
+//! Parses and runs the body of a JSON-RPC, XML-RPC or `/rest` request, which keeps the `http`
+//! module independent of the protocol.
 
 use super::FrontShared;
 use super::http_response::HttpResponse;
@@ -16,7 +16,7 @@ pub enum RpcMessage {
     Json(jsonrpc::Message),
     /// XML-RPC.
     Xml(xmlrpc::Message),
-    /// One of the forms of `/rest`.
+    /// A request in one of the two formats of `/rest`.
     Rest(confd_rest::Message),
 }
 
@@ -39,7 +39,7 @@ impl RpcMessage {
         RpcMessage::Rest(confd_rest::parse(body, shared))
     }
 
-    /// The protocol's name in the record.
+    /// The protocol's name, as stored in the job's history record.
     pub const fn protocol_name(&self) -> &'static str {
         match self {
             RpcMessage::Json(_) => "json-rpc",
@@ -48,7 +48,8 @@ impl RpcMessage {
         }
     }
 
-    /// The class of the strictest call. A message without a valid call is answered on this node.
+    /// Decides where the message must run: on the master if any of its calls requires the master. A
+    /// message without a valid call is answered on this node.
     pub fn strictest_method_class(&self, shared: &FrontShared) -> MethodClass {
         let class_of =
             |(method, params): &(String, Params)| rpc_dispatch::call_class(shared, method, params);
@@ -65,7 +66,7 @@ impl RpcMessage {
         self.single_call().is_some_and(|(method, _params)| is_login_method(method))
     }
 
-    /// The call, if the message is exactly one.
+    /// The method and its parameters, if the message is a single valid call rather than a batch.
     pub fn single_call(&self) -> Option<&(String, Params)> {
         match self {
             RpcMessage::Json(jsonrpc::Message::Single(member)) => member.call.as_ref().ok(),

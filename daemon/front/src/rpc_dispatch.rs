@@ -20,9 +20,9 @@ use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
 use tokio_util::sync::CancellationToken;
 
-/// The method that carries other calls.
+/// The XML-RPC method that batches other calls.
 pub const MULTICALL: &str = "system.multicall";
-/// The methods that the front answers itself.
+/// The RPC methods that the API server answers itself, without calling the service.
 pub const BUILTIN_METHODS: [&str; 6] = [
     "rpc.discover",
     "system.getCapabilities",
@@ -42,7 +42,7 @@ pub struct RequestContext {
     pub source: RequestSource,
     /// Cancelled when waiting calls must return. See [`Call::stop`].
     pub stop: CancellationToken,
-    /// The memory charges for the request's large responses so far.
+    /// The guards that count this request's large responses against the user's memory limit.
     pub response_charges: Arc<Mutex<Vec<CallMemoryGuard>>>,
 }
 
@@ -51,7 +51,8 @@ pub fn is_login_method(method: &str) -> bool {
     matches!(method, "user_login" | "user_init")
 }
 
-/// The method class of a call. A multicall has the strictest class among its calls.
+/// The class of a call, which determines the node that may run it. A multicall has the strictest
+/// class among its calls.
 pub fn call_class(shared: &FrontShared, method: &str, params: &Params) -> MethodClass {
     if method != MULTICALL {
         return method_class(shared, method);
@@ -109,7 +110,7 @@ impl RequestContext {
         RequestContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
     }
 
-    /// Calls a method of the front or of the service.
+    /// Calls a built-in RPC method or a method of the service.
     ///
     /// # Errors
     ///
@@ -254,7 +255,7 @@ fn method_name_argument(params: &Params) -> Result<&str, RpcError> {
     })
 }
 
-/// The specifications that the XML side follows, in the form of `system.getCapabilities`.
+/// The specifications that the XML-RPC endpoint follows, in the format of `system.getCapabilities`.
 fn xmlrpc_capabilities() -> Value {
     let entry = |url: &str, version: i32| json!({"specUrl": url, "specVersion": version});
     let mut all = Map::new();

@@ -1,4 +1,5 @@
-//! The trait through which the front calls the rest of the daemon. It keeps State out of the front.
+//! The trait through which the API server (the front) calls the rest of the daemon. It keeps the
+//! replicated state out of this crate.
 //!
 //! The front handles connections, requests and protocols. It knows nothing of State, jobs or
 //! passwords, and reaches them only through [`Service`]. The daemon implements the trait once, and
@@ -23,14 +24,14 @@ pub const API_V1_PROTOCOL: &str = "api";
 pub enum AuthMethod {
     /// User name and password with every request.
     Basic,
-    /// A token of `user_login`.
+    /// A bearer token issued by `user_login`.
     Bearer {
         /// The token's id, by which `user_logout` revokes it.
         token_id: String,
     },
     /// A verified client certificate.
     Certificate {
-        /// Its subject, as [`ClientCertificate::subject`].
+        /// The certificate's subject, as in [`ClientCertificate::subject`].
         subject: String,
     },
     /// The unix socket.
@@ -64,7 +65,7 @@ pub struct Caller {
     /// The token's expiry, if a token was used, in microseconds of cluster time. That clock is the
     /// same on every node and never jumps.
     pub expires_us: Option<u64>,
-    /// The user's credential revision in State at the time of verification.
+    /// The revision of the user's credentials in the replicated state when the login was verified.
     pub credential_revision: u64,
 }
 
@@ -95,18 +96,18 @@ pub enum Credentials {
     },
     /// `Authorization: Bearer`.
     Bearer(Zeroizing<String>),
-    /// A session of the console.
+    /// A session of the web console.
     Session {
-        /// From the cookie.
+        /// The session token from the cookie.
         token: Zeroizing<String>,
-        /// The page's key.
+        /// The key that the console page holds. The token is valid only together with this key.
         key: Zeroizing<String>,
     },
     /// A client certificate whose chain was verified, on a request without `Authorization`.
     Certificate(Arc<ClientCertificate>),
     /// The process at the other end of the unix socket.
     Unix {
-        /// Its user id.
+        /// The process's user id.
         uid: u32,
         /// The process id, or 0 if the kernel did not report it.
         pid: i32,
@@ -121,14 +122,15 @@ pub enum RequestSource {
     Unix,
 }
 
-/// The reason for a failed login. Clients see all but [`LoginError::NoMaster`] alike: as 401, or
-/// 403 on the unix socket.
+/// The reason for a failed login. Clients get the same response for every variant except
+/// [`LoginError::NoMaster`]: 401, or 403 on the unix socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
     /// The user, the password, the token or the certificate is wrong, disabled or expired.
     #[error("the login is not valid")]
     Wrong,
-    /// The login cannot be checked now: there is no master, or this node cannot serve. 503.
+    /// The login cannot be verified, because there is no master or this node cannot serve requests.
+    /// The client gets HTTP 503.
     #[error("the login cannot be verified now")]
     NoMaster,
 }
@@ -138,7 +140,7 @@ pub enum LoginError {
 pub enum Routing {
     /// This node.
     Here,
-    /// Another node.
+    /// Another node, which is the master.
     Master {
         /// The master's address as `host:port`, with IPv6 in brackets. It is copied verbatim into
         /// `Location`.
@@ -170,12 +172,12 @@ pub enum LoginStatus {
     Revoked,
 }
 
-/// Everything about a call but its method and arguments.
+/// The context of an RPC call: its caller, request details, source and cancellation token.
 #[derive(Clone)]
 pub struct RpcCallContext {
     /// The caller; `None` only for `user_login` and `user_init` without credentials.
     pub caller: Option<Arc<Caller>>,
-    /// The request's details for the record. The callee adds `request_id`.
+    /// The request's details for the job's history record. The service fills in `request_id`.
     pub facts: Arc<RequestFacts>,
     pub source: RequestSource,
     /// Cancelled when this node drains, or on `/ws` when the session's login is revoked. A waiting
@@ -189,16 +191,16 @@ pub struct JoinCall {
     pub body: Zeroizing<Vec<u8>>,
     pub facts: RequestFacts,
     pub source: RequestSource,
-    /// Fires when this node drains.
+    /// Cancelled when this node begins a graceful shutdown.
     pub stop: CancellationToken,
 }
 
-/// The master, as `/master` names it.
+/// The master's host and name, as reported by the `/master` endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterInfo {
-    /// Its host, without port.
+    /// The master's host, without the port.
     pub host: String,
-    /// Its node name.
+    /// The master's node name.
     pub name: String,
 }
 
@@ -216,12 +218,13 @@ pub type Events = BoxStream<'static, Value>;
 /// therefore propose or spawn any work that must not be lost. A panic in [`Service::call`] is
 /// logged and answered with -32603, and the connection stays open.
 pub trait Service: Send + Sync + 'static {
-    /// This node's id, for the record's `unix:<node>:<uid>:<pid>`.
+    /// This node's id. History records use it in the peer address `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The node that answers calls on replicated state. Called once per request; must not block.
     fn routing(&self) -> Routing;
     /// Whether [`Service::call`] forwards calls of class [`MethodClass::Master`] to the master
-    /// (`rpc.on_follower: forward`). Calls on the unix socket are passed to it regardless.
+    /// (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if this
+    /// returns false.
     fn forwards_to_master(&self) -> bool {
         false
     }
@@ -234,7 +237,7 @@ pub trait Service: Send + Sync + 'static {
     fn can_answer_locally(&self, _method: &str, _params: &Params) -> bool {
         false
     }
-    /// Whether the call changes nothing, so that its answer may be dropped and asked for again.
+    /// Whether the call changes nothing, so that its response may be dropped and the call retried.
     fn is_read_only(&self, _method: &str, _params: &Params) -> bool {
         false
     }
@@ -248,7 +251,7 @@ pub trait Service: Send + Sync + 'static {
     fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>>;
     /// The OpenRPC document of `rpc.discover`.
     fn openrpc_document(&self) -> Value;
-    /// Whether there is a job of this name, for `/rest` form 2.
+    /// Whether a job of this name exists. `/rest` accepts job names as JSON-RPC methods.
     fn is_job(&self, name: &str) -> bool;
 
     /// Verifies credentials. The implementation throttles failures and caches successes.
@@ -267,8 +270,8 @@ pub trait Service: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// The error for the client. `NoMaster` promises that nothing of the call was proposed: a call
-    /// over HTTP is then answered with 302 or 503. `LoginRequired` of `user_login` is answered with
+    /// Returns the error to send to the client. `NoMaster` guarantees that the call proposed
+    /// nothing to raft, and maps to HTTP 302 or 503. `LoginRequired` from `user_login` maps to HTTP
     /// 401.
     fn call(
         &self,
@@ -302,16 +305,18 @@ pub trait Service: Send + Sync + 'static {
     fn liveness(&self) -> (bool, Value);
     /// `/health/ready`: whether the node is ready to serve, and a JSON object with details.
     fn readiness(&self) -> (bool, Value);
-    /// The applied index, for the header `Tiebeam-Applied` of calls that any node answers.
+    /// This node's applied log index. Responses to calls that any node can serve carry it in the
+    /// `Tiebeam-Applied` header.
     fn applied_index(&self) -> u64;
     /// Whether a caller may read `/metrics`.
     fn may_read_metrics(&self, caller: &Caller) -> bool;
-    /// The Prometheus text.
+    /// The metrics in Prometheus text format.
     fn metrics_text(&self) -> String;
 
     /// Whether a browser's `Origin` is in `rpc.origins`.
     fn origin_allowed(&self, origin: &str) -> bool;
-    /// Whether a request may name this host, lower-case and without port.
+    /// Whether `host` is allowed in a request's `Host` header. `host` is lower-case and has no
+    /// port.
     fn host_allowed(&self, host: &str) -> bool;
 
     /// The name of the console's cookie; `None` if this node has no console.
@@ -328,7 +333,7 @@ pub trait Service: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(async { Err(LoginError::Wrong) })
     }
-    /// Returns the command output that a code from `console_code` refers to.
+    /// Returns the command output for a download code that the `console_code` method issued.
     fn download_command_output(
         &self,
         _code: String,
@@ -340,6 +345,6 @@ pub trait Service: Send + Sync + 'static {
 pub enum SessionCredential {
     /// A password, or the session that is to be renewed.
     Login(Credentials),
-    /// A code of `console_code`.
+    /// A code issued by the `console_code` method.
     Code(String),
 }

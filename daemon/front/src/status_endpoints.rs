@@ -1,7 +1,7 @@
 //! The small `GET` endpoints: the master's address, health and metrics.
 //!
 //! These endpoints need no master and, except for `/metrics`, no login, so load balancers and
-//! people can query any node. Called by `http`.
+//! people can query any node. Called by `request_router`.
 
 use super::http_response::{self, HttpResponse};
 use super::service_trait::{Caller, Service};
@@ -10,7 +10,7 @@ use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// `/master`: the master's host, or by `?info_type=name` its name.
+/// Serves `/master`, which returns the master's host, or the master's name with `?info_type=name`.
 pub fn master_address_response(service: &dyn Service, query: Option<&str>) -> HttpResponse {
     let Some(master) = service.master() else {
         return http_response::no_master();

@@ -29,7 +29,7 @@ pub(super) enum ListenerKind {
     Metrics,
 }
 
-/// Accepts until `close`.
+/// Accepts TCP connections until `close` is cancelled.
 pub(super) async fn accept_loop(
     listener: TcpListener,
     kind: ListenerKind,
@@ -53,12 +53,12 @@ pub(super) async fn accept_loop(
     }
 }
 
-/// Whether an accept failed because of the client alone.
+/// Whether `accept` failed only because the client aborted or reset the connection.
 fn is_aborted_by_client(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }
 
-/// The permit under which an accepted stream was admitted.
+/// The connection-limit permit that an accepted stream holds.
 enum ConnectionPermit {
     Client(OwnedSemaphorePermit),
     /// All client permits are taken, so the connection is accepted only if it comes from a peer.

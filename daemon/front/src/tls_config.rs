@@ -1,4 +1,5 @@
-//! The front's TLS: certificate, client certificates, ALPN, and their change while running.
+//! The API server's TLS configuration: server certificate, client certificates and ALPN. It can be
+//! replaced at run time.
 //!
 //! [`TlsState`] holds one complete rustls configuration behind an atomic pointer. Each handshake
 //! uses the current one. A replacement therefore never affects open connections, and it invalidates
@@ -87,7 +88,8 @@ impl TlsState {
     ///
     /// # Errors
     ///
-    /// [`TlsError`]; the former configuration then stays.
+    /// Returns [`TlsError`] if the arguments are invalid. The previous configuration then stays in
+    /// use.
     pub fn replace_config(
         &self,
         chain: Vec<CertificateDer<'static>>,
@@ -122,7 +124,8 @@ impl TlsState {
         self.required.load(Ordering::Relaxed)
     }
 
-    /// The configuration for the next handshake, of a node that joins or of a client.
+    /// The TLS configuration for the next handshake. If `joins` is set, the configuration for
+    /// joining nodes is preferred.
     pub fn current_config(&self, joins: bool) -> Arc<ServerConfig> {
         let joining = joins.then(|| self.joining.load_full()).flatten();
         joining.unwrap_or_else(|| self.config.load_full())

@@ -23,7 +23,8 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 const HANDSHAKE_RECORD: u8 = 0x16;
 /// A plain-HTTP client may keep sending for this long after it was told to use TLS.
 const PLAIN_LINGER: Duration = Duration::from_secs(1);
-/// Timeout for a connection above the connection limit to send a peer's ClientHello.
+/// The time that a connection accepted over the connection limit has to identify as a cluster peer
+/// in its ClientHello.
 const PEER_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 48\r\nConnection: close\r\n\r\n\
@@ -64,20 +65,19 @@ impl HandshakeError {
 /// An established TLS stream and the details of its remote end.
 #[derive(Debug)]
 pub struct TlsConnection {
-    /// The stream.
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
     pub version: HttpVersion,
     pub role: ConnectionRole,
-    /// The other end.
+    /// The client at the other end of the connection.
     pub peer: Peer,
 }
 
 #[derive(Debug)]
 pub enum HandshakeOutcome {
-    /// A client.
+    /// A client connection that has completed its TLS handshake.
     Client(Box<TlsConnection>),
-    /// A peer, which the peer acceptor has taken.
+    /// A connection from another cluster node, which was handed to the peer acceptor.
     Peer,
 }
 
@@ -89,9 +89,9 @@ pub trait PeerAcceptor: Send + Sync + 'static {
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);
 }
 
-/// Performs the handshake under a timeout. `has_permit` is true if the connection holds a client
-/// permit. Without one the timeout is shorter and only peers are accepted, which have their own
-/// limit.
+/// Performs the TLS handshake under a timeout. `has_permit` is true if the connection is within the
+/// limit on client connections. Otherwise the timeout is shorter and only cluster peers are
+/// accepted, because peers have their own limit.
 ///
 /// # Errors
 ///

@@ -1,7 +1,7 @@
 //! The unix socket: the same API without TLS, for processes of this machine.
 //!
-//! The kernel names the peer's user, and the login decides its rights. This module creates the
-//! socket file with its mode, accepts connections, and removes the file.
+//! The kernel reports the peer's user id, which the login maps to access rights. This module
+//! creates the socket file with its mode, accepts connections, and removes the file.
 
 use super::FrontShared;
 use super::http_connection::{Connection, ConnectionRole, HttpVersion, Peer, serve_connection};
@@ -39,7 +39,7 @@ pub enum SocketError {
     Mode(PathBuf, #[source] io::Error),
 }
 
-/// Makes the socket at `path`, in place of one that an earlier run left behind.
+/// Binds the socket at `path`, replacing a stale socket file from an earlier run.
 ///
 /// # Errors
 ///
@@ -71,7 +71,7 @@ fn remove_stale_socket(path: &Path) -> Result<(), SocketError> {
     std::fs::remove_file(path).map_err(|e| SocketError::Remove(path.into(), e))
 }
 
-/// Accepts until `close`, then removes the socket file.
+/// Accepts connections until `close` is cancelled, then removes the socket file.
 pub(super) async fn accept_loop(
     listener: UnixListener,
     path: PathBuf,

@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 /// Maximum number of messages that one session handles concurrently. Further messages wait in the
 /// socket.
 const CALLS_MAX: usize = 64;
-/// Subscriptions of one session; a console has one per view.
+/// Maximum number of subscriptions per session. The web console uses one per view.
 const SUBSCRIPTIONS_MAX: u32 = 32;
 /// Capacity of the outgoing queue. When it is full, events stay in their stream and calls wait to
 /// send their response.
@@ -171,7 +171,8 @@ async fn serve_websocket(
 }
 
 impl WebSocketSession {
-    /// Takes messages and runs them until the session is to end.
+    /// Spawns a task for each incoming message until the session must close, and returns the reason
+    /// for closing.
     async fn dispatch_loop(
         self: &Arc<Self>,
         inbox: &mut mpsc::Receiver<IncomingFrame>,
@@ -255,7 +256,8 @@ impl WebSocketSession {
         }
     }
 
-    /// Checks the login and the master for each call, because either may change during a session.
+    /// Checks that the login is still valid and that this node may serve the call. Both the login
+    /// and the master may change during a session.
     fn check_login_and_routing(&self, method: &str, params: &Params) -> Result<(), RpcError> {
         let shared = &self.connection.shared;
         let service = &shared.service;
@@ -313,7 +315,8 @@ async fn read_loop(mut receiver: soketto::Receiver<Io>, frames: mpsc::Sender<Inc
     }
 }
 
-/// Sends messages out until the session has finished, then closes; ends early if the socket breaks.
+/// Writes queued messages and pings until the session has finished, then closes the WebSocket.
+/// Returns early on a socket error.
 async fn write_loop(
     mut sender: soketto::Sender<Io>,
     mut outbox: mpsc::Receiver<Box<RawValue>>,

@@ -1,5 +1,5 @@
-//! XML-RPC: one call in, a response or a fault out. The codec is `proto`'s; the methods are the
-//! same as JSON-RPC's. Used by `http`.
+//! Handles an XML-RPC call and returns a response or a fault. The codec is in the `proto` crate,
+//! and the methods are the same as for JSON-RPC. Used by `http`.
 
 use super::http_response::{self, HttpResponse};
 use super::rpc_dispatch::RequestContext;

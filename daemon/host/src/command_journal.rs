@@ -18,11 +18,11 @@ use tiebeamd_store::durable_file::{self, sync_folder_io};
 /// Read limit for a journal file. A command writes about ten lines, none longer than 8 KiB.
 const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
-/// A line of a journal of this node.
+/// A line of a command's journal file.
 pub type JournalLine = tiebeam_executor::command_journal::JournalLine<ProcessIdentity>;
 pub type JournalSummary = tiebeam_executor::command_journal::JournalSummary<ProcessIdentity>;
 
-/// The folder of one command.
+/// The directory that holds one command's journal and output files.
 #[derive(Clone, Debug)]
 pub struct CommandDir {
     /// `<journal>/<job>/<key>`.
@@ -61,7 +61,7 @@ impl CommandDir {
         job.to_string_lossy().into_owned()
     }
 
-    /// The journal's file.
+    /// The path of the command's journal file.
     pub fn journal_path(&self) -> PathBuf {
         self.folder.join("journal")
     }
@@ -138,7 +138,8 @@ impl Journal {
     pub fn append(&mut self, line: JournalLine) -> Result<(), HostError> {
         self.write(&line).map_err(HostError::wrap_file_error("append to", &self.path))?;
         if let Err(error) = self.sync() {
-            // Remove the unsynced line, which a later reader would take for durable.
+            // Remove the unsynced line, so that a later reader does not mistake it for a durable
+            // one.
             let _ = self.file.set_len(self.valid_len);
             return Err(error);
         }

@@ -1,4 +1,5 @@
-//! A command, its result, and the request in which the daemon passes it to the shim.
+//! The specification of an OS command, its result, and the request that passes the command to the
+//! shim (its supervisor process).
 //!
 //! Each stage gets only the data that it needs. The agent passes a [`CommandStart`] with its
 //! [`CommandSpec`]. The shim gets a `ShimRequest`. The shim's child, which executes the program,
@@ -34,12 +35,12 @@ const FRAME_JSON_BYTES_MAX: usize = 4 << 20;
 pub struct CommandSpec {
     /// The program (an absolute path, or a name to be found on the search path) and arguments.
     pub argv: Vec<String>,
-    /// Added to PATH, LANG, HOME, USER and LOGNAME.
+    /// Environment variables, in addition to PATH, LANG, HOME, USER and LOGNAME.
     pub env: BTreeMap<String, String>,
     /// Working folder; `/` if absent.
     pub cwd: Option<PathBuf>,
-    /// The OS user. Defaults to the first of `exec.users`, or for a declared command to the
-    /// daemon's own user.
+    /// The OS user that runs the program. Defaults to the first entry of `exec.users`, or to the
+    /// daemon's own user if the job's declaration fixes the program.
     pub user: Option<String>,
     /// Standard input. Secrets belong here.
     pub stdin: Zeroizing<Vec<u8>>,
@@ -48,7 +49,7 @@ pub struct CommandSpec {
     pub timeout_us: Option<u64>,
     /// Time between SIGTERM and SIGKILL, microseconds.
     pub grace_us: u64,
-    /// Bytes of output that are kept; the rest is counted.
+    /// Maximum number of output bytes to store. Further bytes are only counted.
     pub output_bytes_max: u64,
     /// Values that are replaced by `[secret]` before output reaches a file. Each is matched in
     /// full, and so is each of its lines that is a single word of at least 8 bytes.
@@ -122,21 +123,22 @@ pub enum ProgramOrigin {
     /// A job's declaration fixes program and arguments (`systemctl start …`): only
     /// `exec.enabled` applies, and the default user is the daemon's own.
     Declared,
-    /// The daemon's own binary, run as a probe. The `exec` settings cannot forbid it.
+    /// The daemon's own binary, run as the probe process that talks to devices. The `exec` settings
+    /// cannot forbid it.
     BuiltIn,
 }
 
 /// A command to start.
 #[derive(Clone, Debug)]
 pub struct CommandStart {
-    /// The job.
+    /// The id of the job that runs the command.
     pub job: String,
-    /// The key, unique within the job.
+    /// The command's key, which identifies it within the job.
     pub key: String,
     /// The epoch of the requesting master. It is recorded but never compared.
     pub epoch: u64,
-    /// The digest of the arguments in the intent entry; the same key with another digest is an
-    /// error.
+    /// The digest of the command's arguments, from its intent entry in the log. Reusing a key with
+    /// a different digest is an error.
     pub digest: String,
     pub origin: ProgramOrigin,
     pub spec: CommandSpec,
@@ -175,10 +177,12 @@ pub(crate) struct ShimRequest {
     pub grace_us: u64,
     pub output_bytes_max: u64,
     pub secrets: Vec<String>,
-    /// Absent in requests from a running daemon that is older than the binary on disk.
+    /// Whether standard input is redacted from the output. A running daemon that is older than the
+    /// binary on disk may omit this field.
     #[serde(default)]
     pub stdin_is_secret: bool,
-    /// Absent in requests from an older daemon, like `stdin_is_secret`.
+    /// Whether processes that outlive the program are left running. An older daemon may omit this
+    /// field.
     #[serde(default)]
     pub leave: bool,
 }

@@ -59,7 +59,8 @@ fn recorded_state(
     }))
 }
 
-/// Kills the processes that a vanished shim left behind, and returns the evidence text.
+/// Kills the processes that a vanished shim left behind, and returns a description of what is known
+/// about the command.
 fn kill_leftover_processes(summary: &JournalSummary) -> String {
     let Some((shim, cgroup, _)) = &summary.running else {
         return String::new();
@@ -86,7 +87,8 @@ fn kill_leftover_processes(summary: &JournalSummary) -> String {
     format!("shim process {} ended without a result; {program}; {rest}", shim.pid)
 }
 
-/// The result of a command whose end is unknown: the evidence, and the output that was captured.
+/// Builds the result of a command whose outcome is unknown, from `evidence` and the captured
+/// output.
 pub(super) fn build_indeterminate_result(
     dir: &CommandDir,
     evidence: String,
@@ -104,7 +106,8 @@ pub(super) fn build_indeterminate_result(
     })
 }
 
-/// Voids an attempt that no shim has taken over. Only a daemon that has just started may do this.
+/// Marks a start attempt as void in the journal if no shim has taken it over. Call this only for
+/// attempts from before the daemon's start.
 pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), HostError> {
     if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
@@ -134,8 +137,8 @@ fn build_command_result(
     let own = dir.output_path();
     let (mut output, mut truncated) = excerpt_of(&own)?;
     let mut blob = false;
-    // An output becomes a blob only if the record lacks a part of it: it was truncated, or is not
-    // UTF-8. A missing file was moved earlier.
+    // Move the output to the blob store only if the excerpt is incomplete, because it was truncated
+    // or is not UTF-8. A missing output file means that an earlier call moved it.
     if truncated || output.contains(char::REPLACEMENT_CHARACTER) || !own.exists() {
         let (path, is_blob) = move_output_to_blobs(inner, dir, end)?;
         (output, truncated) = excerpt_of(&path)?;

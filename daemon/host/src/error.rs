@@ -16,7 +16,7 @@ pub enum HostError {
         what: &'static str,
         text: String,
     },
-    /// A command that cannot be started as it is described.
+    /// The command's specification is invalid.
     #[error("this command cannot be started: {reason}")]
     BadSpec {
         /// A description of the problem. It omits the offending value.
@@ -39,17 +39,18 @@ pub enum HostError {
     /// The key was used for a command with other arguments.
     #[error("command {key} of job {job} was started with other arguments")]
     OtherArguments {
-        /// The job.
+        /// The job's id.
         job: String,
-        /// The key.
+        /// The command's key within the job.
         key: String,
     },
-    /// The command was fenced: it did not run and never will on this node.
+    /// The command was fenced (durably barred from starting), so it did not run and never will on
+    /// this node.
     #[error("command {key} of job {job} was refused: {why}")]
     Refused {
-        /// The job.
+        /// The job's id.
         job: String,
-        /// The key.
+        /// The command's key within the job.
         key: String,
         /// The reason that the command was fenced.
         why: String,
@@ -57,18 +58,18 @@ pub enum HostError {
     /// It is unknown whether the command ran.
     #[error("command {key} of job {job} may have run: {evidence}")]
     Unknown {
-        /// The job.
+        /// The job's id.
         job: String,
-        /// The key.
+        /// The command's key within the job.
         key: String,
         evidence: String,
     },
     /// This node has not started such a command.
     #[error("command {key} of job {job} was not started on this node")]
     NotStarted {
-        /// The job.
+        /// The job's id.
         job: String,
-        /// The key.
+        /// The command's key within the job.
         key: String,
     },
     /// The shim reported that it could not start the command, which did not run.
@@ -82,7 +83,7 @@ pub enum HostError {
     Spawn {
         /// The program.
         program: PathBuf,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -93,7 +94,7 @@ pub enum HostError {
         operation: &'static str,
         /// The affected path.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -106,7 +107,7 @@ pub enum HostError {
         /// The failed operation, as a verb.
         operation: &'static str,
         pid: i32,
-        /// The system's reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -116,7 +117,7 @@ pub enum HostError {
 }
 
 impl HostError {
-    /// Makes a [`HostError::File`] of an I/O error.
+    /// Returns a closure that wraps an I/O error in [`HostError::File`].
     pub(crate) fn wrap_file_error(
         operation: &'static str,
         path: &Path,
@@ -125,7 +126,8 @@ impl HostError {
         move |source| HostError::File { operation, path, source }
     }
 
-    /// The error with its sources on one line, for evidence and for the shim's last message.
+    /// Formats the error and its sources on one line, for a command's result and for the shim's
+    /// exit message.
     pub fn format_with_sources(&self) -> String {
         report::chain(self)
     }

@@ -13,7 +13,8 @@ use nix::unistd::{Uid, User};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// Variables that make an allowed program load or run something else.
+/// Environment variables that are refused, because they can make an allowed program load or run
+/// other code.
 const ENV_REFUSED: &[&str] = &[
     "BASHOPTS",
     "BASH_ENV",
@@ -50,7 +51,7 @@ const ENV_REFUSED: &[&str] = &[
     "TMPPREFIX",
     "ZDOTDIR",
 ];
-/// Name prefixes of variables that are refused for the same reason.
+/// Name prefixes of further environment variables that are refused because they can inject code.
 const ENV_REFUSED_PREFIXES: &[&str] = &["BASH_FUNC_", "LD_", "PERL", "PYTHON", "_RLD"];
 
 /// The `exec` part of a node's own settings.
@@ -63,7 +64,8 @@ pub struct ExecPolicy {
     pub allow: Vec<PathBuf>,
     /// OS users that callers' commands may run as; the first one is the default.
     pub users: Vec<String>,
-    /// The directories for programs without a path. This is also every command's PATH.
+    /// The directories that are searched for a program given by name. This is also every command's
+    /// PATH.
     pub search: Vec<PathBuf>,
 }
 
@@ -93,8 +95,8 @@ impl ExecPolicy {
         Err(HostError::NotAllowed { setting: "exec.enabled", reason })
     }
 
-    /// Authorizes the program of a site-defined check under the rules for a caller's command.
-    /// Returns the program's path, and the uid and gid to switch to, if any.
+    /// Authorizes the program of a custom device health check, under the same rules as a user's
+    /// command. Returns the program's path, and the uid and gid to switch to, if any.
     ///
     /// # Errors
     /// If the policy forbids the program, or the program does not exist.

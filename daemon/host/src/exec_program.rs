@@ -28,16 +28,17 @@ use std::{
     process::{Command, ExitCode},
 };
 
-/// The exit status of a launch that failed; the file `launch` says why.
+/// The exit status of a failed launch. The reason is in the command's `launch` file.
 const EXIT_LAUNCH_FAILED: u8 = 127;
-/// Makes the OOM killer prefer a command to the daemon.
+/// Makes the OOM killer choose a command's process before the daemon.
 const OOM_SCORE_ADJUST: &str = "500";
 
 /// Replaces this process with the program. Returns only on failure.
 pub(crate) fn exec_or_report_error(dir: &CommandDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim_supervisor::close_inherited_fds();
-    // The error overwrites a blank line, so it needs no new disk space.
+    // The shim preallocated this file with a blank line, so writing the error needs no new disk
+    // space.
     let Ok(mut error_file) = OpenOptions::new().write(true).open(dir.launch_error_path()) else {
         return ExitCode::from(EXIT_LAUNCH_FAILED);
     };
@@ -71,8 +72,8 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
     // Prevent setuid programs (sudo, or ping without capabilities) from granting privileges to a
     // command.
     prctl::set_no_new_privs().map_err(error_context("no_new_privs"))?;
-    // Set this after changing the user, which clears it. If the shim has already exited the signal
-    // never comes, so check the parent next.
+    // Set the parent-death signal after changing the user, because that change clears it. The
+    // signal never comes if the shim has already exited, so check the parent next.
     prctl::set_pdeathsig(Signal::SIGKILL).map_err(error_context("the parent-death signal"))?;
     if getppid().as_raw() != launch.parent {
         return Err("the shim has gone".to_owned());

@@ -1,5 +1,5 @@
-//! Runs commands on this node. Each starts at most once, under a shim, and is found again after a
-//! crash.
+//! Runs OS commands on this node. Each command starts at most once, runs under a supervisor process
+//! (the shim), and is recovered after a daemon crash.
 //!
 //! This crate owns `<data>/journal/` and the outputs in `<data>/blobs/`. The node agent calls it
 //! with a command from the log. It returns the command's result, or the available evidence if the
@@ -76,11 +76,12 @@ const VOID_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A command that the journal held when the daemon started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecoveredCommand {
-    /// The job.
+    /// The job's id.
     pub job: String,
-    /// The key.
+    /// The command's key within the job.
     pub key: String,
-    /// The epoch of the master that requested the command, or 0 if the journal has no intent.
+    /// The epoch of the master that requested the command, or 0 if the journal has no `intent`
+    /// line.
     pub epoch: u64,
     /// The command's state at startup.
     pub state: RecoveredState,
@@ -98,7 +99,7 @@ pub enum RecoveredState {
     Ended,
     /// The command did not run and never will.
     Refused,
-    /// The command may have run. Only a probe can determine whether it did.
+    /// The command may have run. Only checking its effects can determine whether it did.
     Unknown {
         /// The known facts about the command.
         evidence: String,
@@ -108,7 +109,7 @@ pub enum RecoveredState {
 /// New output of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputChunk {
-    /// The bytes from the offset that was asked for.
+    /// The output bytes, starting at the requested offset.
     pub bytes: Vec<u8>,
     /// The offset to ask for next.
     pub offset: u64,
@@ -191,10 +192,10 @@ impl CommandHost {
     /// Starts a command, and returns once its shim has durably taken it over. Starting the same job
     /// and key again does not run the command again, whatever its state.
     ///
-    /// Runs to its end even if the returned future is dropped.
+    /// The start completes even if the returned future is dropped.
     ///
     /// # Errors
-    /// The command did not run after every error but [`HostError::Unknown`].
+    /// Every error except [`HostError::Unknown`] guarantees that the command did not run.
     pub async fn start(&self, command: CommandStart) -> Result<(), HostError> {
         self.run_blocking(move |inner| start_command::start_command(inner, &command)).await
     }
@@ -237,9 +238,9 @@ impl CommandHost {
         shim.wait_for_exit().await.map_err(watch)
     }
 
-    /// Returns a command's state, and detects a vanished shim. For a start attempt that an earlier
-    /// daemon left unfinished, this waits until the disk has room to void it, because no shim will
-    /// take it over.
+    /// Returns a command's state, and detects a vanished shim. No shim will take over a start
+    /// attempt that an earlier daemon left unfinished. For such an attempt, this waits until the
+    /// disk has room to mark it as void.
     pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, HostError> {
         let dir = self.command_dir(job, key)?;
         loop {
@@ -284,7 +285,8 @@ impl CommandHost {
         self.run_blocking(move |inner| fence_command(inner, &dir, epoch, why)).await
     }
 
-    /// New output from an offset on, at most [`TAIL_BYTES`]; nothing if there is none yet.
+    /// Reads at most [`TAIL_BYTES`] of a command's output, starting at `offset`. The chunk is empty
+    /// if there is no new output.
     pub async fn read_output_from(
         &self,
         job: &str,
@@ -350,8 +352,8 @@ impl CommandHost {
         Ok(dropped)
     }
 
-    /// When something was last written to the journals of this job, in microseconds since 1970;
-    /// `None` if it has none. Blocks on the disk.
+    /// The time of the last write to this job's command journals, in microseconds since 1970.
+    /// Returns `None` if the job has no journal. Blocks on disk I/O.
     pub fn last_journal_write_us(&self, job: &str) -> Option<i64> {
         let folder = self.inner.journal.join(job);
         let keys = list_subdirs(&folder).ok()?;
@@ -412,7 +414,7 @@ impl HostInner {
         self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Retries voiding an attempt that could not be voided at startup.
+    /// Retries marking an orphaned start attempt as void, if that journal write failed at startup.
     fn retry_voiding_attempt(&self, dir: &CommandDir) {
         // Hold the lock throughout, so that a new attempt by this daemon is never voided by
         // mistake.
@@ -516,8 +518,8 @@ fn fence_command(
         CommandState::Unknown { evidence } => FenceResult::Unknown { evidence },
         CommandState::Running => FenceResult::Started,
         CommandState::Refused { .. } => FenceResult::Refused,
-        // The block above rules out both states. If one occurs anyway, report unknown, because the
-        // refusal is not proven.
+        // Neither state can occur after the refusal was journaled above. If either occurs anyway,
+        // report an unknown result, because the refusal is not proven.
         CommandState::NotStarted | CommandState::Starting => {
             FenceResult::Unknown { evidence: "the refusal is not in the journal".to_owned() }
         }

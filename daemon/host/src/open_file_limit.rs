@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::sync::OnceLock;
 
-/// The limit that this process was started with, if it was raised.
+/// The open-file limit that this process started with. Set only if the limit was raised.
 static ORIGINAL_LIMIT: OnceLock<u64> = OnceLock::new();
 
 /// Raises the soft limit to the hard limit, ignoring failure. Call once at startup.

@@ -1,5 +1,5 @@
-//! Captures a command's output. Bytes up to a limit are stored and hashed, and further ones are
-//! counted. Their last 32 KiB go into the excerpt.
+//! Captures a command's output. Bytes up to a limit are stored and hashed. Of the bytes beyond the
+//! limit only the count and the last 32 KiB are saved, for the excerpt.
 //!
 //! This module writes the output file, redacts secrets before any of their bytes reach a file, and
 //! builds the excerpt for the record. The shim uses it to write and the host to read. A full disk
@@ -31,7 +31,7 @@ const PIECE_BYTES: usize = 4 << 10;
 /// the prefix filter must still reject most positions in the output.
 const PREFIX_HASH_BITS: u32 = 18;
 
-/// Replaces secrets in a stream, also where one arrives in pieces.
+/// Replaces secrets in a byte stream, including secrets that span several chunks.
 pub(crate) struct Redactor {
     /// Sorted, so that secrets with a common prefix are adjacent.
     secrets: Vec<Zeroizing<Vec<u8>>>,
@@ -41,15 +41,17 @@ pub(crate) struct Redactor {
     /// out most positions without a search.
     prefix_filter: Vec<bool>,
     held: Zeroizing<Vec<u8>>,
-    /// The number of following bytes that belong to a secret which is already replaced.
+    /// The number of upcoming bytes to skip, because they belong to a secret that was already
+    /// replaced.
     replaced: usize,
 }
 
 impl Redactor {
-    /// Redacts these values and `input`. Each is replaced where it appears complete. A line of one
-    /// is also replaced alone if it is a single word of at least 8 bytes, such as a password or a
-    /// line of a key. Other lines may be a script or a filter's input, and stay. Secrets that
-    /// overlap are replaced together.
+    /// Creates a redactor that treats `values` and `input` as secrets. Each secret is replaced
+    /// where it appears in full. A line of a secret is also replaced on its own if it is a single
+    /// word of at least 8 bytes, such as a password or a line of a key. Other lines are not
+    /// redacted, because they may be a script or a filter's input. Overlapping secrets are replaced
+    /// together.
     pub fn new(values: Vec<String>, input: &[u8]) -> Redactor {
         let values: Vec<_> =
             values.into_iter().map(|value| Zeroizing::new(value.into_bytes())).collect();
@@ -246,7 +248,8 @@ impl OutputCapture {
         self.tail.extend(last);
     }
 
-    /// Ends and syncs the output.
+    /// Writes the remaining buffered bytes, syncs the output file, and returns its sizes and
+    /// digest.
     pub fn finish(mut self) -> CaptureSummary {
         let held = self.redactor.finish();
         self.store_up_to_limit(&held);
@@ -291,7 +294,8 @@ pub(crate) fn read_excerpt(
         true => Vec::new(),
         false => read_file_range(output_end, 0, EXCERPT_BYTES)?,
     };
-    // The output has a hole if more than the tail lay beyond the limit, or if the disk was full.
+    // The stored output has a gap if the bytes beyond the limit exceeded the tail buffer, or if the
+    // disk was full.
     let is_contiguous = kept + last.len() as u64 == total;
     if is_contiguous && total <= 2 * EXCERPT_BYTES as u64 {
         let mut complete = read_file_range(output, 0, 2 * EXCERPT_BYTES)?;
@@ -333,7 +337,7 @@ fn truncate_text(text: &str, bytes: usize, side: KeepSide) -> (String, bool) {
     (part.unwrap_or_default().to_owned(), text.len() > bytes)
 }
 
-/// At most `bytes` bytes of a file from an offset; nothing if the file does not exist.
+/// Reads at most `bytes` bytes of a file, starting at `offset`. A missing file reads as empty.
 pub(crate) fn read_file_range(path: &Path, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Ok(file) => file,

@@ -16,9 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Identifies one process uniquely, despite pid reuse and reboots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessIdentity {
-    /// Its id.
+    /// The process id.
     pub pid: i32,
-    /// Its start, in clock ticks after boot: field 22 of `/proc/<pid>/stat`.
+    /// The process's start time, in clock ticks after boot (field 22 of `/proc/<pid>/stat`).
     pub start_ticks: u64,
     /// `/proc/sys/kernel/random/boot_id`.
     pub boot_id: String,
@@ -26,11 +26,11 @@ pub struct ProcessIdentity {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcStat {
-    /// Its state letter.
+    /// The process's state letter, such as `R` or `Z`.
     pub state: char,
-    /// Its parent.
+    /// The parent's process id.
     pub parent: i32,
-    /// Its start, in clock ticks after boot.
+    /// The process's start time, in clock ticks after boot.
     pub start_ticks: u64,
 }
 
@@ -40,8 +40,8 @@ impl ProcStat {
         !matches!(self.state, 'Z' | 'X' | 'x')
     }
 
-    /// Reads the text of a `stat` file. The program's name may hold any byte, brackets too, so
-    /// the fields are counted from the last closing one.
+    /// Parses the contents of `/proc/<pid>/stat`. The program's name may contain parentheses, so
+    /// the fields are counted from the last `)`.
     pub fn parse(text: &str) -> Option<ProcStat> {
         let (_, fields) = text.rsplit_once(')')?;
         let mut fields = fields.split_ascii_whitespace();
@@ -52,7 +52,7 @@ impl ProcStat {
     }
 }
 
-/// The stat of a process; `None` if there is no such process.
+/// Reads `/proc/<pid>/stat`. Returns `None` if there is no such process.
 pub fn read_proc_stat(pid: i32) -> Option<ProcStat> {
     let bytes = fs::read(format!("/proc/{pid}/stat")).ok()?;
     ProcStat::parse(&String::from_utf8_lossy(&bytes))
@@ -63,7 +63,7 @@ pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
-/// Every process that descends from `ancestor` and still runs, without `ancestor`.
+/// The pids of all running descendants of `ancestor`, excluding `ancestor` itself.
 pub fn running_descendants(ancestor: i32) -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
@@ -171,9 +171,9 @@ fn was_signal_delivered(sent: rustix::io::Result<()>) -> io::Result<bool> {
     }
 }
 
-/// Registers a process handle, which is readable once its process has ended.
-// The safe constructor is deprecated in favour of an unsafe one. An `OwnedFd` always meets that
-// one's requirement, because it owns its descriptor and keeps it open until dropped.
+/// Registers a pidfd with tokio. The pidfd becomes readable when its process exits.
+// The safe constructor is deprecated in favour of an unsafe constructor. An `OwnedFd` always meets
+// the safety requirement, because it keeps its descriptor open until it is dropped.
 #[expect(deprecated, reason = "unsound for other types only; this crate forbids unsafe code")]
 fn register_pidfd(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(handle, Interest::READABLE)

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The processes of one command.
 #[derive(Clone, Debug)]
 pub(crate) struct ProcessTree {
-    /// The cgroup, if one could be made.
+    /// The path of the command's cgroup, if cgroups are available.
     pub cgroup: Option<PathBuf>,
     reaper: i32,
 }
@@ -58,14 +58,14 @@ impl ProcessTree {
         self.cgroup = self.cgroup.take().filter(|cgroup| try_create_cgroup(cgroup));
     }
 
-    /// The processes that a vanished shim left, found by its cgroup.
+    /// Creates a tree from a cgroup alone, to find the processes that a vanished shim left behind.
     pub fn from_cgroup(cgroup: Option<PathBuf>) -> ProcessTree {
         // A reaper of 0 disables the search for descendants. Only the kernel's own processes
         // descend from pid 0.
         ProcessTree { cgroup, reaper: 0 }
     }
 
-    /// The processes that still run.
+    /// The pids of the tree's running processes.
     pub fn running_pids(&self) -> Vec<i32> {
         let mut members =
             if self.reaper == 0 { Vec::new() } else { running_descendants(self.reaper) };
@@ -142,7 +142,7 @@ impl ProcessTree {
     }
 }
 
-/// Collects every child of this process that has ended, adopted ones too.
+/// Reaps every exited child of this process, including orphans that were reparented to it.
 pub(crate) fn reap_exited_children() -> Vec<ChildExit> {
     let mut exits = Vec::new();
     loop {
@@ -161,14 +161,15 @@ pub(crate) fn reap_exited_children() -> Vec<ChildExit> {
     }
 }
 
-/// A cgroup below the one this process is in; `None` where there is no version 2 hierarchy.
+/// The path of a child of this process's cgroup. Returns `None` if cgroup v2 is not mounted.
 fn child_cgroup_path(name: &str) -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
     Some(parse_cgroup_dir(&mounts, &own)?.join(name))
 }
 
-/// Makes a cgroup; false where there is no right to it, or no `cgroup.kill` (before Linux 5.14).
+/// Creates a cgroup. Returns false if that is not permitted, or if the kernel lacks `cgroup.kill`
+/// (before Linux 5.14).
 fn try_create_cgroup(cgroup: &Path) -> bool {
     match fs::create_dir(cgroup) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return false,
@@ -181,7 +182,8 @@ fn try_create_cgroup(cgroup: &Path) -> bool {
     false
 }
 
-/// The folder of the version 2 cgroup of a process, by its `mountinfo` and its `cgroup`.
+/// Derives the directory of a process's v2 cgroup from the contents of its `mountinfo` and `cgroup`
+/// files.
 fn parse_cgroup_dir(mounts: &str, own: &str) -> Option<PathBuf> {
     let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
     let (root, mount) = mounts.lines().find_map(|line| {
@@ -196,7 +198,7 @@ fn parse_cgroup_dir(mounts: &str, own: &str) -> Option<PathBuf> {
     Some(Path::new(&mount).join(below))
 }
 
-/// Adds the members of a cgroup and of all cgroups below it.
+/// Appends the pids of the running processes in a cgroup and its descendants to `members`.
 fn collect_cgroup_pids(cgroup: &Path, members: &mut Vec<i32>) {
     let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     let runs = |pid: &i32| read_proc_stat(*pid).is_some_and(|stat| stat.is_running());

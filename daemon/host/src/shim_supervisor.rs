@@ -36,22 +36,23 @@ use tiebeam_executor::fault_injection::NoFaults;
 use tiebeamd_store::crash_point::crash_point;
 use zeroize::Zeroizing;
 
-/// The daemon's first argument that makes a process a shim.
+/// The first command-line argument that makes `tiebeamd` run as a shim, the supervisor of one
+/// command.
 pub const SHIM_ARGUMENT: &str = "exec-shim";
-/// The shim's message once nothing can prevent the program's start.
+/// The line that the shim prints once it has durably claimed the start attempt.
 pub(crate) const RUNNING: &str = "running";
-/// Output is read for this long after the program has ended. Its remaining children are killed
-/// then.
+/// Maximum time to keep reading output after the program has exited. Its remaining children are
+/// then killed.
 const LINGER: Duration = Duration::from_millis(500);
-/// The interval and the limit for retrying a journal write. A command's result is worth waiting for
-/// free disk space.
+/// The delay and the time limit for retrying a journal write. The shim waits for free disk space
+/// rather than lose a command's result.
 const APPEND_RETRY_DELAY: Duration = Duration::from_millis(500);
 const APPEND_RETRY_LIMIT: Duration = Duration::from_secs(3600);
 /// Interval between SIGKILLs for a process tree that keeps forking.
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum number of leftover processes that the evidence lists by name.
+/// Maximum number of leftover processes that a command's result lists by name.
 const LISTED_PROCESSES_MAX: usize = 3;
-/// Bytes read from the program at once: a pipe's capacity.
+/// Maximum size of one read of the program's output. It equals a pipe's capacity.
 const READ_BYTES: usize = 64 << 10;
 
 /// Entry point of `tiebeamd exec-shim`: to be called from `main` before any thread or runtime is
@@ -96,7 +97,7 @@ impl ShimArguments {
     }
 }
 
-/// Voids the attempt if it is still pending, to record that the program did not run.
+/// Marks a pending start attempt as void in the journal, to record that the program did not run.
 fn void_start_attempt(dir: &CommandDir, nonce: &str, why: &str) {
     let Ok(mut journal) = Journal::lock(dir) else {
         return;
@@ -107,8 +108,8 @@ fn void_start_attempt(dir: &CommandDir, nonce: &str, why: &str) {
     }
 }
 
-/// Closes every descriptor above standard error. The daemon opens all of its own close-on-exec;
-/// this is for those that a library did not.
+/// Closes every file descriptor above standard error. The daemon sets close-on-exec on its own
+/// descriptors, but a library may not.
 pub(crate) fn close_inherited_fds() {
     let Ok(entries) = fs::read_dir("/proc/self/fd") else {
         return;
@@ -198,9 +199,9 @@ impl<'a> Supervisor<'a> {
         let (mut request, input) = read_shim_request()?;
         let mut tree = ProcessTree::for_own_descendants(&cgroup_name(dir, nonce));
         claim_start_attempt(dir, nonce, &tree)?;
-        // The journal says from here on that the program may run, so every exit path must write a
-        // result. Until this point only the journal was touched, because the directory could belong
-        // to another attempt.
+        // From here on the journal records that the program may run, so every exit path must write
+        // a result. The code above touches only the journal, because the directory could belong to
+        // another start attempt.
         crash_point("shim.running");
         let _ = writeln!(io::stdout(), "{RUNNING}");
         if dir.stop_marker_path().exists() {
@@ -279,8 +280,8 @@ impl<'a> Supervisor<'a> {
         self.record_result(remark)
     }
 
-    /// Kills the processes that outlived the program, or detaches them if they are to keep running.
-    /// Returns a description of them for the evidence.
+    /// Kills the processes that outlived the program, or detaches them if they should keep running.
+    /// Returns a description of those processes for the command's result.
     fn kill_or_detach_leftovers(&self) -> Option<String> {
         let rest = self.tree.running_pids();
         let named = describe_processes(&rest);
@@ -300,7 +301,7 @@ impl<'a> Supervisor<'a> {
         self.exit.is_some_and(|(_, at)| self.output_pipe.is_none() || at.elapsed() >= LINGER)
     }
 
-    /// Sleeps until there is something to do.
+    /// Blocks until a signal arrives, a pipe is ready, or the next deadline passes.
     fn wait_for_events(&self) {
         let mut polled = vec![PollFd::new(&self.signals, PollFlags::IN)];
         if let Some(pipe) = &self.output_pipe {
@@ -320,7 +321,8 @@ impl<'a> Supervisor<'a> {
     fn handle_signals(&mut self) {
         while let Ok(Some(signal)) = self.signals.read_signal() {
             if signal.ssi_signo == Signal::SIGTERM as u32 {
-                // A cancel writes the stop file before it signals.
+                // When the daemon cancels a command, it writes the stop marker file before sending
+                // SIGTERM.
                 let asked = self.dir.stop_marker_path().exists();
                 self.begin_stop(if asked { StopCause::Cancelled } else { StopCause::External });
             }
@@ -453,7 +455,8 @@ fn cgroup_name(dir: &CommandDir, nonce: &str) -> String {
     format!("tiebeam-{job}-{}-{attempt}", part(dir.folder.file_name()))
 }
 
-/// Writes `running`, unless the attempt was voided or the command refused meanwhile.
+/// Appends a `running` line to the journal. Fails if the start attempt was voided or the command
+/// was refused meanwhile.
 fn claim_start_attempt(dir: &CommandDir, nonce: &str, tree: &ProcessTree) -> Result<(), String> {
     let mut journal = Journal::lock(dir).map_err(|error| error.format_with_sources())?;
     if !journal.summary.can_start_program(nonce, &NoFaults) {
@@ -494,7 +497,7 @@ fn spawn_launcher(
     Ok((program, StdinWriter::new(child.stdin.take(), bytes)?, output_reader))
 }
 
-/// Writes the end of a command whose program did not start.
+/// Journals the result of a command whose program did not start, and removes its cgroup.
 fn record_not_started(dir: &CommandDir, tree: &ProcessTree, result: CommandResult, why: String) {
     let at_us = wall_clock_us();
     let end = JournalEndLine {

@@ -23,7 +23,7 @@ use tiebeam_executor::command_journal::{FailedStart, StartDecision};
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeamd_store::crash_point::crash_point;
 
-/// The size limit of a shim's last message.
+/// The size limit of the confirmation or error line that the shim prints at startup.
 const MESSAGE_BYTES_MAX: u64 = 4096;
 
 /// Starts a command, unless it was already started.
@@ -57,8 +57,8 @@ pub(super) fn start_command(
     }
 }
 
-/// Journals the intent and returns the attempt's nonce. Returns `None` if the command is already
-/// running or has ended.
+/// Appends an `intent` line to the command's journal and returns the nonce that identifies this
+/// start attempt. Returns `None` if the command is already running or has ended.
 fn journal_start_intent(
     inner: &HostInner,
     dir: &CommandDir,
@@ -156,7 +156,8 @@ fn reap_in_background(inner: &Arc<HostInner>, mut child: Child) {
     });
 }
 
-/// Voids the attempt after a failed start, unless the shim has claimed it after all.
+/// Marks a failed start attempt as void in the journal, unless the shim claimed the attempt despite
+/// the error.
 fn void_failed_start(
     dir: &CommandDir,
     nonce: &str,

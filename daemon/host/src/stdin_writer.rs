@@ -27,7 +27,7 @@ impl StdinWriter {
         Ok(StdinWriter { pipe, bytes, written: 0 })
     }
 
-    /// The pipe, while there is something to write.
+    /// The pipe to the program, or `None` once it is closed.
     pub fn pipe(&self) -> Option<&ChildStdin> {
         self.pipe.as_ref()
     }

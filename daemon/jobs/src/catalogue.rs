@@ -5,7 +5,7 @@ use tiebeam_core::job_declaration::{Declaration, Params, Principal};
 use tiebeam_core::raft_proposal::RequiredRights;
 use tiebeam_core::{State, feature_level};
 
-/// Every job, in the order of names.
+/// Every public job, sorted by name.
 pub static JOBS: &[&Job] = &[
     &crate::certificates::cert_info::JOB,
     &crate::certificates::cert_update::JOB,
@@ -110,7 +110,7 @@ pub static JOBS: &[&Job] = &[
     &crate::history::what_happened::JOB,
 ];
 
-/// The job of this name.
+/// Finds a public job by name.
 pub fn find_job(name: &str) -> Option<&'static Job> {
     JOBS.binary_search_by(|job| job.declaration.name.cmp(name)).ok().map(|at| JOBS[at])
 }
@@ -132,7 +132,7 @@ pub fn find_job_at_level(name: &str, level: u32) -> Option<&'static Job> {
     find_job(name).filter(|job| job.declaration.since_level <= level)
 }
 
-/// The rights that a job with these parameters requires. They travel in the log entry.
+/// The access rights that a job with these parameters requires. The job's log entry carries them.
 pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
     let self_user = declaration.self_param.and_then(|name| params.get(name)?.as_str());
@@ -145,8 +145,8 @@ pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredRi
     }
 }
 
-/// The rights that a job requires, including the scope that the caller's permits are checked
-/// against.
+/// The access rights that a job requires, including the devices and actions that the caller's
+/// permits must cover.
 pub fn rights_with_permit_scope(
     state: &State,
     caller: Principal<'_>,

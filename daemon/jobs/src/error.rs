@@ -1,4 +1,4 @@
-//! The errors of a job function, and the outcome that each one gives.
+//! The errors that a job function can return, and the job outcome for each error.
 
 use serde_json::Value;
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ pub enum JobError {
     /// The job could not do its work.
     #[error("{0}")]
     Failed(String),
-    /// A precondition of the caller does not hold.
+    /// A precondition that the caller specified is not met.
     #[error("{0}")]
     Conflict(String),
     /// The job was cancelled while it ran.
@@ -27,13 +27,13 @@ pub enum JobError {
     /// It is unknown whether the job took effect.
     #[error("{0}")]
     Indeterminate(String),
-    /// A command's node stayed offline for the entire wait, so the command never started.
+    /// A command never started, because its node stayed offline until the wait timed out.
     #[error("{0}")]
     NotRun(String),
     /// A command's node stopped responding. It is not known yet whether the command took effect.
     #[error("{0}")]
     Silent(String),
-    /// The rules refuse the change.
+    /// Access rights or cluster rules refuse the change.
     #[error("{0}")]
     Declined(String),
     /// The job did not succeed, but has an output, such as the result of each node or device.
@@ -62,7 +62,7 @@ impl JobError {
         }
     }
 
-    /// The job's output despite the error.
+    /// The partial output of a job that did not succeed. Only `Partly` has an output.
     pub fn partial_output(&self) -> Option<&Value> {
         match self {
             JobError::Partly { output, .. } => Some(output),
@@ -97,8 +97,8 @@ impl From<CommandRefusal> for JobError {
     }
 }
 
-/// Converts a validation error that only arose after the call was admitted, because State has
-/// changed.
+/// Converts a validation error that arose after the call was admitted, because the replicated state
+/// has changed since.
 impl From<RpcError> for JobError {
     fn from(error: RpcError) -> JobError {
         JobError::Failed(error.with_hint())
@@ -123,8 +123,8 @@ impl From<ConfigViolation> for JobError {
     }
 }
 
-/// Creates the error that rejects a parameter before a job exists. The error never contains the
-/// parameter's value.
+/// Creates the error that rejects a parameter before the job is submitted. The error never contains
+/// the parameter's value.
 pub(crate) fn invalid_param(field: impl Into<String>, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
 }

@@ -19,7 +19,7 @@ use tiebeam_core::{Path, State, Tree, config_tree};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, CommandRecord};
 
-/// One run of a job function. Cloning it gives another handle of the same run.
+/// The context of one execution of a job function. A clone is another handle to the same execution.
 #[derive(Clone)]
 pub struct Run {
     shared: Arc<RunInner>,
@@ -35,7 +35,8 @@ struct RunInner {
 }
 
 impl Run {
-    /// Creates a run for `caller` on the State `base`.
+    /// Creates the context for a job that `caller` submitted. The job reads from the replicated
+    /// state `base`.
     pub fn new(caller: String, params: Params, base: Arc<State>, world: Arc<dyn World>) -> Run {
         let draft = Mutex::new(ConfigDraft::new(base));
         let requested = Mutex::default();
@@ -60,7 +61,7 @@ impl Run {
         Principal { user: self.caller(), now: self.world().clock().expiry_clock() }
     }
 
-    /// The caller as a viewer, which determines the jobs that they may see.
+    /// The caller's visibility rights, which determine the jobs that the caller may see.
     pub fn caller_as_viewer(&self) -> JobViewer {
         JobViewer::new(
             &self.state(),
@@ -78,7 +79,7 @@ impl Run {
         world.history().read_history(Box::new(move |history| function(&self, history)))
     }
 
-    /// Whether this is the dry run of an act.
+    /// Whether this job is a dry run of a job that acts on nodes or devices.
     pub fn is_action_dry_run(&self) -> bool {
         self.world().own_job().is_some_and(|job| job.record.is_preview())
     }
@@ -115,7 +116,7 @@ impl Run {
         Ok(())
     }
 
-    /// Runs a child job. If it fails, this job is declined.
+    /// Runs a child job. If the child does not succeed, the parent job is declined.
     pub async fn run_required_child(&self, child: ChildJob) -> Result<(), JobError> {
         let record = self.world().run_child(child).await?;
         let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
@@ -173,28 +174,29 @@ impl Run {
         self.world().secrets()
     }
 
-    /// Archived jobs and old revisions.
+    /// Access to archived jobs and old config revisions.
     pub fn history(&self) -> &dyn History {
         self.world().history()
     }
 
-    /// The members, as the master sees them.
+    /// Access to the cluster's nodes and their status, as seen from the master.
     pub fn cluster(&self) -> &dyn Cluster {
         self.world().cluster()
     }
 
-    /// Requests to probes and image stores.
+    /// The interface for requests to the nodes' device probe processes and firmware image stores.
     pub fn devices(&self) -> &dyn Devices {
         self.world().devices()
     }
 
-    /// The node on which this function runs.
+    /// The id of the master, which is the node that runs the job function.
     pub fn master_node_id(&self) -> u32 {
         let (node, _) = self.cluster().master_and_term();
         node
     }
 
-    /// The current raft term. A run must stop acting once its term has ended.
+    /// The current raft term. A job function must stop sending requests once the term in which it
+    /// started has ended.
     pub fn raft_term(&self) -> u64 {
         let (_, term) = self.cluster().master_and_term();
         term
@@ -208,13 +210,14 @@ impl Run {
         }
     }
 
-    /// The State on which the run is based. Reads through it are not recorded, so a job that writes
-    /// must read through [`Run::get_config`].
+    /// The replicated state from which this job function started. Reads through this state are not
+    /// added to the read set, so a job that writes must read through [`Run::get_config`].
     pub fn state(&self) -> Arc<State> {
         self.lock_draft().base_state().clone()
     }
 
-    /// Returns the value at a path, with secrets as commitments. Adds the path to the read set.
+    /// Returns the config value at a path, with secrets replaced by their hashes. Adds the path to
+    /// the read set.
     pub fn get_config(&self, path: &Path) -> Option<Value> {
         self.lock_draft().get(path)
     }
@@ -229,8 +232,8 @@ impl Run {
         self.lock_draft().revision_at(path)
     }
 
-    /// The configuration including this run's changes, with secrets sealed. Does not add to the
-    /// read set.
+    /// The configuration including this job's uncommitted changes, with secrets encrypted. Does not
+    /// add to the read set.
     pub fn config(&self) -> Tree {
         self.lock_draft().config().clone()
     }
@@ -240,8 +243,8 @@ impl Run {
         Ok(self.lock_draft().set(path, value)?)
     }
 
-    /// Seals a secret and stores it in the configuration. An unchanged secret is not sealed again,
-    /// because every seal differs and would create a revision.
+    /// Encrypts a secret and stores it in the configuration. An unchanged secret is not encrypted
+    /// again, because the new ciphertext would differ and create a config revision.
     pub fn set_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
@@ -266,13 +269,13 @@ impl Run {
         Ok(self.lock_draft().remove(path)?)
     }
 
-    /// Adds a write to State outside the configuration tree.
+    /// Adds a write to the part of the replicated state that is outside the configuration tree.
     pub fn add_state_write(&self, write: Write) {
         self.lock_draft().add_state_write(write);
     }
 
-    /// Adds a membership change, which is committed together with the writes. A run can have only
-    /// one.
+    /// Adds a membership change, which is committed together with the job's writes. A job can make
+    /// only one membership change.
     pub fn change_member(&self, change: MemberChange) {
         self.lock_draft().change_member(change);
     }
@@ -287,8 +290,9 @@ impl Run {
         self.lock_draft().changes()
     }
 
-    /// Derives a secret for `subject` and returns its hash for storage. The output gets a marker
-    /// under `field`, in whose place only the caller sees the secret.
+    /// Derives a secret for `subject` and returns its hash for storage. The job's output gets a
+    /// placeholder under `field`. The placeholder is replaced by the secret only in the response to
+    /// the caller.
     pub fn derive_output_secret(&self, field: &str, purpose: &str, subject: &str) -> String {
         self.register_derived_secret(field, purpose, subject, None)
     }
@@ -331,8 +335,8 @@ impl Run {
         self.shared.world.run_command(request)
     }
 
-    /// Returns the value that an earlier run recorded under this key. Otherwise runs `decide` and
-    /// records its result.
+    /// Returns the value that an earlier execution of this job stored under `key`. If there is
+    /// none, runs `decide` and stores its result.
     pub async fn memoize<T: serde::Serialize + serde::de::DeserializeOwned>(
         &self,
         key: &str,
@@ -349,8 +353,9 @@ impl Run {
         serde_json::from_value(value).map_err(unreadable)
     }
 
-    /// Checks that a function which ended by itself requested every command that earlier runs
-    /// recorded. If not, its code has changed, and its result does not describe what was done.
+    /// Checks that a job function which ran to completion requested every command that its earlier
+    /// executions recorded. If a command is missing, the job's code has changed, and the result
+    /// does not describe what was done.
     fn check_commands_replayed(&self) -> Result<(), JobError> {
         match self.shared.world.unrequested_recorded_command(&self.lock_requested_keys()) {
             None => Ok(()),
@@ -360,8 +365,8 @@ impl Run {
         }
     }
 
-    /// Converts the run and its result into a plan. With `dry_run`, the plan has the diff but no
-    /// writes.
+    /// Converts the job's pending changes and its result into a `Plan` that can be committed. With
+    /// `dry_run`, the plan contains the diff but no writes.
     pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> Plan {
         let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
         let result = match ended {

@@ -1,4 +1,4 @@
-//! The type of a job: a declaration and a function.
+//! Defines `Job`, which pairs a job's declaration with its job function.
 
 use crate::error::JobError;
 use crate::job_context::Run;

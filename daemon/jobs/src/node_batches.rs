@@ -13,7 +13,7 @@ use tiebeam_core::membership::NodeState;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// The parameter `batch` of every job that runs something on nodes.
+/// The `batch` parameter, shared by all jobs that run a command on several nodes.
 pub(crate) const BATCH: Param = Param::optional(
     "batch",
     ParamType::IntOrLine,
@@ -52,7 +52,7 @@ pub(crate) struct NodeResult {
 }
 
 impl NodeResult {
-    /// Summarises a command's record.
+    /// Builds a node's result from its command's record, or from the error that prevented a record.
     pub fn from_result(result: &Result<CommandRecord, JobError>) -> NodeResult {
         match result {
             Ok(record) => NodeResult::from_record(record),
@@ -130,7 +130,8 @@ impl BatchPolicy {
         }
     }
 
-    /// Reads `3` or `20%` of `nodes`; `None` if it is neither.
+    /// Parses a batch size, given as a count (`3`) or as a percentage of `nodes` (`20%`). Returns
+    /// `None` if it is invalid.
     pub fn parse_size(text: &str, nodes: usize) -> Option<usize> {
         let size = match text.strip_suffix('%') {
             None => text.parse().ok()?,
@@ -168,8 +169,8 @@ pub(crate) async fn run_in_batches(
     merge_node_results(&ends, &not_run)
 }
 
-/// The progress text for a batch. An offline node is awaited, because it may return, and may have
-/// started the command.
+/// The progress message for a batch. The message names offline nodes. The job waits for those,
+/// because they may return and may have started the command.
 fn batch_progress_text(run: &Run, batch: &[u32]) -> String {
     let is_offline = |node: &u32| run.cluster().node_state(*node) == NodeState::Offline;
     let offline: Vec<u32> = batch.iter().copied().filter(is_offline).collect();

@@ -22,7 +22,8 @@ pub(crate) const REQUIRED_NODES_HELP: &str =
 /// which `label=value` cannot express.
 const GROUP_LABEL: &str = "group";
 
-/// The nodes that the parameter `field` names, in the order of ids; all if it is not given.
+/// Returns the nodes that the parameter `field` selects, sorted by id. Returns all nodes if the
+/// parameter is absent.
 pub(crate) fn nodes_from_param(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
     match run.param(field) {
         Some(wanted) => nodes_from_selectors(run, field, wanted),
@@ -30,7 +31,8 @@ pub(crate) fn nodes_from_param(run: &Run, field: &str) -> Result<Vec<u32>, JobEr
     }
 }
 
-/// The nodes that a list of selectors names, in the order of ids; an error names `field`.
+/// Returns the nodes that a list of selectors matches, sorted by id. `field` is the parameter name
+/// to use in error messages.
 pub(crate) fn nodes_from_selectors(
     run: &Run,
     field: &str,
@@ -40,7 +42,7 @@ pub(crate) fn nodes_from_selectors(
         .map_err(|why| JobError::Failed(format!("`{field}`: {why}")))
 }
 
-/// Resolves selectors against this State. Returns `None` if they select all nodes or cannot be
+/// Resolves node selectors against `state`. Returns `None` if they select all nodes or cannot be
 /// resolved.
 pub(crate) fn resolve_node_subset(state: &State, wanted: &Value) -> Option<Vec<u32>> {
     let members = node_entries_from_state(state);

@@ -1,8 +1,8 @@
-//! Job names that are reserved for later versions. A call to one gets a specific error instead of
-//! being treated as a typo.
+//! Job names that are reserved for later versions. A call to a reserved name gets a specific error
+//! instead of being treated as a typo.
 //!
-//! These names must not be used for anything else. They are not listed and have no help. A lookup
-//! checks them before it reports an unknown job.
+//! These names must not be used for anything else. They are not listed and have no help. A job
+//! lookup checks them before it reports an unknown job.
 
 use tiebeam_proto::RpcError;
 

@@ -28,8 +28,8 @@ use tiebeam_proto::timeline::Seen;
 /// A request to run a command on a node.
 #[derive(Clone, Debug, PartialEq, Default, serde::Serialize, serde::Deserialize)]
 pub struct CommandRequest {
-    /// The command's key, such as `run-n12` or `restart-n11`. It must be unique within the job, and
-    /// must not be a counter.
+    /// The key that identifies the command, such as `run-n12` or `restart-n11`. The key must be
+    /// unique within the job, and must not be derived from a counter.
     pub key: String,
     /// The node that runs the command.
     pub node: u32,
@@ -61,10 +61,11 @@ pub struct CommandRequest {
     /// Whether leftover processes keep running after the command exits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leave: bool,
-    /// An act on a device, which replaces `argv` and `stdin`.
+    /// A device action to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<Box<DeviceAction>>,
-    /// The policy that is stored with the command's intent. It is not part of the digest.
+    /// The request policy that is stored in the command's intent entry in the log. The policy is
+    /// not part of the command's digest.
     #[serde(skip)]
     pub terms: RequestPolicy,
 }
@@ -93,21 +94,22 @@ fn is_secret_variable(name: &str, value: &str) -> bool {
     SECRET_NAMES.iter().any(|part| name.contains(part)) || !is_number && !is_word
 }
 
-/// A secret after sealing.
+/// A secret that has been encrypted for storage in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealedSecret {
     /// The encrypted value.
     pub text: String,
-    /// The commitment that users see, `sha256:…`.
+    /// The hash that users see instead of the secret, in the form `sha256:…`.
     pub digest: String,
 }
 
 /// A secret that is derived, not stored.
 #[derive(Clone, Debug)]
 pub struct DerivedSecret {
-    /// Hex SHA-256 of the secret's bytes. State stores it, and `user_init` compares it.
+    /// The hex SHA-256 of the secret. The replicated state stores this hash, and `user_init` checks
+    /// a one-time secret against it.
     pub hash: String,
-    /// The nonce, which must be stored.
+    /// The nonce that is needed to derive the secret again. It must be stored.
     pub nonce: String,
 }
 
@@ -150,14 +152,15 @@ pub struct DebugRequest {
     pub timeout_s: u64,
 }
 
-/// A job that another job starts. A job makes at most one revision, so several changes need child
-/// jobs.
+/// A job that another job starts. A job creates at most one config revision, so a job that commits
+/// several changes needs child jobs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildJob {
     /// The name of the job to run.
     pub job: &'static str,
     pub params: Params,
-    /// The child's key. It must be unique within the parent job, and must not be a counter.
+    /// The key that identifies the child job. The key must be unique within the parent job, and
+    /// must not be derived from a counter.
     pub key: String,
     /// The child's deadline in seconds.
     pub deadline_s: u64,
@@ -169,14 +172,15 @@ pub struct ChildOptions {
     /// Whether the child keeps running when its parent is stopped. The parent then receives the
     /// child's unfinished record.
     pub outlives_parent: bool,
-    /// The permits that the child job inherits.
+    /// The ids of the permits (delegated rights) that the child job inherits.
     pub permits: Vec<u64>,
-    /// The permit that an earlier child job has already charged for this device.
+    /// The permit (delegated right) of which an earlier child job has already consumed one use for
+    /// this device.
     pub charged_permit: Option<u64>,
 }
 
 impl ChildJob {
-    /// Creates a child job that only writes a revision. Its key is the job's name.
+    /// Creates a child job that only changes the configuration. The job's name is used as its key.
     pub fn for_config_write(
         job: &'static str,
         params: Value,
@@ -220,33 +224,35 @@ pub trait World: Send + Sync {
     fn clock(&self) -> &dyn Clock;
     /// Hashing, encryption and certificates.
     fn secrets(&self) -> &dyn Secrets;
-    /// Archived jobs and old revisions.
+    /// Access to archived jobs and old config revisions.
     fn history(&self) -> &dyn History;
-    /// The members, as the master sees them.
+    /// Access to the cluster's nodes and their status, as seen from the master.
     fn cluster(&self) -> &dyn Cluster;
-    /// Requests to probes and image stores.
+    /// The interface for requests to the nodes' device probe processes and firmware image stores.
     fn devices(&self) -> &dyn Devices;
-    /// Runs a command. Its intent, start and result are each stored durably. If a result is already
-    /// recorded, returns it immediately. Jobs call [`Run::run_command`](crate::Run::command) instead,
-    /// which tracks the requested keys.
+    /// Runs a command on a node. The command's intent, start and result are each stored durably. If
+    /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
+    /// instead, which tracks the requested keys.
     fn run_command(
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
-    /// This job in the latest State. `None` for a job that completes in a single log entry.
+    /// The running job's own entry in the latest replicated state. `None` for a job that completes
+    /// in a single log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take another lock. Check [`World::own_job`] to see whether it succeeded.
     fn try_acquire_lock(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>>;
-    /// Returns the key of a command that an earlier run recorded but this run has not requested, if
-    /// any.
+    /// Returns the key of a command that an earlier execution of the job function recorded, but
+    /// that is not in `asked`.
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String>;
-    /// The value that an earlier run of this job recorded under this key, on any master.
+    /// The value that an earlier execution of this job stored under `key`, on this or a previous
+    /// master.
     fn recorded_value(&self, key: &str) -> Option<Value>;
-    /// Records a value that does not follow from the job's inputs, so that every rerun sees it too.
-    /// Returns the recorded value. The first write wins.
+    /// Stores a value that does not follow from the job's inputs, so that every rerun of the job
+    /// function sees the same value. Returns the stored value. The first write wins.
     ///
     /// # Errors
-    /// The value cannot be recorded any more, and the result of this run will be discarded.
+    /// The value cannot be stored any more, and the result of this execution will be discarded.
     fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>>;
     /// Runs a child job for the same caller, waits until it finishes, and returns its record. Each
     /// key starts only one child, however often this job is rerun. If this job is cancelled or
@@ -255,8 +261,8 @@ pub trait World: Send + Sync {
     /// # Errors
     /// The child job could not be created.
     fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
-    /// The latest State, for jobs that wait for something. A job must base its decisions on the
-    /// State that it was started with.
+    /// The latest replicated state, for jobs that wait for a condition. A job must base its
+    /// decisions on the state that it started with.
     fn latest_state(&self) -> Arc<State>;
     /// The node that was the master when the job was submitted.
     fn master_at_submission(&self) -> u32;
@@ -269,11 +275,13 @@ pub trait Clock: Send + Sync {
     /// The wall-clock time. A long-running job always gets its start time, so that a rerun sees the
     /// same value.
     fn now(&self) -> Time;
-    /// The offset of this node's wall clock in microseconds, if the clock is suspect.
+    /// The offset of this node's wall clock in microseconds, if the clock is suspected to be wrong.
     fn suspect_offset_us(&self) -> Option<i64>;
-    /// The wall clock's offset in microseconds, even if it is too small to be suspect.
+    /// The estimated error of the wall clock in microseconds, even if the error is too small to
+    /// make the clock suspect.
     fn clock_error_us(&self) -> i64;
-    /// Cluster time. A decision that depends on it must be recorded.
+    /// The cluster time, which is the monotonic time carried by the raft log. A job must memoize
+    /// any decision that depends on this time.
     fn cluster_time_us(&self) -> u64;
     /// The current time, for checking whether permits and tokens have expired.
     fn expiry_clock(&self) -> Now;
@@ -288,11 +296,11 @@ pub trait Secrets: Send + Sync {
     /// Validates a precomputed password hash, such as one from a migration. The error lists the
     /// accepted formats.
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError>;
-    /// Seals a secret value that will be stored at the given path.
+    /// Encrypts a secret value that will be stored at the given config path.
     fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError>;
-    /// Whether `sealed` contains this value and was sealed with the newest key.
+    /// Whether the ciphertext `sealed` contains `value` and was encrypted with the newest key.
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool;
-    /// Derives a secret for `subject`. The job's caller receives it, and it is never stored.
+    /// Derives a secret for `subject`. The job's caller receives the secret, which is never stored.
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
     /// Checks a certificate before it is used.
     fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
@@ -302,13 +310,15 @@ pub trait Secrets: Send + Sync {
     fn ca_fingerprint(&self) -> Result<String, JobError>;
 }
 
-/// Archived jobs and old revisions.
+/// Access to archived jobs and old config revisions.
 pub trait History: Send + Sync {
-    /// The record of the job that made `revision`; `None` for the first revision of a cluster.
+    /// The record of the job that created this config revision. `None` for a cluster's first
+    /// revision.
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
     /// Runs `reading` on a thread where it may block. The number of concurrent readers is limited.
     fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>>;
-    /// The first job sequence number that belongs to the current account with this user name.
+    /// The lowest job sequence number that can belong to the current account with this user name.
+    /// Earlier jobs belong to a previous account of the same name.
     fn first_job_of(&self, user: &str) -> u64;
     /// A job, live or archived; `None` if there is none of this id.
     fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError>;
@@ -324,13 +334,14 @@ pub trait History: Send + Sync {
     fn job_progress_text(&self, job: &str) -> Option<String>;
 }
 
-/// The members, as the master sees them.
+/// Access to the cluster's nodes and their status, as seen from the master.
 pub trait Cluster: Send + Sync {
-    /// The node that runs this job, and its term as master.
+    /// The id of the master, which runs this job, and its raft term.
     fn master_and_term(&self) -> (u32, u64);
     /// The facts of a live node: version, applied index, uptime, load, disk, …
     fn node_facts(&self, node: u32) -> Value;
-    /// Liveness only. The configuration says whether a node is suspended.
+    /// Whether a node is online. The result ignores suspension, which is stored in the
+    /// configuration.
     fn node_state(&self, node: u32) -> NodeState;
     /// Whether the master has heard from a node after this cluster time. A dead node still counts
     /// as `online` for a moment.
@@ -339,9 +350,11 @@ pub trait Cluster: Send + Sync {
     fn node_boot_time(&self, node: u32) -> Option<String>;
     /// Health of the cluster as this node sees it: `{"ok": bool, …}`.
     fn health(&self) -> Value;
-    /// Waits until `node` has published at least `revision`; false after `timeout_s`.
+    /// Waits until `node` has written config revision `revision` or a later one to its
+    /// `cluster.yaml`. Returns false after `timeout_s`.
     fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
-    /// Describes the daemon on a node. The daemon restarts if its run id equals `ending`.
+    /// Describes the daemon process on a node. If `ending` is the id of that process, the daemon
+    /// restarts.
     fn daemon_instance(
         &self,
         node: u32,
@@ -349,10 +362,12 @@ pub trait Cluster: Send + Sync {
     ) -> BoxFuture<'static, Option<DaemonInstance>>;
     /// Sends a test message through a feed.
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
-    /// The error of the master's last attempt to return a `held` device, or to deliver a `feed`.
+    /// The error of the master's last attempt at a background task. With `kind` set to `held`, the
+    /// task is returning the device `subject` to service. With `feed`, it is delivering the
+    /// notification feed `subject`.
     fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String>;
-    /// Whether a member has applied nearly everything, so that its promotion will not slow the
-    /// others.
+    /// Whether a node has applied nearly the entire log, so that promoting it to voter will not
+    /// slow the cluster.
     fn is_caught_up(&self, node: u32) -> bool;
     /// Transfers leadership to the first of these members that accepts, or to the most advanced
     /// voter if none is named. After a success the job starts again on the new master, and this
@@ -365,7 +380,8 @@ pub trait Cluster: Send + Sync {
     ) -> BoxFuture<'static, Result<DebugArchive, JobError>>;
 }
 
-/// Requests to probes and image stores. They write nothing to the raft log.
+/// Requests to the nodes' device probe processes and firmware image stores. These requests write
+/// nothing to the raft log.
 pub trait Devices: Send + Sync {
     /// Asks a node to probe devices.
     fn send_probe_request(

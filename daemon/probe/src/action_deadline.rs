@@ -1,5 +1,5 @@
-//! The deadline of an action. The master relies on it, because it may start another action once the
-//! deadline has passed.
+//! Enforces the deadline of a device action. No request may be sent after the deadline, because the
+//! master may then start another action on the device.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;

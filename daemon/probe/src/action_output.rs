@@ -1,13 +1,14 @@
-//! The output of an action's probe, which its job reads.
+//! The output of a probe process that performs a device action. The job that started the process
+//! reads it.
 
 use std::io::Write;
 use tiebeam_devices::check_result::CheckFailure;
 
-/// Whether a request completed fully. An error means that nothing was sent.
+/// Whether a device action completed fully. An error means that nothing was sent to the device.
 pub type ActCompletion = Result<bool, CheckFailure>;
 
-/// Prints a line of evidence. Write errors are ignored, so that a closed pipe cannot abort a power
-/// cycle halfway.
+/// Prints a progress line to standard output for the job to read. Write errors are ignored, so that
+/// a closed pipe cannot abort a power cycle halfway.
 pub fn print_progress(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

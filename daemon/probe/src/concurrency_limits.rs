@@ -1,4 +1,4 @@
-//! Concurrency limits that all surveys of a node share.
+//! Concurrency limits that all probe requests on a node share.
 
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -8,8 +8,8 @@ use tokio::sync::Semaphore;
 static SOCKETS: Semaphore = Semaphore::const_new(512);
 /// Limits child processes. An idle ssh needs about 1 MB of private memory.
 static CHILDREN: Semaphore = Semaphore::const_new(256);
-/// Limits children that have just started and are CPU-bound. With more, they would make each other
-/// time out.
+/// Limits the child processes that have just started and are CPU-bound. Too many at once would
+/// compete for the CPU and time out.
 static STARTING: Semaphore = Semaphore::const_new(32);
 /// After this time a child is assumed to be waiting for its device, and releases its `STARTING`
 /// permit.

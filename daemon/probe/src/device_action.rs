@@ -1,5 +1,5 @@
-//! The probe process for one action. It reads the request from standard input, and its output is
-//! the job's evidence.
+//! The probe process for one device action. The process reads the request from standard input, and
+//! the job records the process's output.
 
 use crate::action_output::{ActCompletion, print_progress};
 use crate::bmc::{self, BmcOperation};

@@ -22,7 +22,7 @@ static CELLS: ResultCache<Cell> = ResultCache::new();
 static LOGINS: ResultCache<SshFacts> = ResultCache::new();
 static BMCS: ResultCache<Result<BmcReport, CheckFailure>> = ResultCache::new();
 static READINGS: ResultCache<ProgramResult> = ResultCache::new();
-/// The last state of each device, for surveys that run out of time.
+/// The last known state of each device. A probe request that times out reports this state instead.
 static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
 
 /// When the device's state was last known.
@@ -30,9 +30,9 @@ pub fn last_state_time(device: &str) -> Option<Instant> {
     lock_ignoring_poison(&STATES).get(device).map(|(when, _)| *when)
 }
 
-/// Runs one survey's checks on one device.
+/// Runs the checks of one probe request on one device.
 pub struct DeviceChecker<'a> {
-    /// The survey that the checks belong to.
+    /// The probe request that the checks belong to.
     pub context: &'a SurveyContext,
     /// The device to check.
     pub target: &'a ProbeTarget,
@@ -77,8 +77,8 @@ impl DeviceChecker<'_> {
         report
     }
 
-    /// Determines the device's state. The remaining checks are skipped once one proves that it is
-    /// up.
+    /// Determines the device's state. The remaining checks are skipped as soon as a check proves
+    /// that the device is up.
     async fn determine_state(&self) -> Option<DeviceState> {
         let ports: Vec<Check> = self.target.ports.iter().copied().map(Check::Port).collect();
         let (proofs, hints) = match self.target.ssh {

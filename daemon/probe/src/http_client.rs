@@ -1,4 +1,5 @@
-//! The HTTP client for servers with CA-signed certificates: image stores and feed receivers.
+//! The HTTP client for servers with CA-signed certificates: firmware download sources and
+//! notification receivers.
 
 use reqwest::{Certificate, ClientBuilder};
 use std::time::Duration;

@@ -1,15 +1,15 @@
 //! The probe: `tiebeamd device`, the process in which a member talks to devices.
 //!
 //! A separate process isolates raft from untrusted firmware responses and from hundreds of child
-//! processes. A node runs one long-lived probe for surveys (`request_loop`), so all callers share its
-//! `concurrency_limits` and its `result_cache`. For an `device_action`, the exec shim starts a separate probe. Secrets are
-//! passed only on standard input.
+//! processes. A node runs one long-lived probe for read-only requests, so all callers share its
+//! concurrency limits and its result cache. For each device action, the exec shim starts a separate
+//! probe. Secrets are passed only on standard input.
 //!
-//! `survey` splits a request by device, and `device_checker` collects the cells of one device from `ping`,
-//! `net`, `ssh`, `bmc` and `site_program`. `slurm` queries the scheduler. A `power_cycle` uses `bmc` or
-//! `snmp_outlet`. Nothing is sent after the [`action_deadline`].
+//! `survey` splits a read-only request by device, and `device_checker` collects the check results of one
+//! device by ping, TCP, ssh, BMC and site programs. `slurm` queries the scheduler. A power cycle
+//! uses the BMC or SNMP. Nothing is sent after the [`action_deadline`].
 //!
-//! This crate is on the request path. A bad response from a device may fail one cell, but must
+//! This crate is on the request path. A bad response from a device may fail one check, but must
 //! never cause a panic.
 
 pub mod action_deadline;
@@ -40,13 +40,14 @@ pub use bmc::PAUSE_AFTER_DENIAL;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::process::ExitCode;
 
-/// The first argument that makes `tiebeamd` a probe.
+/// The subcommand that runs `tiebeamd` as the probe, the process that talks to devices.
 pub const SUBCOMMAND: &str = "device";
-/// The second argument of a probe that answers surveys until its input ends.
+/// The second command-line argument of a probe that answers read-only requests until its input
+/// ends.
 pub const SURVEY: &str = "survey";
-/// The second argument of a probe that performs one act.
+/// The second command-line argument of a probe that performs one device action.
 pub const ACT: &str = "act";
-/// The second argument of a probe that imports images.
+/// The second command-line argument of a probe that imports firmware images.
 pub const LOAD: &str = "load";
 /// The environment variables that a probe and its child programs inherit from the daemon.
 pub const INHERITED_ENV: [&str; 5] =

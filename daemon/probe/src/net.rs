@@ -12,7 +12,7 @@ use tokio::time::timeout;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a name lookup. A resolver tries its second server after 5 s.
 const DNS_TIMEOUT: Duration = Duration::from_secs(7);
-/// The timeout for the response to each of the two datagrams.
+/// Time to wait for a reply after each of the two attempts to send a datagram.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All IP addresses of a host. IPv4 comes first, because BMCs often have an IPv6 address without a
@@ -24,8 +24,8 @@ pub async fn resolve_all_addresses(host: &str) -> Vec<IpAddr> {
     all
 }
 
-/// Resolves a host to its first address. An unknown name gives `failed`, because it reveals nothing
-/// about the device.
+/// Resolves a host to its first address. An unknown name is classified as `Failed`, because a DNS
+/// failure reveals nothing about the device.
 pub async fn resolve_first_address(host: &str, port: u16) -> Result<SocketAddr, CheckFailure> {
     let first = resolve_all_addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
     first.ok_or_else(|| {
@@ -33,7 +33,7 @@ pub async fn resolve_first_address(host: &str, port: u16) -> Result<SocketAddr, 
     })
 }
 
-/// Opens a connection.
+/// Opens a TCP connection with a timeout, and classifies a failure.
 pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected.map_err(io::Error::from).flatten().map_err(|error| {

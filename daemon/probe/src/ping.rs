@@ -12,7 +12,7 @@ const REQUEST_V4: [u8; 8] = [8, 0, 0x83, 0x9d, 0, 0, 0x74, 0x62];
 /// The echo request for IPv6, whose checksum the kernel computes.
 const REQUEST_V6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0x74, 0x62];
 
-/// Whether the host answers one of two requests.
+/// Checks that the host answers at least one of two ICMP echo requests.
 pub async fn ping(host: &str) -> Cell {
     let address = net::resolve_first_address(host, 0).await?;
     let (request, reply) = if address.is_ipv4() { (REQUEST_V4, 0) } else { (REQUEST_V6, 129) };

@@ -12,12 +12,13 @@ use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::pdu::PowerFeed;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Seconds to stay off after a BMC's power-off, and after switching outlets. The second is longer,
-/// because the BMC must lose power too.
+/// Seconds to stay off after a power-off by the BMC, and after a power-off by PDU outlets. The
+/// pause for outlets is longer, because the BMC must lose power too.
 const PAUSE_S: (u64, u64) = (5, 10);
 /// Seconds to wait for the power to read "on" before the request is sent again.
 const ON_WITHIN_S: u64 = 20;
-/// Number of times that this process sends "on". After that, the job takes over.
+/// Number of times that this process sends the power-on request. Further retries are left to the
+/// job that started the process.
 const ON_TRIES: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit for delivering one "on" request, and the pause between attempts.
@@ -26,7 +27,7 @@ const SEND_ON_EVERY: Duration = Duration::from_secs(1);
 
 /// Controls a machine's power through its PDU outlets or, if there are none, through its BMC.
 pub struct PowerSwitch<'a> {
-    /// The request, with the target and its credentials.
+    /// The device action, with the target device and its credentials.
     pub act: &'a DeviceAction,
     /// The PDU outlets. If empty, the BMC is used.
     pub feeds: &'a [PowerFeed],
@@ -35,8 +36,8 @@ pub struct PowerSwitch<'a> {
 impl PowerSwitch<'_> {
     /// Power-cycles the machine. Returns true if the power was confirmed off and then on.
     pub async fn power_cycle(&self, down_s: u64) -> ActCompletion {
-        // Read first and fail early, because an unreadable outlet could never confirm that it is on
-        // again.
+        // Read the power state first and fail early. With an unreadable outlet, the later power-on
+        // could never be confirmed.
         let mut is_off = self.has_power_state(PowerRequest::Off).await?;
         if !is_off {
             self.send_power_request(PowerRequest::Off, down_s + POWER_ON_RESERVE_S).await?;
@@ -58,8 +59,8 @@ impl PowerSwitch<'_> {
         false
     }
 
-    /// Sends "on" and retries on failure. That is safe, because a BMC that is busy or denies the
-    /// login has received no request.
+    /// Sends the power-on request and retries on failure. Retrying is safe, because a BMC that is
+    /// busy or denies the login has received no request.
     async fn send_power_on(&self) {
         let began = Instant::now();
         while let Err(failure) = self.send_power_request(PowerRequest::On, 0).await {
@@ -97,7 +98,8 @@ impl PowerSwitch<'_> {
         Ok(())
     }
 
-    /// Whether one poll reads this power state, on all outlets if there are any.
+    /// Reads the power state once, and returns whether it equals `power`. With PDU outlets, all
+    /// outlets must match.
     async fn has_power_state(&self, power: PowerRequest) -> Result<bool, CheckFailure> {
         let DeviceAction { target, logins, .. } = self.act;
         if self.feeds.is_empty() {

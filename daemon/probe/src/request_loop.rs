@@ -1,5 +1,5 @@
-//! The probe process for surveys. It reads one JSON line for each request, and writes one for each
-//! response.
+//! The main loop of the long-lived probe process. It reads one JSON line for each read-only
+//! request, and writes one JSON line for each response.
 
 use crate::survey;
 use serde_json::{Value, json};
@@ -19,7 +19,8 @@ const SHUTDOWN_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
 /// Answers requests until the daemon closes the input.
 pub async fn serve_stdin_requests() -> ExitCode {
     let _ = rustix::process::nice(NICENESS);
-    // As for commands, a site's check must not gain privileges through setuid programs.
+    // A site-defined check program must not gain privileges through setuid programs. The same rule
+    // applies to the commands of jobs.
     let _ = rustix::thread::set_no_new_privs(true);
     let (read, mut lines) = mpsc::channel(1);
     std::thread::spawn(move || {

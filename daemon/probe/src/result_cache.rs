@@ -1,4 +1,5 @@
-//! Caches the results of checks, so that ten dashboards cost a device one poll.
+//! Caches the results of device checks, so that many clients asking at once cause only one poll of
+//! a device.
 
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ const ENTRIES_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Freshness {
-    /// When the survey began.
+    /// The time at which the probe request started.
     pub began: Instant,
     /// The maximum age of a cached result. With zero, even a check that is already running is not
     /// reused.
@@ -39,8 +40,8 @@ impl<T: Clone> ResultCache<T> {
         ResultCache(Mutex::new(BTreeMap::new()))
     }
 
-    /// Returns a fresh cached result for `key`, or otherwise runs `compute`. If the survey that is
-    /// computing it times out, the next waiting survey takes over.
+    /// Returns a fresh cached result for `key`, or otherwise runs `compute`. If the probe request
+    /// that is computing the result times out, the next waiting request takes over.
     pub async fn get_or_compute(
         &self,
         key: &str,

@@ -1,4 +1,5 @@
-//! Slurm: one `sinfo` and one `squeue` for all of its nodes, and `scontrol` to change one.
+//! Queries all Slurm nodes with one `sinfo` and one `squeue` call, and drains or resumes a node
+//! with `scontrol`.
 
 use crate::action_output::{ActCompletion, print_progress};
 use crate::{action_deadline, subprocess};
@@ -42,7 +43,7 @@ async fn run_slurm_command(program: &str, arguments: &[&str]) -> Result<String, 
     }
 }
 
-/// Queries the cells `slurm`, `reason` and `since`, keyed by Slurm's node names.
+/// Runs `sinfo` and returns the checks `slurm`, `reason` and `since`, keyed by Slurm's node names.
 pub async fn query_nodes() -> SurveyResult {
     let format = format!("{RECORD_SEPARATOR}%N|%T|%H|%E");
     Ok(parse_sinfo(
@@ -51,8 +52,8 @@ pub async fn query_nodes() -> SurveyResult {
     ))
 }
 
-/// Queries the nodes, and counts their jobs for the cell `jobs`. This needs `squeue`, because a
-/// node's state does not show suspended jobs.
+/// Queries the Slurm nodes, and counts their jobs for the check `jobs`. Counting needs `squeue`,
+/// because a node's state does not show suspended jobs.
 pub async fn query_nodes_with_jobs() -> SurveyResult {
     let mut nodes = query_nodes().await?;
     let counts = count_jobs_per_node().await;

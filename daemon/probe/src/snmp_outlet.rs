@@ -36,7 +36,7 @@ pub async fn read_outlet(
     })
 }
 
-/// Switches the outlet.
+/// Switches a PDU outlet on or off with an SNMP set request.
 pub async fn switch_outlet(
     feed: &PowerFeed,
     logins: &DeviceCredentials,

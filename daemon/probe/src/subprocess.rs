@@ -65,7 +65,7 @@ pub fn create_memory_file(content: &str) -> Result<File, CheckFailure> {
     })
 }
 
-/// Runs a program; `limit` counts from its start.
+/// Runs a program and captures its output. The timeout `limit` starts when the process is spawned.
 pub async fn run_with_limits(
     mut command: Command,
     limit: Duration,

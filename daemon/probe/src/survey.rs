@@ -1,4 +1,4 @@
-//! Runs one survey, with one task per device and a shared deadline.
+//! Runs one read-only probe request (survey), with one task per device and a shared deadline.
 
 use crate::bmc::{self, BmcOperation};
 use crate::device_checker::{self, DeviceChecker};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 static SLURM: ResultCache<SurveyResult> = ResultCache::new();
 
-/// Runs the requested survey and returns a report for each device.
+/// Runs a read-only probe request and returns a report for each device.
 pub async fn run_probe_request(
     ProbeRequest { mut survey, grants, .. }: ProbeRequest,
 ) -> SurveyResult {
@@ -31,8 +31,8 @@ pub async fn run_probe_request(
         }
         return scope.with_deadline(SLURM.get_or_compute("", fresh, slurm::query_nodes())).await;
     }
-    // Start with the least recently checked devices, so that those that a timed-out survey missed
-    // come first in the next one.
+    // Start with the least recently checked devices. The devices that a timed-out request missed
+    // then come first in the next request.
     targets.sort_by_cached_key(|(target, _)| device_checker::last_state_time(&target.name));
     let start = |(target, checks): (ProbeTarget, Vec<Check>)| {
         let scope = scope.clone();
@@ -81,7 +81,7 @@ impl SurveyContext {
         }
     }
 
-    /// Queries the BMC. The `bmc` cell reports whether the session itself succeeded.
+    /// Queries the BMC. The check `bmc` in the report says whether the session itself succeeded.
     async fn query_bmc(&self, target: &ProbeTarget, operation: BmcOperation<'_>) -> DeviceReport {
         if target.bmc.is_none() {
             return DeviceReport::default();

@@ -1,4 +1,4 @@
-//! The request and the deadline that the checks of one survey share.
+//! The parameters and the deadline that all checks of one probe request share.
 
 use crate::result_cache::Freshness;
 use std::collections::BTreeMap;
@@ -8,20 +8,20 @@ use tiebeam_devices::probe_protocol::{DeviceSurvey, ExecGrant};
 use tokio::time::timeout_at;
 
 pub struct SurveyContext {
-    /// The survey without its targets.
+    /// The probe request, without its target devices.
     pub survey: DeviceSurvey,
-    /// The node's permission for each program.
+    /// For each site program, this node's permission to execute it, or the reason for the denial.
     pub grants: BTreeMap<String, Result<ExecGrant, String>>,
     pub fresh: Freshness,
 }
 
-/// The failure reported for a check that did not finish before the survey's deadline.
+/// The failure reported for a check that did not finish before the probe request's deadline.
 pub fn deadline_failure() -> CheckFailure {
     CheckFailureKind::Late.into_failure("no time; ask for fewer devices, or raise timeout_s")
 }
 
 impl SurveyContext {
-    /// Runs `work`, and fails if the survey's deadline passes first.
+    /// Runs `work`, and fails if the probe request's deadline passes first.
     pub async fn with_deadline<T>(
         &self,
         work: impl Future<Output = Result<T, CheckFailure>>,

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Maximum number of snapshot positions that wait for compaction. Beyond it, the middle one is
-/// discarded.
+/// Maximum number of snapshot positions that wait for compaction. When the queue exceeds this
+/// limit, its middle position is discarded.
 const POSITIONS_MAX: usize = 64;
 
 /// A snapshot's position in the log and in the history.
@@ -32,17 +32,17 @@ pub struct DurableRange {
 #[derive(Clone, Debug)]
 pub struct CompactionPlanner {
     own_id: u64,
-    /// Snapshots that the log has not been compacted to yet, oldest first. The log always reaches
-    /// back to the second newest.
+    /// Snapshots that the log has not been compacted to yet, oldest first. The log always retains
+    /// the entries after the second newest snapshot.
     positions: VecDeque<SnapshotPosition>,
     compacted_to: u64,
     durable_ranges: BTreeMap<u64, DurableRange>,
 }
 
 impl CompactionPlanner {
-    /// Creates the compaction state for a log that begins after `floor`. The `snapshot` from before
-    /// the start is counted, because otherwise a node that restarts often would never compact its
-    /// log.
+    /// Creates the compaction state for a log that begins after index `floor`. The `snapshot`
+    /// recovered at startup counts as a compaction candidate. Otherwise a node that restarts often
+    /// would never compact its log.
     pub fn new(own_id: u64, floor: u64, snapshot: SnapshotPosition) -> CompactionPlanner {
         CompactionPlanner {
             own_id,
@@ -87,7 +87,8 @@ impl CompactionPlanner {
         Some(position)
     }
 
-    /// Number of entries that are retained only because no majority has their records yet.
+    /// Number of log entries that are retained only because no majority has their history records
+    /// on disk yet.
     pub fn blocked_entry_count(&self) -> u64 {
         let older = self.positions.len().checked_sub(2).and_then(|nth| self.positions.get(nth));
         older.map_or(0, |place| place.index.saturating_sub(self.compacted_to))

@@ -8,8 +8,9 @@
 
 pub mod memory_disk;
 
-/// All crash points, in the order in which a batch passes them. The log and the snapshot code call
-/// their own, and the drivers call the others. A test crashes a node at each of them.
+/// All crash points, in the order in which a write batch passes them. The `log.*` and `snapshot.*`
+/// points are in this crate's storage code, and the others are in the code that drives the node. A
+/// test crashes a node at each point.
 pub const CRASH_POINTS: [&str; 16] = [
     "persist.before",
     "log.write.before",
@@ -110,7 +111,7 @@ pub enum DiskError {
     /// Any other failure of the operating system.
     #[error("{operation} of {path} failed")]
     Io {
-        /// The call: `read`, `write`, `sync`, ….
+        /// The operation that failed, such as `read`, `write` or `sync`.
         operation: &'static str,
         /// Path relative to the data folder.
         path: String,

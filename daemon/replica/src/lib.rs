@@ -62,12 +62,13 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Rules for a shell
+//! # Rules for the caller
 //!
 //! Carry out the outputs in order, and persist batches in order.
 //!
-//! Send `Persisted` only after [`log::Log::append`] has returned. One for the newest batch is
-//! enough. After a failed append, send `PersistFailed` and stop. Never retry.
+//! Send `Persisted` only after [`log::Log::append`] has returned. A single `Persisted` for the
+//! newest batch also confirms the older ones. After a failed append, send `PersistFailed` and stop.
+//! Never retry.
 //!
 //! Apply entries in order, and assert `entry.index == applied + 1`. For an entry of kind `Conf`,
 //! send `ConfApplied` before the `Applied` that covers it.

@@ -31,7 +31,7 @@ pub enum EntryKind {
 pub struct Entry {
     /// Log index, without gaps.
     pub index: u64,
-    /// Term of the leader that proposed it.
+    /// Term of the leader that proposed the entry.
     pub term: u64,
     pub kind: EntryKind,
     /// The proposal, opaque to this crate.
@@ -59,15 +59,15 @@ pub struct HardState {
 /// A batch that is persisted with one write, and one sync if [`WriteBatch::must_sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    /// Sequence number that the node assigns to the batch. [`crate::Input::Persisted`] refers to
-    /// it.
+    /// Sequence number that the node assigns to the batch. [`crate::Input::Persisted`] confirms the
+    /// batch by this number.
     pub number: u64,
     /// Set if a snapshot replaced the entire log. The entries then start after this position.
     pub reset: Option<LogPosition>,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
-    /// Entries in index order. If the log already has the first one's index, the log is overwritten
-    /// from that index on.
+    /// Entries in index order. If the log already has the index of the first entry, the log is
+    /// overwritten from that index on.
     pub entries: Vec<Entry>,
     /// Whether the batch must be synced. If not, it is only written, and becomes durable with the
     /// next sync.

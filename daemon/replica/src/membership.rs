@@ -19,7 +19,7 @@ pub const LEARNERS_MAX: usize = 64;
 pub struct Membership {
     /// Members that vote.
     pub voters: BTreeSet<u64>,
-    /// Members that only follow.
+    /// Members that receive the log but do not vote.
     pub learners: BTreeSet<u64>,
 }
 
@@ -45,7 +45,7 @@ pub enum ChangeError {
     /// More than [`LEARNERS_MAX`].
     #[error("a cluster has at most {LEARNERS_MAX} learners")]
     TooManyLearners,
-    /// The members would be the same.
+    /// The change would leave the membership as it is.
     #[error("the change changes nothing")]
     Unchanged,
     /// Zero is not a valid raft id.

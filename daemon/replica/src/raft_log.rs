@@ -136,7 +136,7 @@ pub struct Log<D> {
     settings: LogSettings,
     sealed: VecDeque<SealedSegment>,
     current: ActiveSegment,
-    /// End and last checksum of the segment before the current one.
+    /// End offset and last checksum of the previous segment.
     previous: (u64, u32),
     allocator: SegmentAllocator,
     last: LogPosition,
@@ -390,9 +390,10 @@ impl<D: Disk> Log<D> {
             current.max_index = current.max_index.max(mark.index);
             self.last = mark;
         }
-        // Write the hard state first, because a torn batch with a new term but no entries is
-        // harmless. A new commit index without its entries would commit the old tail that they
-        // replace. So cap the commit index here, and write the full one after the entries.
+        // Write the hard state before the entries, because a torn batch with a new term but no
+        // entries is harmless. A new commit index without its entries is not harmless, because it
+        // would commit the stale entries that they replace. So cap the commit index here, and write
+        // the uncapped hard state after the entries.
         let before = batch.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
         let final_hard_state = batch.hard_state.filter(|hard_state| hard_state.commit > before);
         if let Some(hard_state) = &batch.hard_state {
@@ -427,7 +428,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes the durable watermark to the older head sector. The next sync persists that sector.
+    /// Writes the offset up to which records are durable into the older of the segment's two header
+    /// sectors. The next sync persists that sector.
     fn write_durable_watermark(&mut self) -> Result<(), DiskError> {
         let current = &mut self.current;
         current.head.stamp += 1;

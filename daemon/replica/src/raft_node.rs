@@ -68,15 +68,16 @@ pub struct Node {
     unpersisted: VecDeque<PendingBatch>,
     /// The batch that persists this node's newest term. `None` once that term is durable.
     new_term_batch: Option<u64>,
-    /// The last index that the shell applied. A snapshot may be applied before the log reset for it
-    /// is persisted. Raft learns the index only after that.
+    /// The last index that the caller has applied. A snapshot may be applied before its log reset
+    /// is persisted. Raft is given the index only after the reset is persisted.
     applied: u64,
     /// Index of the last snapshot received from a leader.
     installed_index: u64,
     batch_count: u64,
     ready_number: u64,
-    /// A hard state whose commit index is not in any batch yet. Only a conf change waits until it
-    /// is durable. Otherwise it is written with the next batch, or on its own at the next tick.
+    /// A hard state whose commit index is not in any write batch yet. Only a conf change waits for
+    /// the commit index to be durable. Otherwise the hard state is written with the next batch, or
+    /// on its own at the next tick.
     commit_unwritten: Option<HardState>,
     /// Committed entries that are held back, starting at a conf change, with the number of the
     /// batch that persists their commit index.
@@ -118,8 +119,8 @@ impl Node {
             let (floor, last) = (floor.index, last.index);
             return Err(NodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
         }
-        // The commit index is not synced, so it may be older than the snapshot. Raft would panic on
-        // that.
+        // The commit index is not synced, so it may be lower than the snapshot's index. Raft would
+        // panic in that case.
         let proven = apply_gate::inferred_commit_index(&entries);
         hard_state.commit = hard_state.commit.max(proven).clamp(snapshot_index, last.index);
         let membership = snapshot.membership;
@@ -226,7 +227,7 @@ impl Node {
         std::mem::take(&mut self.outputs)
     }
 
-    /// The node's view of itself.
+    /// Returns this node's raft status: role, membership, log positions and replication progress.
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
@@ -374,8 +375,8 @@ impl Node {
         self.campaign_if_only_voter();
     }
 
-    /// Reports the applied index to raft, capped at the persisted index. Raft panics on a higher
-    /// one.
+    /// Reports the applied index to raft, capped at the persisted index. Raft panics if the applied
+    /// index exceeds the persisted index.
     fn advance_raft_applied(&mut self) {
         let log = &self.raw.raft.raft_log;
         let index = self.applied.min(log.persisted);
@@ -435,8 +436,8 @@ impl Node {
             self.new_term_batch = Some(self.batch_count + 1);
         }
         // 1. A leader sends its messages in parallel with its own write, unless its term is not
-        // durable yet. A sole voter leads before that, and after a crash could lead the same term
-        // again with different entries.
+        // durable yet. A sole voter becomes leader before its term is durable, and after a crash
+        // could lead the same term again with different entries.
         let at_once = ready.take_messages().into_iter();
         let mut deferred: Vec<_> = at_once.map(|message| OutgoingRaftMessage { message }).collect();
         if self.new_term_batch.is_none() {

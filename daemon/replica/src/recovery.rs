@@ -35,7 +35,7 @@ pub struct NodeStartState {
     pub hard_state: HardState,
 }
 
-/// A recovered data folder.
+/// The log, snapshot and start state that were recovered from a node's data directory.
 #[derive(Debug)]
 pub struct Recovery<D> {
     /// The log, open for writing.
@@ -46,7 +46,7 @@ pub struct Recovery<D> {
     pub body: Vec<u8>,
     /// Number of bytes discarded as a torn tail.
     pub torn_bytes: u64,
-    /// Faults to report, although the node can start.
+    /// Problems that should be reported, but do not prevent the node from starting.
     pub findings: Vec<Finding>,
 }
 
@@ -187,8 +187,8 @@ fn align_log_with_snapshot<D: Disk>(
     Ok(NodeStartState { snapshot, floor: position, entries: Vec::new(), hard_state })
 }
 
-/// Durably writes a log with `content` into a directory that has none, for the offline repair of a
-/// single entry. The caller then replaces the old log with it.
+/// Durably writes a new log with `content` into a directory that has no log. The offline repair of
+/// a single entry uses this, and then replaces the old log with the new log.
 pub fn write_replacement_log<D: Disk>(
     disk: D,
     folder: &str,

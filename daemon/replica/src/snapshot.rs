@@ -72,13 +72,13 @@ pub enum SnapshotError {
         /// Describes the check that failed.
         reason: &'static str,
     },
-    /// A later version wrote the snapshot. No older one is used instead, because the log may no
-    /// longer reach back to it.
+    /// A later software version wrote the snapshot. Recovery does not fall back to an older
+    /// snapshot, because the log may have been compacted beyond that snapshot.
     #[error("snapshot {path} has format {found}; this version reads format {FORMAT}")]
     Format {
         /// Path of the file.
         path: String,
-        /// Its format.
+        /// The file's format version.
         found: u32,
     },
 }
@@ -260,7 +260,7 @@ pub fn load_newest_intact<D: Disk>(
     read_error.map_or(Ok(loaded), Err)
 }
 
-/// The index of the oldest retained snapshot. No snapshot needs the log up to this index.
+/// The index of the oldest retained snapshot. The log can safely be compacted up to this index.
 pub fn oldest_retained_index<D: Disk>(
     disk: &mut D,
     folder: &str,
@@ -268,7 +268,7 @@ pub fn oldest_retained_index<D: Disk>(
     Ok(list_indices(disk, folder)?.first().copied())
 }
 
-/// Reads one snapshot file and checks all of it.
+/// Reads one snapshot file and verifies its header and all chunk checksums.
 pub fn read_and_verify<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, SnapshotError> {
     let failed = |source| SnapshotError::Read { path: path.to_owned(), source };
     let unusable = |why| match why {

@@ -177,7 +177,7 @@ impl<A: TestStateMachine> TestDriver<A> {
         &self.state
     }
 
-    /// The node's view of itself.
+    /// The status of the raft node.
     pub fn status(&self) -> Status {
         self.node.status()
     }

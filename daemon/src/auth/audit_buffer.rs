@@ -16,17 +16,19 @@ use tiebeam_proto::{
 pub const WINDOW_MS: u64 = 10_000;
 /// Maximum number of sources per minute that get their own records.
 pub const SOURCES_MAX: usize = 100;
-/// Maximum number of open records, so that a source that tries many names cannot exhaust memory.
+/// Maximum number of audit records that are still aggregating events. It keeps a source that tries
+/// many user names from exhausting memory.
 pub const OPEN_MAX: usize = 1000;
-/// Maximum number of denied jobs and methods that have their own open record, per user and source.
+/// Maximum number of distinct denied jobs and methods that get their own audit record, per user and
+/// source.
 const OBJECTS_MAX: usize = 32;
-/// The placeholder object for denials beyond `OBJECTS_MAX`.
+/// The placeholder for the name of the denied job or method, once `OBJECTS_MAX` is exceeded.
 const OTHER_OBJECTS: &str = "other calls";
 /// The time over which sources are counted, in milliseconds.
 const MINUTE_MS: u64 = 60_000;
 /// The placeholder for sources that do not get their own records.
 const OTHER_SOURCES: &str = "other sources";
-/// Maximum number of characters stored for a source or an object.
+/// Maximum number of characters stored for a source address, or for the name of a job or method.
 const TEXT_CHARS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,13 +55,13 @@ impl AuditKind {
     }
 }
 
-/// The event's kind, source, user and denied object.
+/// The event's kind, source address, user, and the name of the denied job or method.
 type AuditKey = (AuditKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditContext {
-    /// The last applied index. Set only if the cluster supports recording the first event of a kind
-    /// immediately.
+    /// The last applied log index. Set only if the cluster's feature level allows the first of
+    /// several identical audit events to be recorded immediately.
     pub after: Option<u64>,
     /// Whether the name belongs to an existing user. A flood from other sources must not hide
     /// attempts on a real user.
@@ -89,9 +91,11 @@ pub struct AuditBuffer {
 }
 
 impl AuditBuffer {
-    /// Adds an event. `object` is the requested job or method. Each denied object gets its own
-    /// record, and for other kinds the first object is stored. If `after` is set, the first event
-    /// of a kind is returned as a record immediately, and only repeats are counted.
+    /// Adds an audit event. `object` is the requested job or method. Each denied job or method gets
+    /// its own record. For other event kinds, the record stores the first `object`.
+    ///
+    /// If `after` is set, the first of several identical events is returned as a record
+    /// immediately, and only the repeats are counted.
     ///
     /// `now_ms` is monotonic, and `time` is the record's timestamp. `source` is `unix:…` or an
     /// address. A port is ignored, because it would make each connection a separate source.
@@ -150,8 +154,8 @@ impl AuditBuffer {
         objects.len() >= OBJECTS_MAX && !objects.contains(&object)
     }
 
-    /// Takes the counted login failures that precede a successful login. That happens at most once
-    /// in 10 s, so that alternating the two cannot flood the history.
+    /// Takes the counted login failures that precede a successful login. They are taken at most
+    /// once in 10 s, so that alternating failed and successful logins cannot flood the history.
     pub fn take_login_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
         if self.open.is_empty() {
             return None;
@@ -164,7 +168,8 @@ impl AuditBuffer {
         Some(counted.into_iter().collect())
     }
 
-    /// Closes a window early and returns its record, so that the next such event starts a new one.
+    /// Ends the aggregation window for this kind, user and source early, and returns its record.
+    /// The next such event starts a new window.
     pub fn close_window(&mut self, kind: AuditKind, user: &str, source: &str) -> Vec<AuditRecord> {
         let key = (kind, without_port(source), Some(user.to_owned()), None);
         let counted = self.open.remove(&key).filter(|open| open.count > 0);

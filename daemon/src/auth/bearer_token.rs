@@ -57,7 +57,7 @@ pub struct BrowserBinding {
 }
 
 impl BrowserBinding {
-    /// Binds a token to the browser page that holds `key`.
+    /// Creates a binding to the browser page that holds the session key `key`.
     pub fn new(key: &str, idle_us: u64) -> BrowserBinding {
         BrowserBinding { key_hash: hash_one_time_secret(key), idle_us }
     }
@@ -99,8 +99,9 @@ impl Claims {
         self.id = format!("{}{ID_SEPARATOR}{}", login_token_id(parent), self.id);
     }
 
-    /// Whether the token is valid with `key`. A session needs its own key and must not have idled
-    /// out. Any other token must come without a key.
+    /// Whether the token is valid with the session key `key`. A browser session's token needs the
+    /// matching key and must not have reached its idle timeout. Any other token must come without a
+    /// key.
     pub fn accepts_session_key(&self, key: Option<&str>, now: Now) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(hash_one_time_secret).as_ref()
             && self.bound.as_ref().is_none_or(|bound| self.effective_clock_us(now) < bound.idle_us)
@@ -199,7 +200,7 @@ fn verify_mac_and_decode(keys: &ClusterKeys, token: &str) -> Option<Claims> {
     serde_json::from_slice(&BASE64.decode(payload).ok()?).ok()
 }
 
-/// Verifies a token against State as it is now.
+/// Verifies a token's MAC, expiry, credential revision and revocation status.
 ///
 /// `credential_revision` returns a user's current revision, or `None` if the user does not exist or
 /// may not log in. `is_revoked` returns whether a token id has been revoked.

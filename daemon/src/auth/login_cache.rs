@@ -125,8 +125,8 @@ impl LoginCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, LoginCacheState> {
-        // Nothing panics while holding this lock. If something did, the worst result would be one
-        // extra hash.
+        // Nothing panics while holding this lock. If the lock were poisoned anyway, the worst
+        // result would be one extra password hash.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,8 +16,9 @@ use std::{
 pub const PAIRS_MAX: usize = 10_000;
 /// The age in milliseconds after which failures are ignored.
 pub const FAILURE_TTL_MS: u64 = 600_000;
-/// The delay after each consecutive failure. The last one applies to all further failures. Even the
-/// first is long enough to hide whether the user has a hash, and of which kind.
+/// The response delay after each consecutive login failure. The last delay applies to all further
+/// failures. Even the first delay is long enough to hide whether the user has a password hash, and
+/// of which kind.
 const DELAYS: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(500),

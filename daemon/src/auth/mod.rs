@@ -37,8 +37,8 @@ use tiebeam_proto::time::Time;
 use tiebeamd_front::service_trait::{AuthMethod, Caller, ClientCertificate, Credentials};
 use tokio::sync::Semaphore;
 
-/// Retries of a caller whose source has too many logins in progress. They take 0.6 s together, so
-/// that with the hash queue the response comes within 2 s.
+/// Number of retries when the caller's source has too many logins in progress. The retries take 0.6
+/// s in total, so the response comes within 2 s even after a wait in the password hashing queue.
 const SLOT_RETRIES: u32 = 30;
 const SLOT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -56,7 +56,7 @@ const BEARER: &str = "bearer";
 /// The name of uid 0.
 pub const ROOT: &str = "root";
 
-/// The fields of a user in State that authentication needs.
+/// The fields of a user account that authentication needs.
 #[derive(Clone)]
 pub struct Account {
     pub name: String,
@@ -85,8 +85,8 @@ pub trait Users: Send + Sync {
     fn now(&self) -> Now;
     /// The cluster's feature level.
     fn feature_level(&self) -> u32;
-    /// The last applied index, if the cluster supports recording the first audit event of a kind
-    /// immediately.
+    /// The last applied log index. `None` unless the cluster's feature level allows the first of
+    /// several identical audit events to be recorded immediately.
     fn audit_log_index(&self) -> Option<u64>;
 }
 
@@ -223,8 +223,8 @@ impl Authenticator {
         let password = Arc::new(password);
         let mut rehash_wanted = false;
         let verify = || async {
-            // Above the limit the caller gets "busy", because an unverified password must not count
-            // as wrong.
+            // If too many attempts are in progress, return `Busy`. An unverified password must not
+            // count as wrong.
             let Some(_attempt) = LoginAttempt::begin(&self.throttle, user, &network).await else {
                 return VerifyResult::Busy;
             };
@@ -395,7 +395,8 @@ impl Authenticator {
         bearer_token::issue(&self.keys, user, *credential_revision, self.users.now(), level, ttl_s)
     }
 
-    /// Decodes a token that is about to be revoked. State stores its id until the token expires.
+    /// Decodes a token that is about to be revoked. The replicated state stores the token's id
+    /// until the token expires.
     ///
     /// # Errors
     /// The token was not issued by this cluster.
@@ -413,7 +414,8 @@ impl Authenticator {
         self.record_audit_event(AuditKind::LoginFailed, user, source, None);
     }
 
-    /// Audits a login with a console code. `user` is `None` if the code was wrong.
+    /// Audits a login with a one-time code for the web console. `user` is `None` if the code was
+    /// wrong.
     pub async fn audit_code_login(&self, user: Option<&str>, source: &str) {
         let kind = if user.is_some() { AuditKind::Login } else { AuditKind::LoginFailed };
         self.record_audit_event(kind, user.unwrap_or_default(), source, Some("code"));
@@ -451,8 +453,8 @@ impl Authenticator {
 
     fn spool_audit_records(&self, records: Vec<AuditRecord>) {
         for mut record in records {
-            // Move `after` to the spool's row, because a record must not have this field below
-            // feature level 3.
+            // Move the log index `after` from the record to its row in the spool, because a record
+            // must not have this field below feature level 3.
             let after = record.after.take().unwrap_or_default();
             drop(
                 self.observations.append_observations(
@@ -473,7 +475,8 @@ impl Authenticator {
         self.spool_audit_records(first.into_iter().collect());
     }
 
-    /// Audits a login method that accompanies every request, at most once per cache lifetime.
+    /// Audits a login by certificate or unix socket at most once per cache lifetime, because those
+    /// credentials accompany every request.
     fn audit_login_once(&self, account: &Account, via: &AuthMethod, source: &str) {
         // A local source includes the pid, so each process would otherwise count as a new source.
         let is_local = matches!(via, AuthMethod::Unix { .. });

@@ -91,7 +91,8 @@ pub struct PasswordService {
     slots: Arc<Semaphore>,
     /// Timeout in the queue for hashing.
     queue_timeout: Duration,
-    /// A hash that matches nothing. It is verified for unknown users, so that they take as long.
+    /// A hash that matches no password. It is verified for unknown users, so that their logins take
+    /// as long as those of existing users.
     dummy: Arc<str>,
 }
 

@@ -1,9 +1,10 @@
 //! Publishes the configuration as `<data>/config/cluster.yaml`, and detects manual edits of that
 //! file.
 //!
-//! The newest revision is written at most once per 100 ms, and the last 10 published revisions are
-//! kept next to it. The file is a projection of State. If its content differs, it is saved as
-//! `edited-<time>.yaml` and rewritten.
+//! The newest config revision is written at most once per 100 ms, and the last 10 published
+//! revisions are stored in the same directory. The file is derived from the replicated State. If
+//! its content differs from what was published, the file is saved as `edited-<time>.yaml` and
+//! rewritten.
 
 use crate::engine::Engine;
 use serde_json::Value;
@@ -21,14 +22,14 @@ use tiebeamd_store::durable_file;
 
 /// Minimum interval between two publications.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// After writing a file the publisher pauses this many times as long, so it uses a twentieth of a
-/// core.
+/// After each write, the publisher pauses for this multiple of the write's duration, which limits
+/// it to a twentieth of a core.
 const PAUSE_FACTOR: u32 = 19;
 /// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 /// Number of published revisions, and of edited files, that are retained.
 const FILES_MAX: usize = 10;
-/// The folder below the data folder.
+/// The subdirectory of the data directory that holds the published configuration.
 pub const FOLDER: &str = "config";
 /// The published file.
 pub const FILE: &str = "cluster.yaml";

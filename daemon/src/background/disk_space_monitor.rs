@@ -1,4 +1,5 @@
-//! Measures the free disk space once a second, and reacts when the reserve had to be released.
+//! Measures the free disk space once a second. When the emergency reserve file had to be released,
+//! it requests a snapshot and a leadership transfer.
 
 use crate::engine::Engine;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub async fn monitor_disk_space(engine: Arc<Engine>) {
             engine.proposer.request_snapshot();
         }
         if reserve_released {
-            // A node with free disk space should be the master.
+            // Transfer leadership, because the master should be a node with free disk space.
             engine.proposer.transfer_leadership(None);
         }
         tokio::select! {

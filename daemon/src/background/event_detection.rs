@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 use tiebeam_core::node_observation::{CLOCK_SLACK_US, ObservedEvent};
 use tiebeam_proto::time::Time;
 
-/// The poll interval, and a shorter one while this node is about to lead.
+/// The normal poll interval, and the shorter interval between winning an election and becoming the
+/// master.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_SOON: Duration = Duration::from_millis(2);
-/// The interval at which this run records that it is alive.
+/// The interval at which this process records on disk that it is still running.
 const TOUCH_EVERY: Duration = Duration::from_secs(5);
 /// A problem is recorded once it has lasted this long.
 const PROBLEM_AFTER: Duration = Duration::from_secs(10);
@@ -52,7 +53,8 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
         let is_about_to_lead = leadership.is_becoming_master();
         tokio::select! {
             () = tokio::time::sleep(if is_about_to_lead { POLL_SOON } else { POLL_INTERVAL }) => {}
-            // A leadership may end before the next poll.
+            // Wake on a role change, because this node could gain and lose leadership between two
+            // polls.
             _ = role.changed() => {}
             () = engine.stop.cancelled() => return,
         }
@@ -94,7 +96,8 @@ struct TrackedProblem {
 struct ProblemTracker(BTreeMap<&'static str, TrackedProblem>);
 
 impl ProblemTracker {
-    /// Compares the present problems with the earlier ones, and returns the events to record.
+    /// Compares the current problems with the tracked problems, and returns the `problem` and
+    /// `solved` events to record.
     fn detect_problem_events(
         &mut self,
         now: Instant,

@@ -1,9 +1,10 @@
 //! Measures the history, truncates it to its size limit, and prunes the records of read jobs.
 //!
-//! The master decides on a truncation from its own disk usage and proposes it as an entry. All
-//! nodes therefore have the same floor, and job ids below it are unknown everywhere. Pruning of
-//! reads is decided from State and cluster time. Other nodes only measure and warn. This module
-//! deletes nothing. The history thread does, once a snapshot with the new floor is durable.
+//! The master decides on a truncation from its own disk usage and proposes it as a log entry. All
+//! nodes therefore have the same retention floor, and job ids below the floor are unknown
+//! everywhere. Pruning of read jobs' records is decided from State and cluster time. Other nodes
+//! only measure and warn. This module deletes nothing. The history thread deletes the records once
+//! a snapshot with the new floor is durable.
 
 use crate::engine::Engine;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ fn is_nearly_full(bytes: u64, bytes_max: u64) -> bool {
     bytes >= bytes_max / 100 * WARN_PERCENT
 }
 
-/// Proposes a higher floor if the history is over its bound.
+/// Proposes a higher retention floor if the history exceeds its size limit.
 async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
     let Some((floor_index, floor_previous)) = engine.history.floor_for_size(bytes_max) else {
         return;
@@ -83,8 +84,8 @@ async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
     }
 }
 
-/// The hash of the second chain that precedes the record at a new floor. It is computed from all
-/// records that are dropped, which is one segment per truncation.
+/// Returns the value of the second hash chain (over record digests) just before the new retention
+/// floor. The value is computed from all dropped records, which is one segment per truncation.
 async fn chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
     let history = engine.history.clone();
     let link = tokio::task::spawn_blocking(move || history.second_chain_link_before(floor)).await;
@@ -108,8 +109,8 @@ async fn prune_read_records(engine: &Engine) {
     }
 }
 
-/// Warns from 80 % of the limit until the first records are dropped. A history that stays at its
-/// limit after that works as configured, and is no problem.
+/// Returns a warning if the history has reached 80 % of its size limit and has never been
+/// truncated. After the first truncation, a history at its limit works as configured.
 pub fn size_warning(engine: &Engine) -> Option<String> {
     let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(engine));
     let uncut = engine.applied.state().chain.floor_index <= 1;

@@ -1,5 +1,5 @@
-//! Replicates firmware files. It fetches those that the configuration names, and deletes the
-//! others.
+//! Replicates firmware image files. It fetches the files that the configuration references, and
+//! deletes unreferenced files.
 
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::Engine;

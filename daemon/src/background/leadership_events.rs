@@ -1,5 +1,5 @@
-//! Records elections and member failures as events. Every node tracks them, so that the next master
-//! can continue.
+//! Records elections and member outages as history events. Every node tracks them, so that the next
+//! master can continue the tracking.
 
 use super::membership::membership_loop::request_facts;
 use super::observation_sender;
@@ -33,8 +33,8 @@ pub struct LeadershipTracker {
     term: u64,
     /// The time at which this node won an election that it has not recorded yet.
     elected: Option<Time>,
-    /// The applied index at the previous poll. Anything observed since then happened after that
-    /// entry.
+    /// The applied log index at the previous poll. Events observed since that poll are ordered
+    /// after this index.
     last_applied: u64,
     /// The raft id of the last leader.
     last_leader: Option<u64>,
@@ -79,7 +79,7 @@ impl LeadershipTracker {
         let is_master = role.leads && engine.is_master();
         let is_new = role.leads && self.term != role.term;
         self.elected = is_new.then(|| self.elected.unwrap_or_else(wall_now));
-        // Without a master, a member's return would not be recorded.
+        // Wait until there is a master, because only a master records that a member is back online.
         if role.leader.is_none() || (role.leads && !is_master) {
             return;
         }
@@ -169,7 +169,8 @@ impl LeadershipTracker {
         })
     }
 
-    /// Returns the `silent` and `back` events that have occurred since the last poll.
+    /// Returns an event for each member that became unresponsive (`silent`) or responsive again
+    /// (`back`) since the last poll.
     fn outage_events(&mut self, engine: &Engine) -> Vec<ObservedEvent> {
         let (state, cluster, mut events) = (engine.applied.state(), &engine.cluster, Vec::new());
         self.outages.retain(|member, _| state.member_by_raft_id(*member).is_some());

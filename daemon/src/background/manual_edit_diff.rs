@@ -1,5 +1,5 @@
-//! Finds the paths that were edited manually in the published configuration. Values are omitted,
-//! because the edit may contain a secret.
+//! Finds the config paths that were edited manually in the published `cluster.yaml`. Values are
+//! omitted, because the edit may contain a secret.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -8,8 +8,8 @@ use tiebeam_core::Path;
 use tiebeam_core::node_notice::{NAME_BYTES_MAX, PATHS_MAX};
 use tiebeam_proto::yaml;
 
-/// Maximum size of an edited file that is read. The largest configuration is about half of this as
-/// YAML.
+/// Maximum size of an edited file that is read. The largest allowed configuration takes about half
+/// of this size as YAML.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// Returns the first paths at which `edited` differs from the published revision named in its

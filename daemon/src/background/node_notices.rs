@@ -1,5 +1,5 @@
-//! Reports this node's status to the cluster: a suspect wall clock, and hand edits of the published
-//! file.
+//! Reports this node's status to the cluster: a suspect wall clock, and manual edits of the
+//! published `cluster.yaml`.
 //!
 //! The node's own log, `/health` and metrics show the same conditions even without a master. The
 //! callers detect the conditions, and this module only sends the notices.
@@ -11,12 +11,13 @@ use std::time::Duration;
 use tiebeam_core::node_notice::Notice;
 use tiebeam_core::raft_proposal::Body;
 
-/// The number of attempts to report a hand edit, and the pause between them.
+/// The number of attempts to report a manual edit of `cluster.yaml`, and the pause between them.
 const TRIES: u32 = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Reports a change in whether this node's wall clock is suspect, and reports when an accepted
-/// offset has ended. It is polled, so a lost notice is repeated.
+/// Reports to the master when this node's wall clock becomes suspect or trusted again, and when a
+/// clock offset that an operator accepted has been corrected. The function is called periodically,
+/// so a lost notice is sent again.
 pub async fn report_clock_status(engine: &Engine) {
     let (state, own) = (engine.applied.state(), engine.identity.node_id);
     let clocks = &engine.cluster.clocks;
@@ -25,7 +26,8 @@ pub async fn report_clock_status(engine: &Engine) {
     }
     let off_s = clocks.suspect_offset_us(&state).map(|off_us| off_us / 1_000_000);
     let known = state.clocks.get(&own).copied().unwrap_or_default();
-    // The accepted offset ends once the clock is right, so the same offset later is suspect again.
+    // An operator's acceptance of a clock offset ends once the clock is correct. The same offset is
+    // then suspect if it occurs again.
     let is_corrected = known.accepted_us.is_some() && clocks.is_accurate(&state);
     if known.suspect_s.is_some() != off_s.is_some() || is_corrected {
         propose_via_master(
@@ -36,8 +38,8 @@ pub async fn report_clock_status(engine: &Engine) {
     }
 }
 
-/// Reports a hand edit in the background, and retries up to `TRIES` times until a master accepts
-/// it.
+/// Reports a manual edit of `cluster.yaml` in the background, and retries up to `TRIES` times until
+/// a master accepts the notice.
 pub fn report_hand_edit(
     engine: &Arc<Engine>,
     revision: u64,

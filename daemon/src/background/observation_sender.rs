@@ -1,4 +1,5 @@
-//! Sends this node's observations to the master, until its own State has them.
+//! Sends the events and audit records that this node observed (observations) to the master, and
+//! retries until they appear in the replicated state.
 //!
 //! Pending observations are in the file `notices` ([`crate::local::observation_spool`]), so a node
 //! that stops without a master reports them after its next start.
@@ -25,13 +26,13 @@ pub fn spool_event(engine: &Engine, event: ObservedEvent) {
     spool_event_after(engine, engine.applied.state().applied, event);
 }
 
-/// Spools an event that happened after this node had applied the entry `after`. Below feature level
-/// 3 events wait in the file.
+/// Spools an event that happened after this node had applied the log index `after`. Below feature
+/// level 3, events stay in the spool file and are not sent.
 pub fn spool_event_after(engine: &Engine, after: u64, event: ObservedEvent) {
     drop(engine.observations.append_observations(after, vec![Observation::Event(event)]));
 }
 
-/// Proposes pending observations until the node stops.
+/// Proposes this node's spooled events and audit records to the master until the node stops.
 pub async fn run_observation_sender(engine: Arc<Engine>) {
     let mut pause = FLUSH_INTERVAL;
     loop {

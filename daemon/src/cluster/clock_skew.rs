@@ -90,7 +90,8 @@ impl ClockSkewMonitor {
         Time(wall_us.saturating_add(behind_us.unwrap_or(0)))
     }
 
-    /// Each member's clock offset from this node's, whose wall clock at `started` is `own_us`.
+    /// Returns each member's clock offset from this node's clock. `own_us` is this node's wall
+    /// clock at the instant `started`.
     fn member_offsets_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
         let mut ahead_us = lock(&self.baselines_us).clone();
         ahead_us.retain(|node, _| *node != self.own && state.members.contains_key(node));

@@ -1,5 +1,5 @@
-//! Calls that wait until the awaited members have applied a change. Waiters are ordered by index,
-//! so waking some of them costs nothing for the rest.
+//! Tracks the calls that wait until the members have applied a change. Waiters are ordered by log
+//! index, so a wakeup visits only the waiters that are due.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -19,8 +19,8 @@ impl CommitWaiters {
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Drop abandoned waiters, which a stalled member would keep here. All have the same
-        // timeout, so they are at the front.
+        // Drop abandoned waiters, which would accumulate while a member is stalled. All waiters
+        // have the same timeout, so the abandoned ones are at the front.
         while waiting.by_index.first_entry().is_some_and(|first| first.get().is_closed()) {
             waiting.by_index.pop_first();
         }

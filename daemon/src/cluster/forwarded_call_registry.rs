@@ -1,5 +1,5 @@
-//! Forwarded calls that wait on the master. A forwarding node that shuts down ends them, as a local
-//! shutdown would.
+//! Registry of the API calls that other nodes forwarded and that are waiting on the master. When a
+//! forwarding node shuts down, it cancels its calls here, as a local shutdown would.
 
 use super::lock;
 use std::collections::BTreeMap;
@@ -20,8 +20,9 @@ pub struct ForwardedCallGuard<'a> {
 }
 
 impl ForwardedCalls {
-    /// Registers a call, so that its member can stop it. `None` if the limit is reached, or the
-    /// member sent no call number. Such a call runs until the member abandons it.
+    /// Registers a call, so that the forwarding member can cancel it. Returns `None` if the limit
+    /// is reached, or if the member sent no call number. An unregistered call runs until the member
+    /// abandons it.
     pub fn register(
         &self,
         member: u64,

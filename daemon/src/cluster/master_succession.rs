@@ -1,6 +1,7 @@
 //! Decides which voters may lead, and ranks them as successors of the master.
 //!
-//! Pure rules over State and reports, which `reconcile` and every leadership transfer use.
+//! The rules are pure functions of State and the members' progress reports. `reconcile` and every
+//! leadership transfer use them.
 
 use super::{Cluster, MemberReport};
 use tiebeam_core::State;
@@ -13,14 +14,14 @@ pub fn nodes_config_path() -> tiebeam_core::Path {
     tiebeam_core::config_path::path(&["nodes"])
 }
 
-/// A node's priority as master. A node with 0 is avoided.
+/// A node's priority in becoming master. A node with affinity 0 is avoided as master.
 pub fn master_affinity(state: &State, node: u32) -> i64 {
     let value = state.config.redacted_value(&State::node_path(node).child("affinity"));
     value.and_then(|value| value.as_i64()).unwrap_or(1)
 }
 
-/// Whether a node's affinity allows it to lead. If no voter's does, every voter may lead, because
-/// there must be a master.
+/// Whether a node's affinity (priority as master) allows the node to lead. If all voters have
+/// affinity 0, every voter may lead, because there must be a master.
 pub fn affinity_allows_leading(state: &State, node: u32) -> bool {
     master_affinity(state, node) > 0
         || state.voters().all(|(voter, _)| master_affinity(state, voter) == 0)
@@ -56,8 +57,8 @@ fn successor_rank(
     }
 }
 
-/// Whether a member has not reported `cannot_lead`. A member that has would refuse leadership or
-/// transfer it again at once.
+/// Returns false if the member has reported `cannot_lead`. Such a member would refuse leadership,
+/// or transfer it again at once.
 fn is_able_to_lead(report: Option<&MemberReport>) -> bool {
     report.is_none_or(|report| !report.cannot_lead)
 }

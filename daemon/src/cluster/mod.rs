@@ -1,11 +1,11 @@
 //! This node's view of the cluster: the members, their reports, and the nodes that a commit waits
 //! for.
 //!
-//! `peer` is the channel between members, and `peer_rpc` sends requests over it. `progress_report` encodes
-//! a member's progress, which `commit_waiters` wait for. `master_succession` decides which members may
-//! lead. `forwarded_call_registry` tracks the calls from followers. `snapshot_source` serves snapshots, and
-//! `snapshot_offer` holds the snapshot that this node must fetch. `clock_skew` compares wall
-//! clocks.
+//! `peer` is the channel between members, and `peer_rpc` sends requests over it. `progress_report`
+//! encodes a member's progress, which `commit_waiters` wait for. `master_succession` decides which
+//! members may lead. `forwarded_call_registry` tracks the calls from followers. `snapshot_source`
+//! serves snapshots, and `snapshot_offer` holds the snapshot that this node must fetch.
+//! `clock_skew` compares wall clocks.
 
 pub mod clock_skew;
 mod commit_waiters;
@@ -42,13 +42,13 @@ use tiebeam_replica::LogPosition;
 use tiebeam_replica::compaction::DurableRange;
 use tokio::sync::{Notify, watch};
 
-/// A raft message of a member.
+/// Frame kind of a raft message.
 pub const FRAME_RAFT: u8 = 1;
-/// A member's report to its master.
+/// Frame kind of a member's progress report to the master.
 pub const FRAME_REPORT: u8 = 2;
-/// The master's report of the members' durable histories.
+/// Frame kind of the master's report on the durable range of each member's history.
 pub const FRAME_HISTORIES: u8 = 3;
-/// A member's stop reason.
+/// Frame kind of a member's notice of why it is stopping.
 pub const FRAME_STOP_REASON: u8 = 4;
 /// Timeout for sending the stop reason of a failing member.
 const STOP_REASON_WAIT: Duration = Duration::from_millis(200);
@@ -56,7 +56,7 @@ const STOP_REASON_WAIT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct Cluster {
-    /// This node in raft.
+    /// This node's raft id.
     pub raft_id: u64,
     applied: Arc<AppliedState>,
     cluster_id: String,
@@ -79,7 +79,8 @@ pub struct Cluster {
     reported: Notify,
     /// The number of the current cluster key if this node has that key, otherwise 0.
     key_number: AtomicU64,
-    /// The number of the cluster key that this master lacks, and since when.
+    /// The number of the cluster key that this master lacks, and the time since which the key has
+    /// been missing.
     missing_key: Mutex<Option<(u32, Instant)>>,
     /// The members' wall clocks.
     pub clocks: ClockSkewMonitor,
@@ -90,7 +91,7 @@ pub struct Cluster {
     pub stop_notices: stop_notice::StopNotices,
 }
 
-/// The raft thread's access to the peers. It must not see the rest of the cluster.
+/// Lets the raft thread send to peers, without giving that thread access to the rest of `Cluster`.
 pub struct ClusterOutbox(pub Arc<Cluster>);
 
 impl Outbox for ClusterOutbox {
@@ -171,7 +172,7 @@ impl Cluster {
         Now { clock_us: self.applied.cluster_time_us(), wall }
     }
 
-    /// The view of a node that has not heard from any peer yet.
+    /// Creates the cluster view of a node that has not heard from any peer yet.
     pub fn new(
         raft_id: u64,
         cluster_id: String,
@@ -324,8 +325,9 @@ impl Cluster {
         }
     }
 
-    /// Resolves when a member reports something that may need the master's action: its presence,
-    /// its feature level or its key. A report from before the call counts once.
+    /// Resolves when a member reports something that may need the master's action: the member's
+    /// presence, feature level or cluster key. Resolves at once if such a report has arrived since
+    /// the last wait.
     pub async fn wait_for_report(&self) {
         self.reported.notified().await;
     }
@@ -335,7 +337,7 @@ impl Cluster {
         self.key_number.store(number, Ordering::Relaxed);
     }
 
-    /// The value from [`Cluster::set_key_number`].
+    /// The number of the current cluster key if this node has that key, otherwise 0.
     pub fn key_number(&self) -> u64 {
         self.key_number.load(Ordering::Relaxed)
     }
@@ -422,9 +424,9 @@ impl Cluster {
         }
     }
 
-    /// Notifies the members that this node stops, so that the master no longer waits for it. All
-    /// are notified, because the next leader may be unknown here. An earlier version ignores the
-    /// flag, and waits as before.
+    /// Notifies the members that this node is shutting down, so that the master stops waiting for
+    /// it. All members are notified, because this node may not know the next leader. Older daemon
+    /// versions ignore the `leaving` flag and keep waiting.
     pub fn announce_shutdown(&self, report: MemberReport) {
         let Some(peers) = self.peers.get() else { return };
         // The applied index counts only once this node has caught up after its start.
@@ -454,7 +456,8 @@ impl Cluster {
         if self.other_members().is_empty() { Duration::ZERO } else { STOP_REASON_WAIT }
     }
 
-    /// The durable range of each member's history, with `own` for this node.
+    /// Collects the durable range of each member's history. This node's range is taken from the
+    /// report `own`.
     pub fn durable_ranges(&self, own: MemberReport) -> HistoryRangesReport {
         let range_of = |report: &MemberReport| DurableRange {
             from: report.history_from,

@@ -1,4 +1,4 @@
-//! The client side of requests to peers. `service/peer_handler.rs` handles them.
+//! The client side of HTTP requests to peers. The handlers are in the `service` module.
 
 use super::Cluster;
 use crate::cluster::peer::PeerError;
@@ -105,7 +105,8 @@ impl Cluster {
         tokio::time::timeout(limit, exchange).await.unwrap_or(Err(RemoteError::Timeout))
     }
 
-    /// The other members, the master first, then those that are online.
+    /// The raft ids of the other members, ordered: the master, then online members, then offline
+    /// members.
     pub fn other_members(&self) -> Vec<u64> {
         let leader = self.role.borrow().leader;
         let state = self.applied.state();

@@ -1,5 +1,5 @@
-//! Progress reports: a member's to the master after each applied batch, and the master's to the
-//! members about each other's histories.
+//! Encodes two kinds of progress report. A member reports to the master after each applied batch,
+//! and the master reports the durable range of every member's history to all members.
 //!
 //! A report is a format byte followed by little-endian integers. Later versions append fields, and
 //! earlier versions ignore the fields that they do not know.
@@ -18,11 +18,11 @@ pub struct MemberReport {
     /// The member's applied index. Raft's own applied index is not enough, because it covers
     /// entries that are in the member's log but may not be in its State yet.
     pub applied: u64,
-    /// The newest published revision.
+    /// The newest config revision that the member has written to `cluster.yaml`.
     pub published: u64,
-    /// The newest chain index that is durable in its history.
+    /// The index of the newest record that is durable in the member's history.
     pub history_to: u64,
-    /// The lowest chain index from which its history has no gap.
+    /// The lowest record index from which the member's history has no gap.
     pub history_from: u64,
     /// The member's wall clock, in microseconds.
     pub wall_us: u64,
@@ -30,11 +30,11 @@ pub struct MemberReport {
     pub feature_level: u64,
     /// The number of the current cluster key if the member has that key, otherwise 0.
     pub key: u64,
-    /// Whether this is the node's last report before it stops. The master no longer waits for it
-    /// then.
+    /// Whether this is the member's last report before it shuts down. If so, the master stops
+    /// waiting for the member.
     pub leaving: bool,
-    /// Whether the member is unable to lead, because of a history gap, a missing hot index or a
-    /// full disk.
+    /// Whether the member is unable to become master, because its history has a gap, its in-memory
+    /// (hot) index is missing, or its disk is full.
     pub cannot_lead: bool,
     /// Whether the member's log disk is stalled. The member then applies nothing, and is not waited
     /// for.
@@ -50,7 +50,7 @@ impl MemberReport {
         MemberReport { applied, ..self }
     }
 
-    /// The frame's bytes.
+    /// Serializes the report as the payload of a peer frame.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         for number in self.encoded_fields() {
@@ -104,7 +104,7 @@ impl MemberReport {
 pub struct HistoryRangesReport(pub BTreeMap<u64, DurableRange>);
 
 impl HistoryRangesReport {
-    /// The frame's bytes.
+    /// Serializes the report as the payload of a peer frame.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         for (member, range) in &self.0 {

@@ -45,8 +45,8 @@ impl OpenSnapshots {
     }
 }
 
-/// Whether the snapshot at `index` exists but is corrupt or unreadable. A peer that fetched it
-/// would otherwise fail and retry for ever.
+/// Whether the raft snapshot at `index` exists but is corrupt or unreadable. Without this check, a
+/// peer that fetches such a snapshot would fail and retry forever.
 pub fn is_snapshot_corrupt(data: &Path, index: u64) -> bool {
     let read =
         snapshot::read_and_verify(&mut DataDisk::new(data), &snapshot_path(SNAPSHOT_FOLDER, index));

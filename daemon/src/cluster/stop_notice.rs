@@ -7,7 +7,8 @@ use tiebeam_proto::time::Time;
 
 /// The notice of a fatal error is valid for this long.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
-/// A normal stop notice is valid for this long. By then the member is gone or back.
+/// The notice of a normal shutdown is valid for this long. By then the member has either exited or
+/// restarted.
 const SHUTDOWN_TTL: Duration = Duration::from_millis(1_500);
 /// The size limit of a reason, which is stored in a history record.
 const TEXT_BYTES_MAX: usize = 300;
@@ -21,7 +22,7 @@ pub struct StopNotice {
 }
 
 impl StopNotice {
-    /// The frame's bytes.
+    /// Serializes the notice as the payload of a peer frame.
     pub fn encode(&self) -> Vec<u8> {
         let end = self.why.floor_char_boundary(TEXT_BYTES_MAX);
         [&self.time.0.to_le_bytes(), &self.why.as_bytes()[..end]].concat()
@@ -56,8 +57,8 @@ impl StopNotices {
         (at.elapsed() < ttl).then(|| notice.clone())
     }
 
-    /// Drops the notices of members that made contact well after sending them, and so have
-    /// restarted.
+    /// Drops the stop notices of members that have restarted. A member has restarted if it made
+    /// contact well after sending its notice.
     pub fn remove_stale(&self, silence: impl Fn(u64) -> Duration) {
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         notices.retain(|member, (at, _)| {

@@ -7,7 +7,7 @@ use tiebeam_proto::time::Time;
 
 pub(super) async fn enqueue_due_jobs(engine: &Engine, state: &State, now: Time) {
     for enqueue in state.due_deferred_jobs(now) {
-        // If the entry is lost, the next poll finds the job again.
+        // If the proposal is lost, the next poll finds the job again.
         let _ = engine.proposer.propose(Body::Enqueue(enqueue)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Returns a device to service after the job that holds it has ended, whatever the outcome.
+//! Returns a device to service after the job that has a hold (reservation) on the device has ended,
+//! whatever the job's outcome.
 
 use super::root_job_runner::RootJob;
 use serde_json::json;
@@ -10,7 +11,7 @@ pub(super) struct HeldDevice {
     job: String,
 }
 
-/// The devices that jobs hold.
+/// The devices on which a job has a hold (reservation).
 pub(super) fn held_devices(state: &State) -> impl Iterator<Item = HeldDevice> {
     let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
     devices.into_iter().flat_map(|map| map.iter()).filter_map(|(device, entry)| {

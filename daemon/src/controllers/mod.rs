@@ -35,7 +35,8 @@ impl DueJob {
         returns.chain(expiries).collect()
     }
 
-    /// `now` is `None` while the master's wall clock is suspect.
+    /// Whether the job must be started now. `now` is `None` while the master's wall clock is
+    /// suspected to be wrong.
     fn is_due(&self, state: &State, now: Option<Time>) -> bool {
         match self {
             DueJob::Return(device) => device.is_due_for_return(state),
@@ -51,7 +52,7 @@ impl DueJob {
     }
 }
 
-/// Polls State until the node stops.
+/// Polls State and, on the master, starts the jobs that are due. Runs until the node stops.
 pub async fn run_controllers(engine: Arc<Engine>) {
     let mut due_jobs = BTreeSet::new();
     let mut last_revisions = [None; 2];

@@ -1,4 +1,5 @@
-//! Runs a job as root for a controller, and retries it for as long as State requires it.
+//! Runs a job as the user root on behalf of a controller, and retries the job for as long as State
+//! requires it.
 
 use super::POLL_INTERVAL;
 use crate::engine::Engine;
@@ -16,11 +17,12 @@ pub(super) struct RootJob {
     pub name: &'static str,
     pub params: Value,
     pub reason: String,
-    /// The device under which `problems` shows a failed attempt.
+    /// The device under which the `problems` job lists a failed attempt of this job.
     pub held_device: Option<String>,
 }
 
-/// Never returns. The controller aborts the task when the job has had its effect.
+/// Runs the job repeatedly, with exponential backoff, and never returns. The controller aborts this
+/// task once the job has had its effect.
 pub(super) async fn retry_until_aborted(engine: Arc<Engine>, job: RootJob) {
     let mut pause = FIRST_RETRY;
     let mut retry_error = None;

@@ -15,7 +15,8 @@ pub const POLL_S: u64 = 300;
 /// The limit of polled subscriptions per user.
 const PER_USER_MAX: usize = 64;
 
-/// A subscription expires if it is not polled for this long. A long poll counts from its start.
+/// A subscription expires if it is not polled for this long. The time is measured from the start of
+/// the last long poll.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * POLL_S);
 
 /// The maximum number of job ids in a filter.
@@ -104,8 +105,8 @@ impl SubscriptionFilter {
         }
     }
 
-    /// Whether the filter lists one of these jobs, or is not a list of jobs. If `parts` is set,
-    /// this is the only check of the job ids.
+    /// Returns true if the filter lists one of `jobs`, or does not select jobs by id. If the filter
+    /// includes child jobs (`parts`), this is the only check of the job ids.
     pub fn matches_any_job(&self, jobs: &[String]) -> bool {
         match &self.jobs {
             JobSelector::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
@@ -113,7 +114,7 @@ impl SubscriptionFilter {
         }
     }
 
-    /// Whether `user` asked for this event.
+    /// Whether `user`'s filter selects this event.
     pub fn matches_event(&self, user: &str, event: &Event) -> bool {
         let (kind, job) = match &event.body {
             EventBody::Stage { job, .. } => ("stage", job),
@@ -172,7 +173,8 @@ pub fn format_cursor(cursor: (u64, u32)) -> String {
 pub struct SubscriberCursor {
     /// The position of the last delivered event.
     pub cursor: (u64, u32),
-    /// The number of progress updates so far. Earlier updates are not delivered.
+    /// The number of progress updates that had been published at this position. Those updates are
+    /// not delivered.
     pub progress_count: u64,
 }
 

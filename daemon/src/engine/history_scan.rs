@@ -1,8 +1,9 @@
 //! Scans the history of this node for `what_happened` and `config_log`.
 //!
-//! The indexes select the records that belong to a period or created a revision, and only those are
-//! read. If the master's clock was stepped, the records before the step have wrong times. A period
-//! is therefore searched separately between each two steps, shifted by the clock offset there.
+//! The history's indexes select the records that belong to a period or created a config revision,
+//! and only those records are read. If the master's clock was stepped, the records before the step
+//! have wrong times. A period is therefore searched separately in each span between two clock
+//! steps, shifted by that span's clock offset.
 
 use super::Engine;
 use std::cell::OnceCell;
@@ -24,21 +25,21 @@ use tiebeamd_store::history::{
     HistoryError, HistoryFilter, IndexFields, PAGE_RECORDS_MAX, RecordSelection, changes_path,
 };
 
-/// The maximum difference between a record's indexed time and its reported time. A change is
-/// indexed by its commit timestamp, and a node's own observation is indexed among its neighbouring
-/// records.
+/// The maximum difference between the time under which a record is indexed and the time that the
+/// record reports. The two differ because a config change is indexed by its commit timestamp, and
+/// an event that a node observed is indexed among its neighbouring records.
 const MARGIN_US: i64 = 60_000_000;
 /// Clock offsets up to this size are not corrected.
 const TOLERANCE_US: i64 = 1_000_000;
 /// The maximum number of clock steps that are used to correct times.
 const STEPS_MAX: usize = 1000;
-/// The limit of changes buffered for sorting by revision. One entry can archive many changes, in
-/// job id order.
+/// The maximum number of config changes that are buffered for sorting by revision. Sorting is
+/// needed because one log entry can archive many changes, in job id order.
 const UNSORTED_MAX: usize = 20_000;
 /// The maximum number of pages of same-named jobs that are searched for a successful one.
 const SEARCH_PAGES_MAX: usize = 20;
 
-/// Scans the history as of one State.
+/// Scans the history up to the last record that a fixed State knows.
 pub struct HistoryScanner<'a> {
     engine: &'a Engine,
     state: Arc<State>,
@@ -128,7 +129,8 @@ impl<'a> HistoryScanner<'a> {
         Ok(Continue(()))
     }
 
-    /// Like `walk`, but also visits changes whose commit timestamp is after the filter's end.
+    /// Like `visit_index_backwards`, but also visits config changes whose commit timestamp is after
+    /// the filter's end.
     fn visit_period_backwards<T>(
         &self,
         filter: HistoryFilter,
@@ -151,8 +153,8 @@ impl<'a> HistoryScanner<'a> {
         Ok(self.engine.history.record(index).map_err(to_job_error)?.map(|record| record.canonical))
     }
 
-    /// Changes that have no commit timestamp yet, newest first. They get provisional indices after
-    /// the chain's head.
+    /// The records of config changes that have no commit timestamp yet, newest first. The records
+    /// get provisional indices after the head of the hash chain.
     fn uncommitted_changes(&self, owner: Option<&JobViewer>) -> Vec<(u64, Arc<JobRecord>)> {
         let records = super::record_lookup::uncommitted_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
@@ -163,8 +165,8 @@ impl<'a> HistoryScanner<'a> {
         numbered.filter(|(_, record)| is_visible(record)).collect()
     }
 
-    /// The changes that ended by `until` but are indexed later, newest first. The last changes
-    /// before an outage get their commit timestamp only when the cluster is back.
+    /// The config changes that ended by `until` but are indexed under a later time, newest first.
+    /// The last changes before an outage get their commit timestamp only when the cluster is back.
     fn late_committed_changes(
         &self,
         until: Option<Time>,
@@ -218,7 +220,8 @@ impl<'a> HistoryScanner<'a> {
         Ok(spans)
     }
 
-    /// The coverage of a scan that has reached the oldest record.
+    /// Determines whether a scan that reached the oldest record has covered everything since
+    /// `since`, or was cut short by a gap or by deleted records.
     fn coverage_since(&self, since: Option<Time>) -> Result<ScanCoverage, JobError> {
         let history = &self.engine.history;
         let floor = self.state.chain.floor_index.max(1);
@@ -362,7 +365,7 @@ impl HistoryReader for HistoryScanner<'_> {
     }
 }
 
-/// Finds the latest successful job before this one with the same name and parameters.
+/// Finds the latest successful job that precedes `job` and has the same name and parameters.
 ///
 /// # Errors
 /// The history cannot be read.

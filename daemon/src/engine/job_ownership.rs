@@ -1,8 +1,8 @@
 //! Distinguishes an account's jobs from those of a deleted account with the same name.
 //!
-//! Records contain only the user name, so an account owns the jobs from a certain sequence number
-//! on. State stores that number from feature level 9 on. For an older account, it is the number of
-//! the job that created the account.
+//! Records contain only the user name, so an account owns the jobs with its name from a certain job
+//! sequence number on. From feature level 9 on, State stores that number. For an older account, the
+//! number is that of the job that created the account.
 
 use super::{Engine, record_lookup};
 use std::collections::HashMap;
@@ -39,12 +39,14 @@ impl Engine {
         if let Some(first) = cache().get(&revision) {
             return *first;
         }
-        // A master has history gaps only if no member can fill them, so its lookup is final too.
+        // A master has history gaps only if no member can fill them, so a record that a master does
+        // not find is missing for good.
         let has_no_gaps = self.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let is_final = has_no_gaps || self.is_master();
         let first = match record_lookup::find_revision_record(self, revision) {
             Ok(Some(record)) => parse_job_id(&record.job).map_or(u64::MAX, |(_, number)| number),
-            // The record was truncated, and so were the older records of any former account.
+            // The record that created the account was deleted by retention, and so were the older
+            // records of any former account with this name.
             Ok(None) if is_final => 0,
             // Until the record is available, no earlier job counts as the user's own.
             Ok(None) | Err(_) => return state.last_job,

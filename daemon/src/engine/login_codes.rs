@@ -1,5 +1,5 @@
-//! One-time codes that authenticate a link in a browser. Each is valid briefly, and only on the
-//! node that issued it.
+//! One-time codes that authenticate a URL opened in a browser. Each code is valid briefly, and only
+//! on the node that issued it.
 
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::hash_one_time_secret;
@@ -16,11 +16,12 @@ const PER_USER_MAX: usize = 64;
 pub struct LoginCodeGrant {
     /// The call that asked for the code.
     pub call: RpcCallContext,
-    /// Job and command of a download; `None` for a login.
+    /// The job id and command key of the output that the code may download, or `None` for a login
+    /// code.
     pub output: Option<(String, String)>,
 }
 
-/// Grants by the hash of their code.
+/// The issued one-time codes, as a map from a code's hash to its expiry and grant.
 #[derive(Default)]
 pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, LoginCodeGrant)>>);
 

@@ -44,8 +44,8 @@ pub fn login_status(engine: &Engine, caller: &Caller) -> LoginStatus {
     login_status_at(&engine.applied.state(), engine.applied.cluster_time_us(), caller)
 }
 
-/// Checks expiry by cluster time, as the login did. The wall clocks of two nodes may be years
-/// apart.
+/// Checks whether a login is valid, revoked or expired. Expiry uses cluster time, as it did when
+/// the user logged in, because the wall clocks of two nodes may be years apart.
 fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus {
     let revoked = match &caller.via {
         AuthMethod::Bearer { token_id } => auth::bearer_token::is_revoked(state, token_id),

@@ -1,9 +1,9 @@
 //! The engine: the shared state of a running node, which all tasks and handlers hold.
 //!
 //! One `Engine` lives as long as the daemon serves. It holds the components and makes no decisions.
-//! The submodules contain small shared tables (`inflight_locks`, `wait_limits`, `event_subscriptions`,
-//! `unrecorded_read_results`, `published_revision`), lookups (`record_lookup`, `login_validity`), and `propose_to_master`,
-//! which sends entries to the master.
+//! The submodules contain small shared tables (`inflight_locks`, `wait_limits`,
+//! `event_subscriptions`, `unrecorded_read_results`, `published_revision`), lookups
+//! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
 pub mod event_subscriptions;
 pub mod history_scan;
@@ -54,19 +54,19 @@ pub struct Engine {
     pub settings: ArcSwap<Settings>,
     /// The node's keys.
     pub keys: Arc<NodeKeys>,
-    /// The newest State.
+    /// The replicated State as of the last applied entry.
     pub applied: Arc<AppliedState>,
     /// Proposes entries to the raft log.
     pub proposer: Proposer,
-    /// The other members.
+    /// This node's view of the other members, and its connections to them.
     pub cluster: Arc<crate::cluster::Cluster>,
-    /// The facts that the other members last reported, by node id.
+    /// The information that each other member last reported about itself, by node id.
     pub members_facts: ArcSwap<std::collections::BTreeMap<u32, serde_json::Value>>,
     /// This node's raft role.
     pub role: watch::Receiver<RaftRole>,
     /// Read access to the history.
     pub history: History,
-    /// The history's thread.
+    /// The handle of the thread that writes the history.
     pub history_thread: HistoryHandle,
     pub job_files: Arc<tiebeamd_store::job_yaml::JobFileMetrics>,
     /// Runs processes on this node.
@@ -75,24 +75,24 @@ pub struct Engine {
     pub probe: probe_process::ProbeHandle,
     /// This member's firmware files.
     pub image_store: Arc<tiebeamd_store::firmware_images::ImageStore>,
-    /// The errors of work that this master retries.
+    /// The last errors of the background work that this master is retrying.
     pub retry_errors: retry_errors::RetryErrors,
     /// One-time codes for console logins and downloads.
     pub codes: login_codes::LoginCodes,
-    /// This node's observations that may not be replicated yet.
+    /// Events and logins that this node observed and that may not be replicated yet.
     pub observations: Arc<ObservationSpool>,
     /// Authenticates callers.
     pub auth: Authenticator,
-    /// Locks of plans that have been proposed but not yet applied.
+    /// The locks of jobs whose changes have been proposed but not yet applied.
     pub inflight_locks: SharedInflightLocks,
-    /// Results of volatile reads, which have no history record.
+    /// Results of unrecorded (volatile) read jobs, which have no history record.
     pub volatile: VolatileResults,
     /// Event subscriptions of polling clients.
     pub subscriptions: event_subscriptions::Subscriptions,
     pub wait_limits: Arc<WaitLimits>,
-    /// The first job of each account.
+    /// Caches the number of the first job that each account owns.
     pub first_jobs: job_ownership::FirstJobCache,
-    /// Per-user quota for the bytes of large parameters that reads add to the history.
+    /// Per-user quota for the bytes of large parameters that read jobs add to the history.
     pub read_parameters: hourly_quota::HourlyQuota,
     /// Per-user quota for logouts. It applies while State is near its limit of revoked tokens.
     pub logouts: hourly_quota::HourlyQuota,
@@ -104,7 +104,7 @@ pub struct Engine {
     pub tls: Arc<TlsState>,
     /// The certificate that peers see.
     pub peer_tls: Arc<crate::cluster::peer::PeerTls>,
-    /// Fires when the node drains.
+    /// Cancelled when the node begins to shut down.
     pub stop: CancellationToken,
     /// When the daemon started.
     pub started: std::time::Instant,
@@ -126,10 +126,11 @@ impl Engine {
         self.cluster.is_master()
     }
 
-    /// The newest State that is safe to read: confirmed by a read index.
+    /// Returns the newest State after confirming it with raft's read index, so that the read is
+    /// linearizable.
     ///
     /// # Errors
-    /// This node is not the master, or could not confirm it in time.
+    /// This node is not the master, or could not confirm its leadership in time.
     pub async fn linearizable_state(
         &self,
     ) -> Result<Arc<State>, crate::state::proposer::ProposeError> {

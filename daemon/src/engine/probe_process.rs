@@ -1,5 +1,6 @@
-//! Manages this member's survey probe. It is one child process, which starts with the first survey
-//! and ends after an idle period. If it dies, only the running surveys fail.
+//! Manages the probe, the child process that runs this member's read-only requests to devices. The
+//! process starts with the first probe request and ends after an idle period. If the process dies,
+//! only the running requests fail.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,18 +20,19 @@ use zeroize::Zeroizing;
 
 /// The probe's working directory below the data folder.
 const FOLDER: &str = "probe";
-/// The limit of concurrent surveys. Each holds its devices in memory.
+/// The limit of concurrent probe requests. Each request holds its devices in memory.
 const SURVEYS_MAX: usize = 256;
-/// The time that the probe gets in addition to a survey's own timeout.
+/// The time that the probe process gets to respond, in addition to the request's own timeout.
 pub const TIMEOUT_MARGIN: Duration = Duration::from_secs(4);
 
 /// A pending request: its number, its JSON line and the channel for the response.
 type PendingRequest = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
 
-/// A handle for sending survey requests to the probe process.
+/// A handle for sending read-only device requests to the probe process.
 pub struct ProbeHandle {
     requests: mpsc::Sender<PendingRequest>,
-    /// Notified when a survey overruns its timeout, so that the hung probe is replaced.
+    /// Notified when a probe request exceeds its timeout, so that the hung probe process is
+    /// replaced.
     is_stuck: Arc<Notify>,
     permits: Semaphore,
     next_number: AtomicU64,
@@ -44,8 +46,8 @@ pub fn probe_environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Creates the working directory for acts. It is separate from the surveys' directory, which is
-/// emptied whenever their probe starts.
+/// Creates the working directory for device actions. It is separate from the directory for
+/// read-only probe requests, which is emptied whenever the probe process for those requests starts.
 pub async fn create_device_action_dir(data: &Path) -> PathBuf {
     let folder = data.join(format!("{FOLDER}-acts"));
     // If this fails, the command fails to start and reports the reason.
@@ -123,7 +125,8 @@ async fn start_probe_process(program: &Path, folder: &Path) -> io::Result<Child>
     spawn_probe(program, SURVEY, folder)
 }
 
-/// Spawns a probe for one kind of work, with piped stdin and stdout. Dropping the `Child` kills it.
+/// Spawns a probe process in the mode `work`, with piped stdin and stdout. Dropping the `Child`
+/// kills the process.
 pub fn spawn_probe(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
     let mut command = Command::new(program);
     command.arg0("tiebeamd").args([SUBCOMMAND, work]).current_dir(folder);
@@ -148,8 +151,8 @@ async fn relay_probe_requests(
             waiting().insert(number, reply);
             input.write_all(&line).await?;
             input.write_all(b"\n").await?;
-            // The probe remembers denied logins, so its idle timeout must exceed the longest survey
-            // plus `PAUSE_AFTER_DENIAL`.
+            // The probe process remembers denied logins only while it runs, so its idle timeout
+            // must exceed the longest probe request plus `PAUSE_AFTER_DENIAL`.
             next = timeout(3 * PAUSE_AFTER_DENIAL, requests.recv()).await.ok().flatten();
         }
         Ok(())

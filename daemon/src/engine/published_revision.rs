@@ -1,4 +1,4 @@
-//! The revision of the configuration that this node has published.
+//! Tracks the config revision that this node last wrote to `cluster.yaml`.
 
 use tokio::sync::watch;
 
@@ -13,12 +13,12 @@ impl Default for PublishedRevision {
 }
 
 impl PublishedRevision {
-    /// Notes that this revision is published.
+    /// Records that this config revision has been written to `cluster.yaml`.
     pub fn set(&self, revision: u64) {
         self.revision.send_replace(revision);
     }
 
-    /// The published revision; 0 before the first.
+    /// The config revision that was last published, or 0 if none has been published yet.
     pub fn revision(&self) -> u64 {
         *self.revision.borrow()
     }

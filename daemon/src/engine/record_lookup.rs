@@ -1,4 +1,5 @@
-//! Records of jobs and revisions, from State while a job is live and from the history afterwards.
+//! Looks up the records of jobs and config revisions. A record comes from State while its job is
+//! live, and from the history afterwards.
 
 use super::Engine;
 use serde_json::{Value, json};
@@ -10,17 +11,17 @@ use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, jobfile};
 use tiebeamd_store::history::HistoryError;
 
-/// The history of this node is damaged or has a gap where the answer would be.
+/// This node's history is damaged, or has a gap that may contain the requested record.
 #[derive(Debug, thiserror::Error)]
 #[error("this node's history cannot be read here; history_verify and `tiebeamd check` say where")]
 pub struct HistoryUnreadable;
 
 impl Engine {
-    /// The record of a job, live or archived, and whether it reached its last stage; `None` if
-    /// there is no such job.
+    /// Returns the record of a live or archived job, and whether the job has ended. Returns `None`
+    /// if there is no such job.
     ///
     /// # Errors
-    /// The history cannot tell whether there is one.
+    /// The history is damaged or has a gap, so it is unknown whether the job exists.
     pub fn job_record(
         &self,
         id: &str,
@@ -35,7 +36,7 @@ impl Engine {
     /// The record of an archived job; `None` if there is no such job.
     ///
     /// # Errors
-    /// The history cannot tell whether there is one.
+    /// The history is damaged or has a gap, so it is unknown whether the job exists.
     pub fn archived_job_record(
         &self,
         id: &str,
@@ -58,9 +59,9 @@ impl Engine {
     }
 }
 
-/// Looks up a record, and distinguishes "never existed" from "may be in a gap". Gaps must be
-/// checked before the lookup. A gap that is filled in between then yields the record, and a gap
-/// that opens later removes no records.
+/// Looks up a record, and distinguishes "never existed" from "may be in a history gap". Gaps must
+/// be checked before the lookup. If a gap is filled between the two steps, the lookup finds the
+/// record. A gap that opens later removes no records.
 fn lookup_checking_gaps<T>(
     has_gap: impl FnOnce() -> bool,
     lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadable>,
@@ -84,7 +85,8 @@ pub(super) fn uncommitted_records(state: &State) -> Vec<Arc<JobRecord>> {
     records
 }
 
-/// Records of jobs that made a revision below `below`, newest first, at most `limit`.
+/// Returns at most `limit` records of jobs that created a config revision lower than `below`,
+/// newest first.
 ///
 /// # Errors
 /// The history cannot be read.
@@ -126,8 +128,9 @@ pub fn find_revision_record(
     Ok(engine.history.revision_record(revision)?.as_ref().and_then(parse_record))
 }
 
-/// The configuration at a revision that has a full tree in the history (every
-/// [`TREE_EVERY`](tiebeam_core::apply::retention::TREE_EVERY)).
+/// Returns the complete configuration at a revision, if the history stores a full copy for that
+/// revision. A copy is stored every [`TREE_EVERY`](tiebeam_core::apply::retention::TREE_EVERY)
+/// revisions.
 ///
 /// # Errors
 /// The history cannot be read.
@@ -138,16 +141,18 @@ pub fn full_config_tree(
     engine.history.full_config_at(revision)
 }
 
-/// The addenda that were appended after the job's record was final.
+/// Returns the follow-up records (addenda) that were appended to the history after the job's record
+/// was final.
 pub fn job_addenda(engine: &Engine, id: &str) -> Vec<Value> {
     let found = engine.history.job_addenda(id).unwrap_or_default();
     found.iter().filter_map(|archived| serde_json::from_slice(&archived.canonical).ok()).collect()
 }
 
-/// A job's file, rendered from the history, or from State while the job is live.
+/// Renders a job's record as a YAML job file. The record comes from the history, or from State
+/// while the job is live.
 ///
 /// # Errors
-/// The record cannot be written.
+/// The record cannot be converted to JSON.
 pub fn render_job_file(engine: &Engine, id: &str, record: &JobRecord) -> Result<String, RpcError> {
     let internal = || RpcError::new(ErrorCode::Internal, "the record cannot be written");
     if let Ok(Some(archived)) = engine.history.job_record(id) {

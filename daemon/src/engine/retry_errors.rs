@@ -1,11 +1,13 @@
-//! The last errors of work that the master retries: returning held devices, and delivering feeds.
+//! The last errors of background work that the master retries: returning reserved (held) devices to
+//! service, and delivering notifications.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Reasons = BTreeMap<(&'static str, String), String>;
 
-/// The last failure by kind and subject.
+/// The last error of each retried task, keyed by the kind of task and its subject, such as a
+/// device.
 #[derive(Clone, Default)]
 pub struct RetryErrors(Arc<Mutex<Reasons>>);
 
@@ -22,7 +24,7 @@ impl RetryErrors {
         RetryErrorSlot(self.clone(), (kind, subject))
     }
 
-    /// Subject and reason of all failures of a kind.
+    /// The last errors of all retried tasks of one kind, by subject.
     pub fn errors_of_kind(&self, kind: &str) -> BTreeMap<String, String> {
         let all = self.lock_errors();
         all.iter()

@@ -1,5 +1,5 @@
-//! Results of volatile reads. They have no history record, and stay in this master's memory for 5
-//! minutes. Their ids are `<node>.v<number>`.
+//! Results of unrecorded (volatile) read jobs. These jobs have no history record, so their results
+//! stay in this master's memory for 5 minutes. Their job ids are `<node>.v<number>`.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,7 +16,7 @@ const IDS_PER_RUN: u64 = 1_000_000_000;
 /// gigabytes.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
-/// The in-memory store for the results of volatile reads.
+/// The in-memory store for the results of unrecorded (volatile) read jobs.
 pub struct VolatileResults {
     node: u32,
     inner: Mutex<StoredResults>,
@@ -46,8 +46,8 @@ struct VolatileEntry {
 }
 
 impl VolatileResults {
-    /// An empty table for a node that started in this term. Ids are issued only by a leader, so
-    /// each restart has a later term, and no id is reused.
+    /// Creates an empty store for a node that started in raft term `term`. Only a leader issues job
+    /// ids, so each restart has a later term, and no id is reused.
     pub fn new(node: u32, term: u64) -> VolatileResults {
         let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
         VolatileResults {
@@ -60,16 +60,16 @@ impl VolatileResults {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next id.
+    /// Allocates the job id for the next unrecorded (volatile) read.
     pub fn next_id(&self) -> String {
         let mut stored = self.lock_results();
         stored.last += 1;
         format!("{}.v{}", self.node, stored.last)
     }
 
-    /// Stores a result of `user`, and evicts the oldest ones if necessary. Results that were
-    /// already `delivered` have their own queue, so they never evict a result that its caller has
-    /// yet to fetch.
+    /// Stores a result for `user`, and evicts the oldest results if necessary. Results that the
+    /// caller has already received have their own queue, so they never evict a result that has yet
+    /// to be fetched.
     pub fn insert(&self, user: &str, result: &ResultObject, delivered: bool) {
         // A result that cannot be serialized could not be returned either.
         let Ok(json) = serde_json::to_vec(result) else { return };
@@ -82,7 +82,7 @@ impl VolatileResults {
         }
     }
 
-    /// The result with this id, if it is this user's.
+    /// Returns the result with this job id, if the result belongs to `user` and has not expired.
     pub fn find(&self, user: &str, id: &str) -> Option<ResultObject> {
         let stored = self.lock_results();
         let fits = |one: &&VolatileEntry| {
@@ -107,7 +107,7 @@ impl VolatileQueue {
     }
 }
 
-/// Whether an id belongs to a volatile read.
+/// Whether a job id belongs to an unrecorded (volatile) read.
 pub fn is_volatile_id(id: &str) -> bool {
     id.split_once(".v").is_some_and(|(node, number)| {
         [node, number].iter().all(|part| {

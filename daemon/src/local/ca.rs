@@ -3,8 +3,8 @@
 //! This module issues certificates and stores them beside the keys. The CA is valid for 20 years,
 //! and node certificates for 1 year. Parsing is in [`crate::local::certificate`]. The time is
 //! always an argument, and errors never cause a panic. The callers are `init`, `join`, renewal and
-//! `dev`. Peers always use these certificates. Clients see them until `cert_update` installs
-//! another.
+//! `dev`. Peers always use these certificates. Clients are served the node certificate until
+//! `cert_update` installs a different certificate.
 
 use crate::local::node_identity::{Identity, is_node_name};
 use crate::local::secret_wrapper::Secret;
@@ -29,9 +29,9 @@ pub const CA_DAYS: u64 = 20 * 365;
 pub const LEAF_DAYS: u64 = 365;
 /// Certificates are backdated by this many days, because machines' clocks differ.
 const BACKDATED_DAYS: u64 = 1;
-/// The CA is backdated further, because it cannot renew itself if the clock was ahead at `init`.
-/// The value is below a year, so that a node certificate issued at the CA's start date has not
-/// expired yet.
+/// The CA certificate is backdated further, because it is never renewed automatically and the clock
+/// may have been ahead at `init`. The value is below a year, so that a node certificate issued at
+/// the CA's start date has not expired yet.
 const CA_BACKDATED_DAYS: u32 = 300;
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -248,7 +248,7 @@ pub fn write_certificate(data: &Path, name: &str, pem: &str) -> Result<(), CaErr
 /// Reads a certificate (PEM) from the keys folder.
 ///
 /// # Errors
-/// It cannot be read.
+/// The certificate file cannot be read.
 pub fn read_certificate(data: &Path, name: &str) -> Result<String, CaError> {
     let path = data.join(keys::FOLDER).join(name);
     std::fs::read_to_string(&path).map_err(|source| CaError::Read { path, source })

@@ -25,7 +25,8 @@ pub const CHAIN_MAX: usize = 10;
 /// The scheme of the URIs that name nodes and users.
 const SCHEME: &str = "tiebeam://";
 
-/// A fault in a certificate, its key or its CA. `field` names the parameter of `cert_update`.
+/// A fault in a certificate, its key or its CA. The method `faulty_parameter` returns the faulty
+/// parameter of `cert_update`.
 #[derive(Debug, thiserror::Error)]
 pub enum CertError {
     /// The key is not a private key in PEM.
@@ -161,7 +162,8 @@ impl CertSummary {
         parse_summary(certificate, "cert")
     }
 
-    /// The certificate's holder. The certificate must have been verified.
+    /// Returns the node or user that the certificate identifies. The certificate must have been
+    /// verified.
     ///
     /// A `tiebeam:` URI takes precedence. A certificate with several of them has no holder, so that
     /// a node certificate can never log a user in. Without such a URI, the common name is the user.
@@ -241,10 +243,10 @@ pub fn parse_private_key(pem: &Secret<String>) -> Result<PrivateKeyDer<'static>,
         .map_err(|_| if is_encrypted { CertError::Encrypted } else { CertError::Key })
 }
 
-/// Key and certificate for TLS, if they belong together.
+/// Builds the TLS key and certificate pair, after checking that the key matches the certificate.
 ///
 /// # Errors
-/// One of them cannot be read, or they do not match.
+/// The key or the certificate cannot be parsed, or they do not match.
 pub fn certified_key(
     key_pem: &Secret<String>,
     chain: Vec<CertificateDer<'static>>,
@@ -273,8 +275,8 @@ pub enum ChainAnchor<'a> {
     Unchecked,
 }
 
-/// The chain for clients: `cert`, followed by its intermediates from `ca`. A self-signed root is
-/// left out, because clients have it.
+/// Builds the certificate chain that is served to clients: `cert`, followed by its intermediates
+/// from `ca`. A self-signed root is left out, because clients already have the root.
 ///
 /// # Errors
 /// `cert` or `ca` is not a certificate in PEM.
@@ -299,7 +301,7 @@ pub fn build_served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String
 /// `names` are the addresses or names of all members. `force` skips only the check of the names.
 ///
 /// # Errors
-/// The first check that fails; [`CertError::faulty_parameter`] names the parameter.
+/// The error of the first check that fails. [`CertError::faulty_parameter`] names the parameter.
 pub fn check_server_certificate(
     key_pem: &Secret<String>,
     cert_pem: &str,
@@ -401,7 +403,7 @@ fn trust_roots(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
     Ok(if roots.is_empty() { all } else { roots })
 }
 
-/// The names that the clients' certificate does not cover.
+/// Returns those of `names` for which the certificate is not valid.
 ///
 /// # Errors
 /// The string is not a certificate chain.

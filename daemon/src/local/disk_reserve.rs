@@ -18,7 +18,7 @@ pub const FILE: &str = "reserve";
 /// The unit of `st_blocks` in bytes. It is independent of the file system's block size.
 const BLOCK: u64 = 512;
 
-/// The reserve of a data folder.
+/// The file that reserves disk space in a data directory.
 #[derive(Debug)]
 pub struct DiskReserve {
     path: PathBuf,

@@ -1,11 +1,11 @@
 //! Tracks the free space of the data directory's disk.
 //!
-//! There are three states. With enough space, all jobs are accepted and a reserve is held. Below
-//! the configured minimum, new modify and act jobs are refused with the reason, while reads and
-//! running jobs continue. When the free space is less than half the reserve's size, writes are
-//! about to fail. The reserve is then released, and everything that would create a record is
-//! refused. The freed space is used to finish jobs, take a snapshot, and then truncate the log and
-//! the history. The node stops only if a write still fails.
+//! There are three states. With enough space, all jobs are accepted and a reserve file occupies
+//! some spare space. Below the configured minimum, new modify and action jobs are refused with the
+//! reason, while read jobs and running jobs continue. When the free space is less than half the
+//! reserve's size, writes are about to fail. The reserve is then released, and everything that
+//! would create a record is refused. The freed space is used to finish jobs, take a snapshot, and
+//! then truncate the log and the history. The node stops only if a write still fails.
 
 use crate::local::disk_reserve::DiskReserve;
 use crate::local::settings::DiskSettings;
@@ -91,8 +91,8 @@ impl DiskSpace {
         self.enough.load(Ordering::Relaxed)
     }
 
-    /// Whether the reserve has been released. No new work that creates a record may be accepted
-    /// then.
+    /// Whether the disk is so full that the reserve file has been released. While this is true, no
+    /// new work that creates a record may be accepted.
     pub fn is_exhausted(&self) -> bool {
         self.exhausted.load(Ordering::Relaxed)
     }

@@ -75,7 +75,7 @@ pub enum HardeningError {
     #[error("another daemon{holder} uses the data directory {}", path.display())]
     InUse {
         path: PathBuf,
-        /// ` (process 123)`, or nothing if it is not known.
+        /// The text ` (process 123)` with the lock holder's pid, or empty if the pid is unknown.
         holder: String,
     },
 }
@@ -106,8 +106,8 @@ pub struct DataLock {
 /// Checks that the data directory belongs to the daemon's user and is closed to others, then locks
 /// it.
 ///
-/// The lock is close-on-exec, so shims do not inherit it. A daemon can therefore restart while
-/// shims still wait for their commands.
+/// The lock is close-on-exec, so the shim processes that supervise commands do not inherit it. A
+/// daemon can therefore restart while shims still wait for their commands.
 pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
     check_owner_and_mode(folder, Uid::effective().as_raw())?;
     let path = folder.join("lock");
@@ -133,9 +133,9 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
     Ok(DataLock { _file: file })
 }
 
-/// Finds a file of another user that this process cannot read and write, in the data directory or
-/// one level below, and returns it with its owner. Root leaves such files when it restores or
-/// repairs another user's data.
+/// Searches the data directory, and one level below, for a file that belongs to another user and
+/// that this process cannot both read and write. Returns the file and its owner's uid. Root leaves
+/// such files when it restores or repairs another user's data.
 pub fn find_inaccessible_file(folder: &Path) -> Option<(PathBuf, u32)> {
     let entries = |folder: &Path| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tiebeam_proto::time::Time;
 use tiebeamd_store::durable_file;
 
-/// The file below the data folder.
+/// The file's name in the data directory.
 const NAME: &str = "last-run";
 /// Timeout for writing `last-run`. A hung disk may be the reason for the exit.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -46,7 +46,7 @@ impl LastRun {
         }
     }
 
-    /// The description for people.
+    /// A human-readable description of how the previous run ended.
     pub fn description(&self) -> String {
         match self {
             LastRun::None => "for the first time".to_owned(),

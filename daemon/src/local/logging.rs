@@ -14,7 +14,7 @@ use tracing_subscriber::{EnvFilter, reload};
 /// The size of the in-memory buffer of recent lines, which `debug_collect` reads.
 const RECENT_BYTES_MAX: usize = 1 << 20;
 
-/// The last lines.
+/// The most recent log lines.
 static RECENT: Mutex<RecentLines> = Mutex::new(RecentLines { lines: VecDeque::new(), bytes: 0 });
 
 struct RecentLines {

@@ -1,5 +1,5 @@
-//! Identifies the machine on which this node runs, so that a job can recognise a device as a
-//! member.
+//! Identifies the machine on which this node runs, so that a job can recognise that a managed
+//! device is also a cluster member.
 
 use serde_json::{Value, json};
 use std::net::IpAddr;

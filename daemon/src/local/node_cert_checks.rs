@@ -1,8 +1,8 @@
-//! The checks that all verifiers of node certificates share: the chain without its dates, and TLS
-//! 1.3 signatures.
+//! The checks that all verifiers of node certificates share: the certificate chain (ignoring
+//! validity periods), and TLS 1.3 signatures.
 //!
-//! The callers check the certificate's identity. `peer::verify` looks it up among the members, and
-//! `join::dial` compares a fingerprint.
+//! The callers check the certificate's identity. The peer channel looks the certificate up among
+//! the members, and a joining node compares its fingerprint.
 
 use crate::local::certificate::CertSummary;
 use rustls::client::danger::HandshakeSignatureValid;

@@ -31,7 +31,7 @@ pub struct Identity {
     pub cluster_id: String,
     /// The node id. Users see this id, never the raft id.
     pub node_id: u32,
-    /// Counts the joins of this node id, from 1.
+    /// The number of times that this node id has joined the cluster, starting at 1.
     pub incarnation: u32,
     /// The node's name.
     pub name: String,
@@ -80,7 +80,7 @@ impl Identity {
     /// Writes the file again, for the same node with another incarnation.
     ///
     /// # Errors
-    /// The identity is not valid, or it cannot be written; the old one is then still there.
+    /// The identity is not valid, or the file cannot be written. The old file is then intact.
     pub fn rewrite(&self, data: &Path) -> Result<(), IdentityError> {
         let path = data.join(FILE);
         durable_file::replace_atomically(&path, self.render_yaml(&path)?.as_bytes(), 0o600)

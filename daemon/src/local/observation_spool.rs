@@ -1,11 +1,12 @@
-//! The file `notices`: a durable spool of observations that the cluster may not have yet.
+//! The file `notices`: a durable spool of observations (events, logins and denied calls that this
+//! node saw) that may not be replicated yet.
 //!
-//! Each row is appended and synced at once, so that a killed node reports it after its next start.
-//! The row stays until this node's State contains it. State detects duplicates by the row's number
-//! and the spool's random id ([`tiebeam_core::observation`]).
+//! Each observation is appended as a row and synced at once, so that a killed node reports the row
+//! after its next start. The row stays until this node's State contains it. State detects
+//! duplicates by the row's number and the spool's random id ([`tiebeam_core::observation`]).
 //!
-//! A separate thread writes, so a hung or full disk delays no caller. Rows that are not on disk are
-//! still in memory, and are reported.
+//! A separate thread writes the file, so a hung or full disk delays no caller. Rows that could not
+//! be written are still in memory, and are reported to the cluster from there.
 
 use super::keys::cluster_key::random_bytes;
 use super::wall_clock::wall_now;
@@ -23,10 +24,10 @@ use tiebeam_proto::record::AuditRecord;
 use tiebeamd_store::durable_file;
 use tokio::sync::{Notify, oneshot};
 
-/// The file below the data folder.
+/// The spool file's name in the data directory.
 const NAME: &str = "notices";
-/// The limit of pending rows, a few megabytes. Beyond it, access observations are only counted, and
-/// events may fill twice this limit.
+/// The limit of pending rows, which take a few megabytes. Beyond this limit, logins and denied
+/// calls are only counted. Events are queued up to twice this limit.
 const ROWS_MAX: usize = 10_000;
 /// The maximum number of rows per proposal. They fit easily into one log entry.
 const BATCH_MAX: usize = 1_000;
@@ -42,7 +43,8 @@ struct SpoolHeader {
     next: u64,
 }
 
-/// The durable queue of observations that are waiting to be proposed.
+/// The durable queue of events, logins and denied calls that this node observed and has yet to
+/// propose.
 pub struct ObservationSpool {
     pending: Mutex<PendingRows>,
     writer: mpsc::Sender<SpoolWrite>,
@@ -58,14 +60,14 @@ struct PendingRows {
     file: String,
     next: u64,
     rows: VecDeque<ObservationRow>,
-    /// Access observations that overflowed the spool, as one count for each kind.
+    /// Logins and denied calls that did not fit into the spool, as one count for each kind.
     counts: BTreeMap<String, AuditRecord>,
     /// Bytes in the file.
     bytes: usize,
 }
 
 enum SpoolWrite {
-    /// Append these lines, and answer when they are durable.
+    /// Append these lines, and signal the sender when they are durable.
     Append(String, oneshot::Sender<()>),
     /// Replace the file's content with this string.
     Replace(String),
@@ -82,15 +84,16 @@ impl ObservationSpool {
             let name = random_bytes::<8>().unwrap_or_default();
             (pending.file, pending.next) = (tiebeam_proto::canonical::hex(&name), 1);
         } else {
-            // On a full disk the last run may have reported rows that it could not write. The clock
-            // in microseconds is above their numbers, because no run makes a row each microsecond.
+            // On a full disk, the previous run may have reported rows that it could not write, and
+            // their numbers must not be reused. The wall clock in microseconds exceeds those
+            // numbers, because no run creates one row per microsecond.
             pending.next = pending.next.max(wall_now().0.unsigned_abs());
         }
         let (writer, writes) = mpsc::channel();
         let failed = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&failed);
         let thread = std::thread::Builder::new().name("notices".to_owned());
-        // Without the thread everything stays in memory, and is reported from there.
+        // If the thread cannot be started, the rows stay in memory and are reported from there.
         let started = thread.spawn(move || run_writer(&path, &writes, &flag));
         failed.store(started.is_err(), Ordering::Relaxed);
         let observations = ObservationSpool {
@@ -108,8 +111,8 @@ impl ObservationSpool {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends observations. `after` is the last entry that this node has applied. The returned
-    /// receiver resolves when they have been written.
+    /// Appends observations. `after` is the index of the last log entry that this node has applied.
+    /// The returned receiver resolves when the observations have been written.
     pub fn append_observations(
         &self,
         after: u64,
@@ -193,8 +196,8 @@ impl ObservationSpool {
         }
     }
 
-    /// The next batch of access observations, for a cluster whose feature level does not support
-    /// rows yet.
+    /// The next batch of logins and denied calls, for a cluster whose feature level does not
+    /// support numbered observation rows yet.
     pub fn next_access_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.lock_pending();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
@@ -204,7 +207,8 @@ impl ObservationSpool {
         access.take(BATCH_MAX).collect()
     }
 
-    /// Drops rows from `next_access_batch` that the cluster has recorded without their numbers.
+    /// Drops rows from `next_access_batch` once the cluster has recorded them. The caller must pass
+    /// the rows, because the cluster does not store their row numbers.
     pub fn drop_reported_access_rows(&self, reported: &[(u64, AuditRecord)]) {
         let mut pending = self.lock_pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());

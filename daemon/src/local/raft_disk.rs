@@ -33,7 +33,7 @@ impl Clone for DataDisk {
 }
 
 impl DataDisk {
-    /// The disk below `root`.
+    /// Creates a disk whose paths are relative to the directory `root`.
     pub fn new(root: &Path) -> DataDisk {
         DataDisk { root: root.to_owned(), open: BTreeMap::new(), last_id: 0 }
     }

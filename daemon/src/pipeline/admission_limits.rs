@@ -1,5 +1,6 @@
 //! The limits that are checked before a call becomes a job: disk space, and how much one user may
-//! add to State and the history. They only refuse new calls, so apply does not enforce them.
+//! add to State and the history. These limits only refuse new calls, so they are not enforced when
+//! log entries are applied.
 
 use crate::engine::Engine;
 use tiebeam_core::deferred_jobs::DEFERRED_MAX;
@@ -9,7 +10,8 @@ use tiebeam_proto::json::weight_of_members;
 use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
-/// Parameters up to this weight count towards no limit in bytes. The number of jobs bounds them.
+/// Parameters up to this estimated size count towards no byte limit, because the limit on the
+/// number of jobs already bounds their total.
 const SMALL_PARAMETERS_BYTES: usize = 2048;
 
 /// Checks the limits that apply to every recorded job.
@@ -48,8 +50,8 @@ fn check_deferred_count(state: &State, call: &AdmittedCall) -> Result<(), RpcErr
     Ok(())
 }
 
-/// Limits the bytes that a user's reads add to the history. A full history drops its oldest records
-/// of any kind, so a read-only user must not be able to fill it.
+/// Limits the bytes that a user's read jobs add to the history. A full history drops its oldest
+/// records of any kind, so a read-only user must not be able to fill the history.
 fn charge_read_parameter_quota(
     engine: &Engine,
     state: &State,
@@ -74,7 +76,8 @@ fn charge_read_parameter_quota(
 /// Checks that State has room for a job that may have to wait.
 ///
 /// # Errors
-/// The parameters of the user's waiting jobs, or of everybody's, would exceed their limit.
+/// The parameters of this user's waiting jobs, or of all users' waiting jobs, would exceed their
+/// size limit.
 pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
     let bytes = weight_of_members(&call.params);
     let has_to_wait = call.kwargs.not_before.is_some() || state.has_lock_conflict(&call.locks);
@@ -104,8 +107,9 @@ pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedCall) -> Resul
         .hint("wait until some have begun, or cancel some; `tiebeam jobs` lists them"))
 }
 
-/// Estimates the weight of a job's parameters from both the record and the sealed inputs. The
-/// record lacks secret parameters, and the sealed string does not show how many values it holds.
+/// Estimates the size of a job's parameters from both the record and the encrypted inputs. Both are
+/// needed, because the record lacks secret parameters and the ciphertext does not show how many
+/// values it holds.
 fn estimated_parameter_bytes(job: &Job) -> usize {
     let sealed = job.inputs.as_ref().map_or(0, |text| text.len() / 4 * 3);
     let weight = weight_of_members(&job.record.parameters).max(sealed);

@@ -13,8 +13,8 @@ fn stale_revision_error(why: String) -> RpcError {
     RpcError::new(ErrorCode::Conflict, why).field("base_revision").hint("make a new preview")
 }
 
-/// Refuses a call if a path that it locks has changed since its base revision, or if another job is
-/// about to change it.
+/// Refuses a call if a config path that the call locks has changed since the call's base revision,
+/// or if another job is about to change such a path.
 pub(super) fn check_base_revision(
     engine: &Arc<Engine>,
     call: &AdmittedCall,

@@ -41,7 +41,7 @@ pub async fn run_child_job(
     let child = known.ok_or_else(|| JobError::failed("the child job has no id"))?;
     let mut end = engine.applied.wait_for_job_end(child);
     tokio::select! {
-        // The sender outlives its waiters.
+        // The receive error can be ignored, because the sender outlives its waiters.
         _ = &mut end => {}
         () = wait_for_job_stop(engine, sequence) => if !is_detached {
             tokio::select! {
@@ -56,7 +56,7 @@ pub async fn run_child_job(
     }
 }
 
-/// Cancels the child job, and retries until the cancel is in the log.
+/// Cancels the child job, and retries until the cancel entry is in the log.
 async fn cancel_child_job(engine: &Engine, sequence: u64, child: u64) {
     let user = format!("the job that it is a part of ({})", job_id_for_sequence(engine, sequence));
     let cancel = Cancel { job: child, user, time: engine.proposer.wall_now(), late: false };
@@ -76,7 +76,8 @@ fn job_id_for_sequence(engine: &Engine, sequence: u64) -> String {
     state.jobs.get(&sequence).map_or_else(String::new, |job| job.record.job.to_string())
 }
 
-/// The child job's recorded id. If there is none, the job is started and its id is recorded.
+/// Returns the child job's id as recorded in the parent job. If no id is recorded, starts the child
+/// job and records its id.
 async fn find_or_start_child(
     engine: &Arc<Engine>,
     sequence: u64,
@@ -95,7 +96,8 @@ async fn find_or_start_child(
         .ok_or_else(|| JobError::failed("the child job's id is not a string"))
 }
 
-/// Starts the child job, or finds it by its request id, which is the same in every run.
+/// Starts the child job, or finds an existing one by its request id. The request id is the same in
+/// every run of the parent's job function.
 async fn submit_child_job(
     engine: &Arc<Engine>,
     sequence: u64,
@@ -103,8 +105,8 @@ async fn submit_child_job(
 ) -> Result<String, JobError> {
     let state = engine.applied.state();
     let parent = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
-    // Look for a child that the previous master started before the checks below, which forbid only
-    // new children.
+    // The previous master may already have started this child job. Look for the child first,
+    // because the checks below forbid only new child jobs.
     if let Some(begun) = state.live_child_by_key(parent, &child_job.key) {
         return Ok(begun.record.job.to_string());
     }
@@ -142,7 +144,8 @@ async fn submit_child_job(
             Err(error) if !is_transient_error(&error) => {
                 return Err(JobError::Failed(error.message));
             }
-            // This run's result is discarded, and the next master repeats the run.
+            // This node has lost leadership, so the result of this run of the job function is
+            // discarded, and the next master runs the function again.
             Err(error) if !engine.role.borrow().leads => {
                 return Err(JobError::Indeterminate(error.message));
             }
@@ -156,7 +159,8 @@ pub(crate) fn is_transient_error(error: &RpcError) -> bool {
     matches!(error.code, ErrorCode::NoMaster | ErrorCode::TooBusy | ErrorCode::OutcomeUnknown)
 }
 
-/// The reason to start no further child job, if there is one.
+/// Returns the error to fail with if the parent job is being stopped and must start no further
+/// child jobs.
 fn parent_stop_error(engine: &Engine, sequence: u64) -> Option<JobError> {
     JobError::if_job_stopped(
         engine.applied.state().jobs.get(&sequence)?,
@@ -164,7 +168,7 @@ fn parent_stop_error(engine: &Engine, sequence: u64) -> Option<JobError> {
     )
 }
 
-/// The caller's reason, without the suffix that marks a child job.
+/// The reason that the user gave for the job, without the suffix that marks a child job.
 fn caller_reason(job: &JobRecord) -> Option<&str> {
     let reason = job.reason.as_deref()?;
     job.part_of()

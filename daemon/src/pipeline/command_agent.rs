@@ -1,5 +1,6 @@
-//! The node's agent: drives [`tiebeam_executor::agent`] with this node's host, keys and channel to
-//! the master. It decides nothing itself.
+//! The command agent, which runs jobs' commands on this node. This module drives
+//! [`tiebeam_executor::agent`] with this node's process host, keys and channel to the master, and
+//! makes no decisions itself.
 
 use crate::background::output_replication::replicate;
 use crate::engine::Engine;
@@ -23,7 +24,7 @@ use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, FenceResult, HostErro
 
 /// The interval for polling whether this node has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval for deleting old journals.
+/// The interval for deleting old command journals.
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
 /// The agent, shared with the tasks that track commands.
@@ -46,7 +47,7 @@ pub async fn run_command_agent(engine: Arc<Engine>) {
         }
         tokio::select! {
             _ = due.changed() => {}
-            // Catching up sends no notification, so it is polled.
+            // There is no notification when this node has caught up with the log, so poll for that.
             () = tokio::time::sleep(POLL_INTERVAL), if !caught_up => {}
             () = engine.stop.cancelled() => return,
         }
@@ -73,8 +74,8 @@ async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: Com
     }
     lock(&agent).untrack(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
-        // The command's outcome became indeterminate while it was tracked, so the agent must check
-        // it again.
+        // The command's outcome became indeterminate while the command was tracked, so wake the
+        // agent to check the command again.
         engine.applied.notify_work_due();
     }
 }
@@ -128,15 +129,17 @@ async fn perform_agent_action(
     }
 }
 
-/// A random salt, so that an erased output cannot be guessed from its hash. `None` below level
-/// `RECORDED`, where the cluster would drop the salt.
+/// Generates a random salt for the hash of a command's output, so that an erased output cannot be
+/// guessed from its hash. Returns `None` below feature level `RECORDED`, where the cluster would
+/// drop the salt.
 fn output_salt(engine: &Engine) -> Option<String> {
     let is_supported = engine.applied.state().feature_level >= feature_level::RECORDED;
     let random = is_supported.then(random_bytes::<16>)?.ok()?;
     Some(tiebeam_proto::canonical::hex(&random))
 }
 
-/// By how many microseconds this node's wall clock is ahead of the master's, if there is one.
+/// Returns how many microseconds this node's wall clock is ahead of the master's, or `None` if the
+/// master or its clock is unknown.
 fn clock_offset_from_master(engine: &Engine) -> Option<i64> {
     let leader = engine.role.borrow().leader?;
     let (master, _) = engine.applied.state().member_by_raft_id(leader)?;
@@ -229,8 +232,9 @@ async fn build_command_start(engine: &Engine, id: &str, command: &Command) -> Op
     })
 }
 
-/// Periodically deletes the old command journals of archived jobs. Journals of jobs in doubt are
-/// retained, because an empty journal counts as proof that the command never ran.
+/// Periodically deletes the old command journals of archived jobs. The journals of commands with an
+/// indeterminate outcome are retained, because an empty journal counts as proof that the command
+/// never ran.
 pub async fn prune_command_journals(engine: Arc<Engine>) {
     loop {
         tokio::select! {
@@ -251,8 +255,9 @@ pub async fn prune_command_journals(engine: Arc<Engine>) {
 /// The time at which a job was archived, in microseconds. It is the time of the job's last stage
 /// or, if the record is gone, of the last write to its journals.
 ///
-/// Returns `None` if the job is live or one of its commands is still in doubt. Such a journal must
-/// stay, because an empty journal counts as proof that the command never ran.
+/// Returns `None` if the job is live or one of its commands still has an indeterminate outcome. The
+/// job's journals must then stay, because an empty journal counts as proof that the command never
+/// ran.
 fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
     if !has_final_outcome(&engine.applied.state(), job) {
         return None;
@@ -266,7 +271,8 @@ fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
     record.stages.committed.or(record.stages.finished).map(|time| time.0)
 }
 
-/// Whether a job has ended in this node's State, with no command left in doubt.
+/// Whether a job has ended in this node's State, and none of its commands has an indeterminate
+/// outcome.
 fn has_final_outcome(state: &State, job: &str) -> bool {
     parse_job_id(job).is_some() && replicate::is_job_archived(state, job)
 }

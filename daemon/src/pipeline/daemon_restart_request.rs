@@ -1,12 +1,13 @@
-//! The peer request of `node_restart`. It identifies the running daemon, and may stop it.
+//! The peer request that the `node_restart` job sends. The request identifies a node's running
+//! daemon, and can make that daemon restart.
 
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::Engine;
 use crate::local::self_restart;
 use tiebeam_jobs::world_traits::DaemonInstance;
 
-/// Queries a node's daemon instance, and restarts it if `ending` is its run id. Returns `None` if
-/// the node does not respond.
+/// Queries a node's daemon instance, and restarts that daemon if its run id equals the argument
+/// `ending`. Returns `None` if the node does not respond.
 pub async fn query_or_restart_daemon(
     engine: &Engine,
     node: u32,
@@ -23,7 +24,8 @@ pub async fn query_or_restart_daemon(
     serde_json::from_slice(&answer.ok()?).ok()
 }
 
-/// Describes this daemon instance, and starts its restart if `ending` is its run id.
+/// Describes this daemon instance, and starts a restart if this daemon's run id equals the argument
+/// `ending`.
 pub fn handle_restart_request(engine: &Engine, ending: &str) -> DaemonInstance {
     self_restart::request_restart(ending);
     DaemonInstance {

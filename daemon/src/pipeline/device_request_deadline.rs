@@ -13,7 +13,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before the master is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// A command's remaining time in microseconds, or `None` if this node is not the master.
+/// The time left for sending a command's device request, in microseconds. Returns `None` if this
+/// node is not the master.
 pub async fn remaining_time_on_master(engine: &Engine, command: (u64, &str)) -> Option<u64> {
     let state = engine.linearizable_state().await.ok()?;
     engine

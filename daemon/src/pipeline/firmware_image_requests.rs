@@ -1,4 +1,4 @@
-//! Handles a job's requests to a node's image store.
+//! Handles a job's requests to a node's store of firmware images.
 
 use crate::background::image_replication::{self, with_image_store};
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
@@ -72,8 +72,8 @@ pub async fn handle_image_request(engine: &Engine, request: ImageRequest) -> Res
     done.map_err(|error| error.to_string())
 }
 
-/// The name of the marker files for a transfer attempt. It includes the cluster's incarnation,
-/// because a restored cluster may reuse job ids.
+/// The name of the marker files that track one attempt of a BMC to download a firmware image. The
+/// name includes the cluster's incarnation, because a restored cluster may reuse job ids.
 pub fn transfer_mark_name(
     engine: &Engine,
     TransferAttempt { job, nth }: TransferAttempt,

@@ -1,4 +1,5 @@
-//! The daemon's implementation of [`tiebeam_jobs::World`] and its traits.
+//! The daemon's implementation of [`tiebeam_jobs::World`], the environment through which job
+//! functions reach commands, clocks, secrets, the history, the cluster and devices.
 
 use super::child_job;
 use super::job_log_entries::{memoize_job_value, propose_job_entry};
@@ -41,16 +42,17 @@ use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
 
-/// The maximum number of changes that `tree_at` undoes. A full tree is at most `TREE_EVERY`
-/// revisions away, or twice that if the newest one still waits for its commit timestamp.
+/// The maximum number of config changes that are undone to rebuild an old revision. A full copy of
+/// the configuration is at most `TREE_EVERY` revisions away, or twice that if the newest copy still
+/// waits for its commit timestamp.
 const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
 
 /// Allows one scan of the whole history at a time. Such a scan takes a blocking thread for minutes,
 /// and logins need the same few threads.
 static FULL_SCAN: Semaphore = Semaphore::const_new(1);
 
-/// Limits concurrent scans of `what_happened` and `config_log` to half the cores, at most 4. The
-/// minimum is 2, so that one long scan does not block all others.
+/// Limits concurrent history scans by `what_happened` and `config_log` to half the cores, at most
+/// 4. The minimum is 2, so that one long scan does not block all others.
 static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     Semaphore::new((cores / 2).clamp(2, 4))
@@ -61,13 +63,14 @@ const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
 pub struct JobRunContext {
-    /// The seed of the commitments' salts.
+    /// The seed for the salts of the hash commitments that replace secrets in the job's record.
     pub nonce: String,
     /// Present for a job that is in State and may run commands.
     pub live: Option<LiveJob>,
 }
 
-/// A job that is in State.
+/// A job that is stored in the replicated State while it runs, and so may run commands and child
+/// jobs.
 #[derive(Clone, Debug)]
 pub struct LiveJob {
     pub sequence: u64,
@@ -88,7 +91,7 @@ impl JobWorld {
     }
 
     /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
-    /// it has no side effects whatever its function requests.
+    /// that a dry run has no side effects, whatever its job function requests.
     fn require_live_job(&self) -> Result<LiveJob, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no child jobs"));
@@ -99,8 +102,8 @@ impl JobWorld {
         self.facts.live.clone().ok_or_else(none)
     }
 
-    /// Waits, or returns `None` once the job is being stopped. A cancel then need not wait for the
-    /// grace period of commands.
+    /// Awaits `wait`, but returns `None` as soon as the job is being stopped. A cancelled job
+    /// therefore ends without using up the grace period for commands.
     fn await_unless_stopped<T: Send + 'static>(
         &self,
         wait: impl Future<Output = T> + Send + 'static,
@@ -111,8 +114,8 @@ impl JobWorld {
             tokio::select! {
                 done = wait => Some(done),
                 () = wait_for_job_stop(&engine, sequence) => {
-                    // Yield, because a job function that counts its sleeps runs through all
-                    // remaining ones without pausing.
+                    // Yield, because all further sleeps return at once. A job function that sleeps
+                    // in a loop would otherwise run through the whole loop without yielding.
                     tokio::task::yield_now().await;
                     None
                 }
@@ -277,8 +280,8 @@ impl Secrets for JobWorld {
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {
         let keys = &self.engine.keys.cluster;
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
-        // A removed node still has the older keys, so a secret under one of them must be sealed
-        // again.
+        // A removed node still has the older cluster keys, so a secret that is encrypted with an
+        // older key must be encrypted again.
         keys.uses_newest_key(sealed) && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
     }
 
@@ -365,7 +368,8 @@ impl History for JobWorld {
                 return Err(unknown());
             }
         }
-        // A revision in the gap before a new incarnation never existed.
+        // Revision numbers jump when the cluster starts a new incarnation. A revision inside such a
+        // jump never existed.
         if at == revision { Ok(tree) } else { Err(unknown()) }
     }
 
@@ -499,8 +503,8 @@ impl Devices for JobWorld {
         let pending = self.await_unless_stopped(async move {
             tokio::select! {
                 found = super::probe_dispatch::probe_from_node(&engine, node, survey) => Some(found),
-                // On shutdown, abort only for a waiting caller. A live job continues under the next
-                // master instead.
+                // On shutdown, abort the probe request only if the job is not stored in State and
+                // its caller is waiting. A job in State continues under the next master instead.
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
@@ -525,7 +529,8 @@ impl JobWorld {
     /// The nearest complete configuration at or above a revision: a stored full tree, or the
     /// current configuration.
     fn nearest_full_config(&self, state: &State, revision: u64) -> Result<(Tree, u64), JobError> {
-        // The first revision of a new incarnation also has a full tree.
+        // The history also stores a full configuration for the first revision of a new cluster
+        // incarnation.
         for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
             if full >= state.revision {
                 continue;
@@ -556,8 +561,8 @@ async fn run_blocking_with_permit<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await
 }
 
-/// The revision before the one that this record created. A new incarnation leaves a gap in the
-/// numbers.
+/// Returns the config revision that precedes `revision`, which `record` created. That is not always
+/// `revision - 1`, because a new cluster incarnation skips numbers.
 fn previous_revision(revision: u64, record: &JobRecord) -> u64 {
     if revision.is_multiple_of(GAP) { record.scheduling.base_revision } else { revision - 1 }
 }

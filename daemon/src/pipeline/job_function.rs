@@ -1,4 +1,5 @@
-//! Runs a job function once to produce a plan.
+//! Runs a job function once to produce a plan: the job's outcome and the changes that it would
+//! make.
 
 use super::job_environment::JobWorld;
 use crate::engine::Engine;

@@ -1,4 +1,4 @@
-//! Proposes the entries of a running job: memoized values and intents.
+//! Proposes the log entries of a running job: memoized values and commands' intent entries.
 
 use super::proposal_outcome::to_proposal_outcome;
 use crate::engine::Engine;
@@ -8,7 +8,8 @@ use tiebeam_core::raft_proposal::{Body, RecordedValue};
 use tiebeam_executor::node_command_steps::{self, IntentOutcome};
 use tiebeam_jobs::JobError;
 
-/// Records a value for every later run of a live job. The first recorded value wins.
+/// Memoizes a value in the log, so that every later run of the live job's function sees the same
+/// value. The first recorded value wins.
 ///
 /// # Errors
 /// The job has ended, or this node is not the master any more.
@@ -28,7 +29,8 @@ pub async fn memoize_job_value(
     }
 }
 
-/// Proposes an entry for a running job. The caller must check in State whether it was applied.
+/// Proposes a log entry for a running job. The caller must check in State whether the entry was
+/// applied.
 ///
 /// # Errors
 /// The job has ended, or this node has lost leadership.

@@ -27,8 +27,9 @@ pub fn visible_job_record(
     filter_for_viewer(&engine.job_viewer(user), id, engine.job_record(id))
 }
 
-/// Filters a lookup for `user`. A user who cannot see all jobs gets one response for hidden,
-/// missing and unreadable jobs, so that none can be told apart.
+/// Hides a looked-up job record if the viewer may not see it. A user who cannot see all jobs gets
+/// the same error for hidden, missing and unreadable jobs, so that the three cases cannot be
+/// distinguished.
 fn filter_for_viewer(
     viewer: &JobViewer,
     id: &str,
@@ -45,7 +46,8 @@ fn filter_for_viewer(
     }
 }
 
-/// The result object of a record for `user`.
+/// Builds the job result that is returned to `user`, including the job's one-time secrets if `user`
+/// owns the job.
 pub fn job_result_for_user(
     engine: &Engine,
     user: &str,

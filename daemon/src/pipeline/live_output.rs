@@ -1,9 +1,10 @@
 //! Reads the live output of running commands, from this node's journal or from the node that runs
 //! them.
 //!
-//! The shim masks secrets before writing the journal, so the output is masked like the record's.
-//! Only a bounded tail is shown. Once the command has ended, the record has both its head and its
-//! tail. `job_info` is the caller. Offline nodes are skipped instead of awaited.
+//! The shim process that supervises a command masks secrets before writing the journal, so live
+//! output is masked like the output in the job record. Only a bounded tail is shown. Once the
+//! command has ended, the record has both the head and the tail of the output. `job_info` is the
+//! caller. Offline nodes are skipped instead of awaited.
 
 use crate::cluster::Cluster;
 use crate::cluster::peer_rpc::{self, RemoteError};

@@ -1,5 +1,5 @@
-//! Runs a job's command from the master: proposes its intent, waits for its node, and awaits the
-//! result.
+//! The master's side of running a job's command on a node: waits for the node to be online,
+//! proposes the command's intent entry, and awaits the result.
 //!
 //! [`tiebeam_executor::command`] makes the decisions. This module provides the clock, the log and
 //! the waiting.
@@ -20,11 +20,11 @@ use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
 use tokio::time::Instant;
 
-/// The interval for polling a node's liveness and capacity, and a request's expiry.
+/// The interval for polling a node's liveness and capacity, and the expiry of a device request.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs a command of a live job: it proposes the intent, and awaits the result. After the job is
-/// given up, it returns only what is already known.
+/// Runs a command of a live job: proposes the command's intent entry, and awaits the result. Once
+/// the scheduler has abandoned the job's commands, only an already known result is returned.
 pub async fn run_node_command(
     engine: &Arc<Engine>,
     LiveJob { sequence, mut given_up, .. }: LiveJob,
@@ -34,7 +34,7 @@ pub async fn run_node_command(
         .map_err(|error| log_internal_error("write a command", &error))?;
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
     // The digest is keyed, because it covers `stdin` and `env`, which must not be guessable from
-    // State.
+    // the digest in State.
     let digest = engine.keys.cluster.keyed_digest(&plain);
     let (command, begun) = ((sequence, request.key.as_str()), Instant::now());
     loop {
@@ -83,7 +83,8 @@ pub async fn run_node_command(
     }
 }
 
-/// Proposes the request's expiry if `due_us` has passed, then sleeps for one poll interval.
+/// Proposes to expire the device request if the cluster time `due_us` has passed, then sleeps for
+/// one poll interval.
 async fn expire_request_if_due(
     engine: &Engine,
     (job, key): (u64, &str),
@@ -97,8 +98,9 @@ async fn expire_request_if_due(
     Ok(())
 }
 
-/// The liveness of a command's node, which is awaited since `begun`. A job that is being stopped
-/// waits for no node, because the log will refuse its command.
+/// Determines whether the command's node is online, is still being waited for, or has timed out.
+/// The wait started at `begun`. If the job is being stopped, the node counts as online, because the
+/// command's intent entry will be refused anyway.
 fn node_presence(
     engine: &Engine,
     job: u64,

@@ -1,5 +1,5 @@
-//! Routes surveys and actions to a node's probe. That node decrypts the secrets, and its own
-//! settings decide which programs run.
+//! Routes read-only probe requests and device actions to a node's probe process, which talks to the
+//! devices. That node decrypts the secrets, and its own settings decide which programs may run.
 
 use super::stop_and_key_waits::wait_for_cluster_key;
 use crate::cluster::peer_rpc;
@@ -15,10 +15,10 @@ use tiebeam_proto::report;
 use tiebeamd_host::CommandSpec;
 use zeroize::Zeroizing;
 
-/// Runs a survey on the given node, locally or through a peer request.
+/// Runs a read-only probe request on the given node, either locally or through a peer request.
 ///
 /// # Errors
-/// The node is unreachable or could not run the survey.
+/// The node is unreachable or could not run the probe request.
 pub async fn probe_from_node(engine: &Engine, node: u32, survey: DeviceSurvey) -> SurveyResult {
     if node == engine.identity.node_id {
         return probe_from_local_node(engine, survey).await;
@@ -38,10 +38,10 @@ pub async fn probe_from_node(engine: &Engine, node: u32, survey: DeviceSurvey) -
     serde_json::from_slice(&answer).map_err(|error| failed(error.to_string()))?
 }
 
-/// Runs a survey with this node's probe.
+/// Runs a read-only probe request in this node's probe process.
 ///
 /// # Errors
-/// The probe could not run the survey.
+/// The probe process could not run the request.
 pub async fn probe_from_local_node(engine: &Engine, mut survey: DeviceSurvey) -> SurveyResult {
     decrypt_credentials(engine, &mut survey.logins).await;
     let grants =
@@ -72,8 +72,8 @@ fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<ExecGrant
     Ok(ExecGrant { program, account })
 }
 
-/// Fills in `spec` so that it runs an act: the daemon's executable as a probe, with the act on its
-/// stdin.
+/// Fills in `spec` so that the command performs a device action. The command runs the daemon's
+/// executable as a probe process, with the action as JSON on stdin.
 pub async fn prepare_device_action_command(
     engine: &Engine,
     mut act: DeviceAction,
@@ -94,6 +94,7 @@ pub async fn prepare_device_action_command(
     spec.cwd = Some(probe_process::create_device_action_dir(&engine.data).await);
     spec.env = probe_process::probe_environment();
     spec.stdin = Zeroizing::new(serde_json::to_vec(&act).unwrap_or_default());
-    // List the passwords explicitly, because the output filter would not find them inside the JSON.
+    // List the passwords explicitly, because the filter that masks secrets in the output would not
+    // find them inside the JSON on stdin.
     spec.secrets = act.logins.into_values().map(|login| Zeroizing::new(login.secret)).collect();
 }

@@ -1,13 +1,14 @@
-//! Translates the result of a proposal into the executor's type.
+//! Converts the result of a raft proposal into the executor crate's `ProposalOutcome`.
 
 use crate::state::proposer::{ProposalResult, ProposeError};
 use tiebeam_executor::job_function_driver::ProposalOutcome;
 
-/// Translates a proposal's result into the executor's type.
+/// Converts the result of a raft proposal into the executor crate's `ProposalOutcome`.
 pub fn to_proposal_outcome(answer: &ProposalResult) -> ProposalOutcome<'_> {
     match answer {
         Ok(answer) => ProposalOutcome::Applied(answer),
-        // An oversized proposal is retried like a busy one, and its job ends by its deadline.
+        // An oversized proposal is retried as if the log were busy, until the job's deadline ends
+        // the job.
         Err(ProposeError::TooBusy | ProposeError::TooLong) => ProposalOutcome::TooBusy,
         Err(ProposeError::NotMaster) => ProposalOutcome::NotMaster,
         Err(ProposeError::Unknown) => ProposalOutcome::Unknown,

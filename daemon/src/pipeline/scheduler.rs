@@ -24,7 +24,8 @@ use tiebeam_executor::scheduler::{
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
 
-/// After its commands are abandoned, a job function has this long to return their known results.
+/// After a job's commands are abandoned, the job function has this long to return the results that
+/// are already known.
 const FINAL_GRACE: Duration = Duration::from_millis(250);
 
 /// The scheduler, shared with the tasks that run jobs.
@@ -77,7 +78,8 @@ fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutp
     lock(scheduler).next_actions(input, &engine.cluster.member_progress_view(leadership.term))
 }
 
-/// Proposes a scheduler action. The result is ignored, because the next step reads it from State.
+/// Proposes a scheduler action. The proposal's result is ignored, because the scheduler's next step
+/// sees the effect in State.
 async fn propose_action(engine: &Engine, act: &SchedulerAction) {
     if let Some(body) = act.proposal_body(engine.proposer.wall_now()) {
         let _ = engine.proposer.propose(body).await;
@@ -97,7 +99,7 @@ fn now_us(engine: &Engine) -> u64 {
 /// Runs a job's function in a task of its own.
 fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
     let (engine, scheduler) = (engine.clone(), scheduler.clone());
-    // A panic in the job function is caught in `execute`, and fails only that job.
+    // A panic in the job function is caught in `run_job_function`, and fails only that job.
     tokio::spawn(task_supervisor::stop_on_panic("job-runner", async move {
         let state = engine.applied.state();
         if let Some(job) = state.jobs.get(&sequence) {
@@ -123,7 +125,8 @@ async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>
     }
 }
 
-/// Runs the job function until it returns or is abandoned, and returns the plan.
+/// Runs the job function until it returns or is abandoned. Returns the plan: the job's outcome and
+/// the changes to apply.
 async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
     let (job, view) = (run.job().clone(), run.visible_state().clone());
     let indeterminate = |why: &str| Plan::unsuccessful(view.revision, Outcome::Indeterminate, why);
@@ -164,8 +167,8 @@ async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
                 if run.extend_grace_period(&engine.applied.state(), now_us(engine)) {
                     continue;
                 }
-                // First abandon only the commands, so that the function can return their known
-                // results. Abandon the function on the next timeout.
+                // First abandon only the commands, so that the job function can return the results
+                // that are already known. Abandon the job function itself on the next timeout.
                 if stopping && give_up.send_replace(true) {
                     return run.abandoned_job_result(&engine.applied.state());
                 }
@@ -185,7 +188,8 @@ async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
     serde_json::from_slice(opened.expose()).ok()
 }
 
-/// Proposes the job's `Finish` entry, with retries. Returns true if the job must be planned again.
+/// Proposes the job's `Finish` entry, with retries. Returns true if the job function must run again
+/// to make a new plan.
 async fn propose_finish(
     engine: &Engine,
     run: &mut JobDriver,

@@ -1,4 +1,5 @@
-//! Async waits of jobs and commands for changes of State.
+//! Async waits that jobs and commands share: for a missing cluster key to arrive, and for a job to
+//! be stopped.
 
 use crate::engine::Engine;
 use crate::local::keys::{ClusterKeys, KeyError};

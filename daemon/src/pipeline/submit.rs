@@ -1,10 +1,10 @@
 //! Admission: turns a call into a job in the log, or returns an error without creating a job.
 //!
 //! The checks run in this order: the job exists, kwargs and parameters are well formed, the caller
-//! is authorized, the call is not a duplicate, and no limit is exceeded. The job then takes the
-//! one-entry path if it can, and is queued otherwise. [`tiebeam_executor::submit`] makes these
-//! decisions. After the checks, the work runs in its own task, so a client that disconnects does
-//! not interrupt it.
+//! is authorized, the call is not a duplicate, and no limit is exceeded. The job then runs at once
+//! and is logged as a single entry if possible, and is queued otherwise.
+//! [`tiebeam_executor::submit`] makes these decisions. After the checks, the work runs in its own
+//! task, so a client that disconnects does not interrupt it.
 
 use super::{admission_limits, job_function};
 use crate::engine::Engine;
@@ -35,7 +35,8 @@ struct AdmittedJobCall {
     call: job_admission::AdmittedCall,
 }
 
-/// The job of this name at the cluster's feature level, or the error that there is none.
+/// Looks up a job definition by name. Returns `unknown_job` if no such job exists at the cluster's
+/// feature level.
 pub fn find_job_definition(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
     tiebeam_jobs::find_job_at_level(name, engine.applied.state().feature_level).ok_or_else(|| {
         if reserved_names::is_reserved_job_name(name) {
@@ -68,10 +69,11 @@ pub async fn start_job_by_name(
     started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
 }
 
-/// Like `start_job_by_name`, but takes the job's definition, so the job may be unlisted.
+/// Like `start_job_by_name`, but takes the job's definition, so that unlisted jobs can be started
+/// too.
 ///
 /// # Errors
-/// As `start_job_by_name`.
+/// Any refusal or failure that prevents the job from being created.
 pub async fn start_job(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
@@ -82,10 +84,10 @@ pub async fn start_job(
         .await
 }
 
-/// Starts a child job of a job (see [`tiebeam_jobs::world::ChildJob`]) for the job's user.
+/// Starts a child job (see [`tiebeam_jobs::world::ChildJob`]) as the parent job's user.
 ///
 /// # Errors
-/// As `start_job_by_name`.
+/// Any refusal or failure that prevents the job from being created.
 pub async fn start_child(
     engine: &Arc<Engine>,
     parent: &JobRecord,
@@ -108,7 +110,7 @@ pub async fn start_child(
 /// Starts a controller's job as root, the one user that cannot be deleted.
 ///
 /// # Errors
-/// As `start_job_by_name`.
+/// Any refusal or failure that prevents the job from being created.
 pub async fn start_as_root(
     engine: &Arc<Engine>,
     name: &str,
@@ -154,8 +156,8 @@ async fn start_admitted_job(
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
 }
 
-/// Runs a volatile read, which leaves no record. The result gets an id from `VolatileResults`,
-/// under which this node can store it.
+/// Runs an unrecorded (volatile) read job, which leaves no history record. The result gets a job id
+/// from `VolatileResults`, under which this node can store the result.
 ///
 /// # Errors
 /// Any refusal or failure that prevents a result.
@@ -173,8 +175,9 @@ pub async fn run_unrecorded_read(
     }
     let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
     if !engine.role.borrow().leadership().is_master(&state) {
-        // This State may have a newer master's changes, which that master does not show yet. A
-        // client must not see them here and then miss them there.
+        // This State may contain changes by a newer master that the newer master does not serve
+        // yet. A client must not read such a change from this node and then fail to find it on the
+        // new master.
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
     let job_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
@@ -300,7 +303,7 @@ async fn run_or_queue_job(
     }
 }
 
-/// The queued path: submits the job, which then waits in State for its locks.
+/// Submits the job to the queue in State, where the job waits for its locks.
 async fn queue_job(
     engine: &Arc<Engine>,
     call: &job_admission::AdmittedCall,
@@ -320,9 +323,9 @@ async fn queue_job(
         .map_or_else(|| Err(RpcError::new(ErrorCode::Internal, "a submission is never stale")), Ok)
 }
 
-/// The one-entry path: plans against the newest State and proposes the result. Replans if the
-/// values that were read have changed. If another job has taken a conflicting lock in the meantime,
-/// the plan is dropped and the job is queued.
+/// Runs the job function against the newest State, and proposes the job and its result as a single
+/// log entry. Runs the function again if the values that it read have changed. If another job has
+/// taken a conflicting lock in the meantime, the result is dropped and the job is queued.
 async fn run_single_entry_job(
     engine: &Arc<Engine>,
     admitted: &AdmittedJobCall,
@@ -364,7 +367,8 @@ async fn run_single_entry_job(
     }
 }
 
-/// Proposes a call's entry. Returns `None` if its plan was stale.
+/// Proposes the log entry for a job call. Returns `None` if the entry was rejected as stale,
+/// because the State that the job was planned against has changed.
 async fn propose_call(
     engine: &Engine,
     call: &job_admission::AdmittedCall,

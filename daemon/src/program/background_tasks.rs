@@ -1,5 +1,5 @@
-//! The list of a node's background loops. Each has a name and runs under the supervisor, so none
-//! can end unnoticed.
+//! Spawns a node's background loops. Each loop has a name and runs under the supervisor, so that no
+//! loop can exit unnoticed.
 
 use crate::background::certificates::{renewal, served_certificate};
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
@@ -25,8 +25,8 @@ pub fn spawn_supervised(
     tokio::spawn(task_supervisor::supervise_until_stopped(name, engine.stop.clone(), task));
 }
 
-/// Starts the loops that every node runs. `ssl_revision` is the revision of the certificates being
-/// served.
+/// Starts the loops that every node runs. `ssl_revision` is the config revision of the TLS
+/// certificates being served.
 pub fn spawn_background_loops(
     engine: &Arc<Engine>,
     raft: &Sender<ToRaft>,

@@ -1,5 +1,5 @@
-//! `tiebeamd check`: verifies a stopped node's log, snapshots, history and chain, and prints the
-//! problems that it finds. It changes nothing.
+//! `tiebeamd check`: verifies a stopped node's log, snapshots, history and hash chain, and prints
+//! the problems found. The command changes nothing.
 
 use crate::background::health::expected_digest_chain;
 use crate::local::ca;
@@ -43,8 +43,9 @@ pub enum CheckError {
     Digest(#[source] OfflineStateError),
 }
 
-/// Prints the hashes of State, the configuration and the chain, which must be equal on all nodes at
-/// the same index. The index defaults to the newest one that this node can prove to be committed.
+/// Prints the hashes of the replicated state, the configuration and the history's hash chain. These
+/// must be equal on all nodes at the same log index. The index defaults to the newest that this
+/// node can prove to be committed.
 ///
 /// # Errors
 /// The index is compacted or not known to be committed, or the directory is in use or damaged.
@@ -60,7 +61,8 @@ pub fn print_digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// One line for each item, without the node's name, so that several nodes' lines can be compared.
+/// Formats one line per hash. The node's name is omitted, so that the output of several nodes can
+/// be compared.
 fn format_digest(state: &State) -> String {
     format!(
         "applied {}\nstate {}\nrevision {} {}\nchain {} {}\n",
@@ -115,7 +117,7 @@ fn check_keys(data: &Path) -> bool {
 /// The newest intact snapshot.
 struct NewestSnapshot {
     meta: SnapshotMeta,
-    /// The chain position recorded in the snapshot.
+    /// The position of the history's hash chain, as recorded in the snapshot.
     chain: HistoryChain,
 }
 
@@ -199,9 +201,9 @@ fn check_log(data: &Path) -> Result<bool, CheckError> {
     Ok(sound)
 }
 
-/// Verifies the history against the snapshot's `chain`, which gives the range of records that must
-/// exist and the hash before that range. A snapshot is written only after the history is durable up
-/// to it.
+/// Verifies the history against the snapshot's hash chain position, which gives the range of
+/// records that must exist and the hash before that range. A snapshot is written only after the
+/// history is durable up to that position.
 ///
 /// A gap is not damage in a cluster of several nodes. The other nodes have the missing records, and
 /// the hashes on both sides of the gap authenticate them.
@@ -264,7 +266,7 @@ fn check_history(
 }
 
 /// Checks that neither the log nor the history has lost its tail. A missing segment leaves no
-/// corrupt byte to detect, so each is compared with the other.
+/// corrupt byte to detect, so the log and the history are compared with each other.
 fn check_truncation(
     data: &Path,
     identity: &Identity,
@@ -298,7 +300,8 @@ fn check_truncation(
     Ok(wrong.is_none())
 }
 
-/// Reports records in the history that snapshot and log do not produce.
+/// Returns a message if the history has records that replaying the snapshot and the log does not
+/// produce.
 fn history_mismatch(replayed: &ReplayedState, history: &HistoryVerifyReport) -> Option<String> {
     let chain = replayed.chain_head().index;
     if history.to > chain {

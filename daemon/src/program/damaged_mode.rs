@@ -11,13 +11,13 @@ use tiebeamd_front::service_trait::{
     RequestSource, Routing, RpcCallContext, Service,
 };
 
-/// The only method served. It reports the damage.
+/// The only RPC method that a damaged node serves. The method reports the corruption.
 const STATUS_METHOD: &str = "node_damage";
 
 /// The service of a damaged node.
 pub struct DamagedService {
     pub node_id: u32,
-    /// The damage, in one line.
+    /// A one-line description of the data corruption.
     pub damage: String,
 }
 

@@ -1,7 +1,7 @@
 //! `tiebeamd dev`: runs a real cluster of child processes on loopback, in one terminal. It stops
 //! the processes that it started, by process id.
 //!
-//! As an operator would, it creates the first node with `init` and the others with a token and
+//! Like an operator, the command creates the first node with `init` and the others with a token and
 //! `join`. `node_process` manages the processes, and `admin_client` runs the setup jobs.
 
 mod admin_client;
@@ -36,7 +36,7 @@ const READY_S: u32 = 60;
 
 #[derive(Clone, Debug)]
 pub struct DevOptions {
-    /// The number of nodes. The default is those that exist, or three.
+    /// The number of nodes. Defaults to the number of existing nodes, or three for a new cluster.
     pub nodes: Option<u32>,
     /// The data directory. The default is a temporary one.
     pub data: Option<PathBuf>,
@@ -44,7 +44,7 @@ pub struct DevOptions {
     pub listen: SocketAddr,
     /// A command to run once the cluster is up.
     pub exec: Option<String>,
-    /// The folder with the console's files, in place of the embedded ones.
+    /// A directory with the web console's files, served instead of the embedded files.
     pub console: Option<PathBuf>,
     /// Whether to add simulated machines and some history.
     pub demo: bool,
@@ -104,7 +104,8 @@ struct ClusterFolder {
 }
 
 impl ClusterFolder {
-    /// Keeps the directory if a node did not start, because the error points to its log.
+    /// Keeps the temporary directory if a node did not start, because the error points to the
+    /// node's log there.
     fn keep_if_not_ready(&mut self, error: &DevError) {
         self.temporary &= !matches!(error, DevError::NotReady(_));
     }
@@ -119,7 +120,7 @@ impl Drop for ClusterFolder {
     }
 }
 
-/// The cluster: its folder and its nodes, stopped when it is dropped.
+/// The development cluster's directory and node processes. The nodes are stopped on drop.
 struct DevCluster {
     // Dropped before `folder`, so that no node writes to the directory while it is removed.
     nodes: Vec<NodeProcess>,
@@ -136,7 +137,8 @@ impl Drop for DevCluster {
     }
 }
 
-/// Brings the cluster up, runs the command or waits for Ctrl-C, stops it.
+/// Starts the development cluster, runs the `--exec` command or waits for Ctrl-C, and stops the
+/// cluster.
 ///
 /// # Errors
 /// See [`DevError`].
@@ -184,7 +186,7 @@ fn create_cluster_dir(options: &DevOptions) -> Result<ClusterFolder, DevError> {
     Ok(ClusterFolder { path, temporary })
 }
 
-/// The address of the node with this id, counted from the first node's.
+/// Returns a node's listen address: the first node's address plus the difference between their ids.
 fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevError> {
     let wrong = || DevError::Addresses(options.listen);
     let offset = id - FIRST_ID;
@@ -201,15 +203,15 @@ fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevError> {
     }
 }
 
-/// `PATH` followed by this program's directory, so that an uninstalled `tiebeam` beside it is
-/// found.
+/// Returns `PATH` with this executable's directory appended, so that a `tiebeam` binary in that
+/// directory is found without being installed.
 fn extended_search_path() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(executable_folder());
     std::env::join_paths(folders).unwrap_or(path)
 }
 
-/// The folder of this program, and so of `tiebeam`.
+/// The directory of the current executable, which also contains `tiebeam`.
 fn executable_folder() -> Option<PathBuf> {
     Some(std::env::current_exe().ok()?.parent()?.to_owned())
 }
@@ -272,7 +274,8 @@ impl DevCluster {
         }
     }
 
-    /// Makes the first node and the password of admin.
+    /// Runs `tiebeamd init` for the first node, after generating the admin password if there is
+    /// none.
     fn init_first_node(&mut self, options: &DevOptions) -> Result<u32, DevError> {
         if !self.password.exists() {
             let made = keys::cluster_key::random_bytes::<12>().map_err(DevError::Password)?;
@@ -290,7 +293,7 @@ impl DevCluster {
         if self.run_setup_command(init)? { Ok(FIRST_ID) } else { Err(DevError::Init) }
     }
 
-    /// Makes another node: a token from the cluster, and `tiebeamd join` with it.
+    /// Adds a node by requesting a join token from the cluster and running `tiebeamd join`.
     fn join_node(&mut self, options: &DevOptions, id: u32) -> Result<(), DevError> {
         let request = json!({"nid": id, "role": "voter"});
         let made = self.run_job("node_token", request)?;
@@ -335,7 +338,8 @@ impl DevCluster {
         self.nodes.first().map(NodeProcess::url).unwrap_or_default()
     }
 
-    /// The addresses of all nodes, for when the first one is down.
+    /// The comma-separated URLs of all nodes, so that clients can fail over if the first node is
+    /// down.
     fn node_urls(&self) -> String {
         self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
     }
@@ -425,7 +429,8 @@ impl DevCluster {
             .env("TIEBEAM_PASSWORD_FILE", &self.password)
             .envs(self.mock_chat_url().map(|url| (demo::CHAT_VARIABLE, url)))
             .env("TIEBEAM_DEV", json_file);
-        // A signal to this process stops the command, which still gives an exit status.
+        // A stop signal to this process sends SIGTERM to the user's command, whose exit status is
+        // still reported.
         let (status, _) = self.signals.run_child_process(shell, Some(Signal::SIGTERM))?;
         // Like a shell, report death by a signal as 128 plus the signal number.
         let code = status.code().or(status.signal().map(|signal| 128 + signal));

@@ -1,4 +1,4 @@
-//! `tiebeamd init`: a one-node cluster in an empty data folder.
+//! `tiebeamd init`: creates a one-node cluster in an empty data directory.
 
 use crate::auth::password::{PasswordError, PasswordService};
 use crate::local::ca::{self, CaError, CertificateAuthority};
@@ -33,7 +33,7 @@ pub struct InitOptions {
     pub advertise: Option<String>,
     /// The cluster's name.
     pub cluster: String,
-    /// A file with the password of `admin`; without one a password is made.
+    /// A file with the password of `admin`. If absent, a password is generated.
     pub admin_password_file: Option<PathBuf>,
 }
 
@@ -84,7 +84,7 @@ pub struct InitReport {
 /// The maximum length of a unix socket path on Linux, in bytes.
 const SOCKET_BYTES_MAX: usize = 107;
 
-/// Makes the cluster.
+/// Creates a one-node cluster in the data directory.
 ///
 /// # Errors
 /// See [`InitError`]. Files that were already written stay in the directory, so a second `init`

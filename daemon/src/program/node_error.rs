@@ -20,7 +20,7 @@ pub enum NodeError {
     /// Hardening the process or checking the data directory failed.
     #[error("this node cannot start")]
     Hygiene(#[source] HardeningError),
-    /// There is no identity.
+    /// The data directory has no readable node identity.
     #[error(
         "{} is no node's data folder. Is its disk mounted? A member that lost its data: \
          node_remove it on another one, then tiebeamd join. Only for a new cluster: tiebeamd init",
@@ -36,7 +36,7 @@ pub enum NodeError {
     Owner {
         /// The data folder.
         data: PathBuf,
-        /// The first such file.
+        /// The first file found that belongs to another user.
         file: PathBuf,
         /// The file's owner.
         owner: String,
@@ -85,15 +85,15 @@ pub enum NodeError {
     LogLost {
         /// The data folder.
         data: PathBuf,
-        /// The newest record of the history.
+        /// The index of the newest record in the history files.
         history: u64,
-        /// The newest record of State.
+        /// The index of the newest history record according to the replicated state.
         chain: u64,
     },
     /// No leader was elected, although this node is the only voter.
     #[error("this node did not become the master of its own cluster")]
     NoLeader,
-    /// The job files' thread cannot be started.
+    /// The thread that writes the YAML copies of job records cannot be started.
     #[error("the job files cannot be written")]
     JobFiles(#[source] std::io::Error),
 }

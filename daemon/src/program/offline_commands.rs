@@ -79,7 +79,7 @@ pub struct RestoreArguments {
 
 type Error = Box<dyn std::error::Error>;
 
-/// The exit status: 0, or 1 with the reason on standard error.
+/// Converts a result to exit status 0 or 1, and prints an error to standard error.
 fn exit_code(result: Result<(), Error>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -95,7 +95,7 @@ fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
     Ok(std::path::absolute(path)?)
 }
 
-/// `tiebeamd check`.
+/// Runs `tiebeamd check` and returns its exit status.
 pub fn check_main(args: &CheckArguments) -> ExitCode {
     if args.digest {
         return exit_code(check::print_digest(&args.data, args.at).map_err(Error::from));
@@ -107,7 +107,7 @@ pub fn check_main(args: &CheckArguments) -> ExitCode {
     }
 }
 
-/// `tiebeamd recover`.
+/// Runs `tiebeamd recover` and returns its exit status.
 pub fn recover_main(args: RecoverArguments) -> ExitCode {
     exit_code(match args.skip_entry {
         Some(index) => recover_by_skipping_entry(&args, index),
@@ -150,7 +150,7 @@ fn recover_by_skipping_entry(args: &RecoverArguments, index: u64) -> Result<(), 
     Ok(())
 }
 
-/// `tiebeamd backup`.
+/// Runs `tiebeamd backup` and returns its exit status.
 pub fn backup_main(args: BackupArguments) -> ExitCode {
     exit_code(run_backup(args))
 }
@@ -184,7 +184,7 @@ fn run_backup(args: BackupArguments) -> Result<(), Error> {
     Ok(())
 }
 
-/// `tiebeamd restore`.
+/// Runs `tiebeamd restore` and returns its exit status.
 pub fn restore_main(args: RestoreArguments) -> ExitCode {
     exit_code(run_restore(args))
 }

@@ -114,12 +114,12 @@ pub struct OfflineState {
     log: RecoveredLog,
 }
 
-/// The State at an index, and the records that the replay produced.
+/// The replicated state at a log index, and the history records that the replay produced.
 #[derive(Debug)]
 pub struct ReplayedState {
     pub state: State,
-    /// The history's head in the snapshot from which replay began. Records up to there were durable
-    /// before that snapshot.
+    /// The head of the history's hash chain in the snapshot from which replay began. The records up
+    /// to that head were durable before the snapshot was written.
     pub from: HistoryChain,
     /// The records produced by the replay, in order.
     pub records: Vec<Archived>,
@@ -132,8 +132,8 @@ impl OfflineState {
     /// The log is corrupt or missing, or an I/O error occurs.
     pub fn read(data: &Path) -> Result<OfflineState, OfflineStateError> {
         let mut disk = DataDisk::new(data);
-        // Read the snapshots first. On a running node, a log that is read later still connects to
-        // them.
+        // Read the snapshots before the log. On a running node, this order ensures that the log
+        // continues from a snapshot that was read.
         let loaded = snapshot::load_newest_intact(&mut disk, SNAPSHOT_FOLDER)
             .map_err(OfflineStateError::Snapshots)?;
         let snapshots = snapshot::list_indices(&mut disk, SNAPSHOT_FOLDER)
@@ -150,14 +150,15 @@ impl OfflineState {
         let newest = loaded.snapshot.ok_or(OfflineStateError::NoSnapshot { floor })?;
         let position = newest.meta.position;
         if position.index >= floor && !has_position(&log, position) {
-            // The snapshot came from a leader, and the next start resets the log to it.
+            // The snapshot came from a leader, and the next start resets the log to the snapshot's
+            // position.
             log.hard_state.commit = position.index;
             log = RecoveredLog { floor: position, entries: Vec::new(), ..log };
         }
         Ok(OfflineState { disk, newest, snapshots, log })
     }
 
-    /// The log. It is empty if it does not connect to the newest snapshot.
+    /// The raft log, which is empty if it does not continue from the newest snapshot.
     pub fn log(&self) -> &RecoveredLog {
         &self.log
     }
@@ -186,7 +187,7 @@ impl OfflineState {
         self.newest.meta.position.index.max(self.log.hard_state.commit)
     }
 
-    /// State at exactly this index, which must be known to be committed.
+    /// Replays the state up to exactly `index`, which must be known to be committed.
     ///
     /// # Errors
     /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or the data directory is
@@ -207,8 +208,8 @@ impl OfflineState {
         self.replay_to(index)
     }
 
-    /// State at the newest index that is certainly committed. `own` is this node's raft id. If this
-    /// node is the only voter, every entry in its log is committed.
+    /// Replays the state up to the newest index that is certainly committed. `own` is this node's
+    /// raft id. If this node is the only voter, every entry in its log is committed.
     ///
     /// # Errors
     /// The data directory is damaged.
@@ -224,7 +225,7 @@ impl OfflineState {
         Ok(replayed)
     }
 
-    /// State with everything that is in the log, whether it is known to be committed or not.
+    /// Replays the entire log, including entries that are not known to be committed.
     ///
     /// # Errors
     /// The data directory is damaged.
@@ -331,13 +332,13 @@ impl ReplayedState {
         Ok(())
     }
 
-    /// The history's head after the replay.
+    /// The head of the history's hash chain after the replay.
     pub fn chain_head(&self) -> Head {
         Head { index: self.state.chain.index, hash: self.state.chain.head }
     }
 }
 
-/// The raft id and the role after a conf change.
+/// Returns the raft id of the member that a conf change affects, and the member's new role.
 fn role_after_conf_change(change: RaftMemberChange) -> (u64, MemberRole) {
     match change {
         RaftMemberChange::AddVoter(id) => (id, MemberRole::Voter),

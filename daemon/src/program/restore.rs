@@ -1,8 +1,8 @@
 //! `tiebeamd restore`: creates a new one-node cluster from a backup.
 //!
 //! The node is new and has its own keys and certificate. State and history come from the backup.
-//! The incarnation is incremented, so that no id or revision issued after the backup is reused.
-//! Other nodes join afterwards as usual.
+//! The cluster's incarnation (generation) is incremented, so that no job id or config revision
+//! issued after the backup is reused. Other nodes join afterwards as usual.
 //!
 //! The backup is verified before anything is written, and the history again after it is unpacked.
 //! As in `init`, the identity is written last, because it marks the directory as a complete node.
@@ -42,7 +42,7 @@ use tiebeamd_store::history::{HistoryError, HistoryOptions, HistoryThread, verif
 
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The backup.
+    /// The path of the backup file.
     pub from: PathBuf,
     /// The data folder; must be empty or not exist.
     pub data: PathBuf,
@@ -55,7 +55,7 @@ pub struct RestoreOptions {
     pub advertise: Option<String>,
     /// A file with the backup's passphrase.
     pub passphrase_file: Option<PathBuf>,
-    /// Whether to go on without the cluster's keys.
+    /// Whether to restore without the cluster's keys, which discards the encrypted secrets.
     pub without_secrets: bool,
 }
 
@@ -98,10 +98,10 @@ pub enum RestoreError {
     /// State cannot be read.
     #[error("the State in the backup cannot be read")]
     State(#[source] StateError),
-    /// The backup's entries belong to different log indexes.
+    /// The files in the backup archive were taken at different raft log indexes.
     #[error("the parts of the backup do not fit each other: {0}")]
     Inconsistent(&'static str),
-    /// The node id has no incarnation numbers left.
+    /// This node id has joined so often that its 16-bit incarnation counter is exhausted.
     #[error("node id {0} has joined 65535 times: take another one")]
     UsedUp(u32),
     /// The configuration rejects the new node.
@@ -138,7 +138,7 @@ pub struct RestoreReport {
     pub manifest: archive_format::BackupManifest,
     /// The backup's digest.
     pub digest: String,
-    /// The first State of the new incarnation.
+    /// The initial replicated state of the cluster's new incarnation (generation).
     pub state: State,
     /// Whether there is a new CA, whose certificate clients need.
     pub new_ca: bool,
@@ -237,9 +237,9 @@ fn decrypt_backup_keys(
     key_encryption::decrypt_keys(&sealed, &passphrase).map(Some).map_err(RestoreError::Open)
 }
 
-/// Checks State against the manifest, and returns the records that follow the history segments,
-/// chained to their head. The chain must end at State's head. Otherwise the backup's entries are
-/// from different log indexes.
+/// Checks the state against the manifest, and returns the records that follow the history segments,
+/// linked into the hash chain. The chain must end at the head recorded in the state. Otherwise the
+/// files in the backup are from different log indexes.
 fn verify_tail_records(
     backup: &VerifiedBackup,
     state: &State,
@@ -355,8 +355,8 @@ fn build_restored_incarnation(
     })
 }
 
-/// Appends the records that follow the segments and those of the new incarnation, then verifies the
-/// entire history.
+/// Appends the backup's trailing records and the records of the restore to the unpacked history,
+/// then verifies the entire history.
 fn append_and_verify_history(
     data: &Path,
     from: Head,

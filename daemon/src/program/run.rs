@@ -38,7 +38,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// The unix socket below the data folder.
+/// The file name of the unix socket in the data directory.
 pub const SOCKET: &str = "tiebeam.sock";
 /// Timeout at startup for the first election, and then for each further entry to be applied.
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ pub fn run_daemon(data: &Path, flags: &[(String, String)]) -> Result<(), NodeErr
 
 fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
     hardening::harden_process().map_err(NodeError::Hygiene)?;
-    // Raise the open-file limit before the API server reads it.
+    // Raise the open-file limit before the API server reads that limit.
     tiebeamd_host::open_file_limit::raise_limit();
     let data = std::path::absolute(data).map_err(NodeError::Runtime)?;
     let identity =
@@ -113,7 +113,8 @@ async fn serve_until_shutdown(
     }
     let ssl_revision =
         served_certificate::serve_latest_certificates(&engine).map_err(NodeError::Certificates)?;
-    // Handle signals before reporting readiness, because one may come at once.
+    // Install the signal handlers before reporting readiness, because a signal may arrive
+    // immediately afterwards.
     let signals = DaemonSignals::install()?;
     let settings = engine.settings.load_full();
     start_firmware_server(&engine).await?;
@@ -141,13 +142,13 @@ async fn serve_until_shutdown(
         &engine,
         new_node_event(&engine, "stopped", "stopped", "it was stopped".to_owned()),
     );
-    // Announce the clean stop, so that the next master can record the cause of its election.
+    // Announce the clean shutdown, so that the next master can record why an election took place.
     engine.cluster.broadcast_stop_reason("");
     for one in &listening {
         one.close();
     }
-    // Transfer leadership while the peers are still connected. Open calls need them to learn their
-    // results from the log.
+    // Transfer leadership while the peers are still connected. In-flight calls need the peer
+    // connections to learn their results from the log.
     transfer_leadership(&engine).await;
     engine.stop.cancel();
     // Send a final report, so that the peers stop waiting for this node's progress.
@@ -242,8 +243,8 @@ async fn wait_until_elected(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let mut role = engine.role.clone();
     let led = role.wait_for(|role| role.leads);
     let led = matches!(tokio::time::timeout(FIRST_LEADER_WAIT, led).await, Ok(Ok(_)));
-    // Wait for the first entry of this term. Applying it implies that all earlier committed entries
-    // are applied.
+    // Wait until the first entry of this term is applied, which implies that all earlier committed
+    // entries are applied.
     let applied = engine.applied.watch_applied_index();
     match led && wait_while_applying(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
         true => Ok(()),
@@ -280,7 +281,8 @@ async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// A node that found damage serves `/health`, `/metrics` and one status call until it is stopped.
+/// Serves only `/health`, `/metrics` and one status call on a node that found corrupt data, until
+/// the node is stopped.
 async fn serve_in_damaged_mode(
     data: &Path,
     identity: &Identity,
@@ -351,7 +353,7 @@ fn grant_group_socket_access(group: &str, data: &Path, socket: &Path) {
     }
 }
 
-/// The signals that a node handles. No signal is lost after [`DaemonSignals::install`] returns.
+/// The signal handlers of a node. No signal is lost after `install` returns.
 struct DaemonSignals {
     terminate: Signal,
     interrupt: Signal,
@@ -401,7 +403,8 @@ async fn stop_node(node: RunningNode) {
     let RunningNode { engine, replica, history, job_files, peers_end, .. } = node;
     observation_sender::flush_at_shutdown(&engine).await;
     if !engine.cluster.other_members().is_empty() {
-        // Let the responses to forwarded calls go out. They were produced when the drain began.
+        // Give the responses to forwarded calls time to be sent. These responses were produced when
+        // the API server began to drain.
         tokio::time::sleep(RESPONSE_GRACE).await;
     }
     peers_end.cancel();

@@ -45,20 +45,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The parts of a node that shutdown stops in order.
 pub struct RunningNode {
     pub engine: Arc<Engine>,
-    /// The threads around the replica.
+    /// The threads that run raft, write the log and apply entries.
     pub replica: ReplicaThreads,
     pub history: HistoryThread,
-    /// The thread that writes the job files.
+    /// The thread that writes the YAML copies of job records.
     pub job_files: job_yaml::JobFileWriterThread,
     /// The raft thread's queue.
     pub raft: Sender<ToRaft>,
     /// Whether this node is certainly the only voter.
     pub alone: bool,
-    /// Closes the peer connections. They stay open during the drain, which needs them.
+    /// Closes the peer connections when cancelled. The connections stay open while in-flight
+    /// requests drain, because those requests need the peers.
     pub peers_end: CancellationToken,
 }
 
-/// Recovers, and starts threads, peers and the engine.
+/// Recovers the node's state from disk, and starts its threads, peer connections and engine.
 ///
 /// Everything that can fail validation is read first, so that a damaged node never takes part in
 /// raft. The peer connections start before raft, which sends messages immediately. The engine is
@@ -100,8 +101,8 @@ struct PeerNetwork {
 impl NodeBuilder {
     fn open_storage(&self) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), NodeError> {
         let (stored, host) = std::thread::scope(|scope| {
-            // Open the command journal's thousands of small files in parallel with the few large
-            // files.
+            // Open the command journal, which has thousands of small files, in parallel with the
+            // snapshot, the log and the history.
             let host = scope.spawn(|| open_command_host(&self.data, &self.settings));
             (NodeStorage::open(&self.data, &self.identity), host.join())
         });
@@ -251,8 +252,8 @@ fn open_command_host(
     Ok((host, found))
 }
 
-/// Stops commands that still run for jobs that have ended. Nothing else tracks them, and their
-/// locks may belong to another job by now.
+/// Stops commands that are still running although their jobs have ended. Nothing else tracks these
+/// commands, and another job may have acquired their locks.
 async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredCommand>) {
     while !engine.cluster.is_caught_up() {
         tokio::select! {
@@ -269,7 +270,8 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
     }
 }
 
-/// The running commands whose jobs have left State and hold no locks in doubt.
+/// Returns the running commands whose jobs are gone from the replicated state and retain no locks
+/// for an indeterminate outcome.
 fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
     commands.retain(|one| {
         one.state == RecoveredState::Running && replicate::is_job_archived(state, &one.job)

@@ -1,4 +1,5 @@
-//! Implements the front's `Service` for clients: authentication, routing and methods.
+//! Implements the API server's `Service` trait for clients: authentication, routing and RPC
+//! methods.
 
 use crate::auth;
 use crate::cluster::master_succession;
@@ -22,7 +23,7 @@ use tiebeamd_front::service_trait::{
 };
 use zeroize::Zeroizing;
 
-/// The number of master changes that one call follows.
+/// The maximum number of times that a call is retried because the master changed.
 const MOVES_MAX: u32 = 3;
 
 /// Serves client calls with the engine.
@@ -149,7 +150,8 @@ impl Service for ClientService {
     }
 
     fn is_job(&self, name: &str) -> bool {
-        // Accept reserved names here, so that the call fails with their specific error.
+        // Accept reserved job names here, so that the call fails later with the specific error for
+        // a reserved name.
         tiebeam_jobs::find_job_at_level(name, self.engine().applied.state().feature_level).is_some()
             || tiebeam_jobs::reserved_names::is_reserved_job_name(name)
     }
@@ -237,7 +239,8 @@ impl Service for ClientService {
         let led = engine.cluster.leader().is_some();
         let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let caught_up = engine.cluster.is_caught_up();
-        // A sole voter has no peer to fill a gap from, so it reports the problem and keeps serving.
+        // A sole voter has no peer from which to fetch missing history records, so the node reports
+        // the gap and keeps serving.
         let alone = master_succession::is_only_voter(&state, engine.identity.node_id);
         let ready = led && (is_complete || alone) && caught_up && !engine.stop.is_cancelled();
         let health = crate::background::health::health_report(engine);
@@ -266,7 +269,8 @@ impl Service for ClientService {
         crate::background::health::prometheus_metrics::render_metrics(self.engine())
     }
 
-    /// All ports of a host share their cookies, so the name has the cluster's id.
+    /// The cookie name includes the cluster id, because browsers share cookies between all ports of
+    /// a host.
     fn console_cookie_name(&self) -> Option<String> {
         self.0
             .settings
@@ -298,7 +302,8 @@ impl Service for ClientService {
         if settings.rpc.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host)) {
             return true;
         }
-        // Every request passes here, so the nodes are read in place without a copy.
+        // This check runs for every request, so the node entries are read in place instead of being
+        // copied.
         let state = self.engine().applied.state();
         let nodes = state.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
         let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());

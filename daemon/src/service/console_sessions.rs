@@ -1,4 +1,4 @@
-//! The daemon's side of the console: sessions, and downloads.
+//! Creates browser sessions for the web console, and serves its downloads of command output.
 
 use super::client_service::{log_in, run_or_forward};
 use crate::auth::bearer_token;
@@ -20,7 +20,8 @@ use zeroize::Zeroizing;
 /// The maximum size of a download, which is buffered in this node's memory.
 const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 
-/// Redeems a code and returns its grant, if the login that created the code is still valid.
+/// Redeems a one-time code and returns what the code grants, if the login that created the code is
+/// still valid.
 fn redeem_one_time_code(engine: &Engine, code: &str) -> Option<LoginCodeGrant> {
     let is_good =
         |caller: &Arc<Caller>| login_validity::login_status(engine, caller) == LoginStatus::Valid;
@@ -41,8 +42,8 @@ async fn log_in_by_code(
     caller.ok_or(LoginError::Wrong)
 }
 
-/// Returns a session token that is valid only together with `key`, and the session details for the
-/// page.
+/// Returns a session token that is valid only together with the browser's `key`, and the session
+/// details for the web console.
 pub async fn open_session(
     engine: Arc<Engine>,
     proof: SessionCredential,
@@ -60,7 +61,7 @@ pub async fn open_session(
     let now = engine.now_for_expiry();
     let now_us = now.clock_us;
     let idle_s = engine.settings.load().console.idle_s;
-    // No session outlives the login that it was made from.
+    // A session must not outlive the login from which it was created.
     let ends_us =
         caller.expires_us.unwrap_or(u64::MAX).min(now_us + bearer_token::TTL_DEFAULT_S * 1_000_000);
     let mut claims = bearer_token::Claims::new(
@@ -94,7 +95,8 @@ pub async fn open_session(
     Ok((Zeroizing::new(token.expose().clone()), about))
 }
 
-/// Reads the command output that a code refers to, with the current rights of the code's creator.
+/// Reads the command output that a one-time download code refers to, with the current rights of the
+/// user who created the code.
 pub async fn download_command_output(engine: Arc<Engine>, code: String) -> Result<Vec<u8>, String> {
     let Some(LoginCodeGrant { call, output: Some((job, command)) }) =
         redeem_one_time_code(&engine, &code)

@@ -1,5 +1,5 @@
 //! The plain HTTP server on `images.listen`. It serves a firmware image to a BMC only while the
-//! update attempt is open.
+//! update job's transfer attempt is in progress.
 
 use crate::background::image_replication::with_image_store;
 use crate::engine::Engine;
@@ -31,12 +31,12 @@ static TRANSFERS: Semaphore = Semaphore::const_new(64);
 /// descriptors.
 static CONNECTIONS: Semaphore = Semaphore::const_new(512);
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Time for which a member that lags waits for the entry that opens an attempt.
+/// How long a lagging node waits for the log entry that starts a firmware transfer attempt.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// Serves until the node stops.
+/// Serves firmware images over HTTP until the node stops.
 pub async fn serve_firmware_images(engine: Arc<Engine>, listener: TcpListener) {
     let accept = || async { (CONNECTIONS.acquire().await, listener.accept().await) };
     while let Some((permit, accepted)) = engine.stop.run_until_cancelled(accept()).await {
@@ -52,14 +52,16 @@ pub async fn serve_firmware_images(engine: Arc<Engine>, listener: TcpListener) {
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEAD_READ).title_case_headers(true);
             let served = http.serve_connection(TokioIo::new(stream), service);
-            // Ignore errors. The job detects a broken transfer from the transfer marks.
+            // Ignore errors. The update job detects a broken transfer from the progress markers
+            // that the transfer writes to the image store.
             let _ = tokio::time::timeout(Duration::from_secs(LOAD_S), served).await;
             drop(permit);
         });
     }
 }
 
-/// Returns this node's image offer for an attempt, if the attempt is open in the local State.
+/// Returns the firmware image that this node offers for a transfer attempt, if the local state
+/// shows that the attempt is in progress.
 fn active_image_offer(engine: &Engine, attempt: TransferAttempt) -> Option<ImageOffer> {
     let state = engine.applied.state();
     let job = state

@@ -28,7 +28,8 @@ const CALL_WAIT: Duration = Duration::from_secs(12);
 /// During shutdown, the timeout for the master's response to a forwarded call.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
-/// Interval at which a stopping node repeats its request to end a forwarded call.
+/// Interval at which a node that is shutting down repeats its request that the master end a
+/// forwarded call.
 const STOP_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A call that a follower forwards to the master.
@@ -43,7 +44,8 @@ pub struct ForwardedCall {
     /// The client's address; `None` for the unix socket.
     #[serde(default)]
     pub source: Option<IpAddr>,
-    /// The id by which the forwarding node ends this attempt when it shuts down; 0 for none.
+    /// The id that the forwarding node uses to cancel this call when that node shuts down. Zero
+    /// means no id.
     #[serde(default)]
     pub number: u64,
 }
@@ -59,7 +61,8 @@ pub struct ForwardedCaller {
     /// Expiry of the credential, in cluster time.
     #[serde(default)]
     pub expires_us: Option<u64>,
-    /// The user's credential revision that the member saw.
+    /// The revision of the user's credential with which the forwarding node authenticated the
+    /// caller.
     pub credential_revision: u64,
 }
 
@@ -158,8 +161,8 @@ pub async fn call_master(
         let begun = Instant::now();
         let attempt = forward_once(engine, call, &mut forwarded).await;
         if method == "job_exec" && matches!(attempt, ForwardOutcome::Lost) {
-            // Time spent waiting on the lost master does not count toward the timeout for finding
-            // one.
+            // Time spent waiting on the lost master does not count toward the timeout for finding a
+            // new master.
             until += begun.elapsed();
         }
         match attempt {
@@ -187,10 +190,12 @@ pub async fn call_master(
     }
 }
 
-/// The response for a call that was lost with the master, and is not repeated.
+/// Builds the client's response for a forwarded call that is not retried after the connection to
+/// the master was lost.
 fn lost_call_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
     if method == "job_wait" {
-        // As in a shutdown, a client that waits for a job asks again.
+        // Report the job as unfinished, as during a shutdown, so that the client calls `job_wait`
+        // again.
         return Ok(json!(false));
     }
     let text = "the master was lost with the call: whether it took effect is not known";
@@ -203,7 +208,7 @@ enum ForwardOutcome {
     Answered(Result<Value, RpcError>),
     /// The call certainly did not reach the master.
     Unsent,
-    /// The call may have arrived, and no answer comes.
+    /// The call may have reached the master, but no response arrived.
     Lost,
 }
 
@@ -254,8 +259,8 @@ async fn forward_once(
     }
 }
 
-/// Ends a forwarded call when this node shuts down. The master is notified, and responds as in its
-/// own shutdown.
+/// Ends a forwarded call when this node shuts down. The master is notified, and responds as it
+/// would if it were shutting down itself.
 async fn cancel_call_on_shutdown(
     cluster: &Cluster,
     call: &RpcCallContext,
@@ -269,8 +274,8 @@ async fn cancel_call_on_shutdown(
     let until = Instant::now() + DRAIN_WAIT;
     while Instant::now() < until {
         let stop = peer_rpc::post_request(format!("/call-stop/{}", forwarded.number), Bytes::new());
-        // Repeat the request regardless of the response, because it may arrive before the call
-        // does.
+        // Repeat the stop request regardless of the response, because the stop request may reach
+        // the master before the call does.
         let _ = cluster.request_peer(master, stop, STOP_INTERVAL).await;
         tokio::time::sleep(STOP_INTERVAL).await;
     }

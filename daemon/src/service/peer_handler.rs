@@ -44,7 +44,7 @@ const BODY_MAX: usize = 9 << 20;
 
 pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
 
-/// The daemon's side of the peer channel.
+/// Handles the frames and HTTP requests that arrive on peer connections.
 pub struct PeerHandler {
     cluster: Arc<Cluster>,
     raft: Sender<ToRaft>,
@@ -245,7 +245,8 @@ fn recheck_login(engine: &Engine, caller: &Caller) -> Result<(), RpcError> {
     }
 }
 
-/// Accepts a member's own proposal: a command's result, its observations or its status.
+/// Proposes an entry on behalf of a peer. A peer may submit only its own command results, observed
+/// events and logins, password rehashes and status.
 async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     let body = match Proposal::decode(body).map(|proposal| proposal.body) {
         Ok(body @ (Body::Audit(_) | Body::Rehash(_))) => body,
@@ -269,8 +270,9 @@ async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResp
     }
 }
 
-/// Verifies a snapshot file before it is sent. If the newest snapshot is corrupt, requests a new
-/// one. An idle cluster would otherwise keep offering the corrupt one.
+/// Returns whether a snapshot file that is about to be sent is corrupt. If the newest snapshot is
+/// corrupt, also requests a new snapshot. An idle cluster would otherwise keep offering the corrupt
+/// file.
 async fn is_snapshot_damaged(engine: &Engine, index: u64) -> bool {
     let data = engine.data.clone();
     let checked = tokio::task::spawn_blocking(move || {
@@ -381,9 +383,9 @@ async fn replicate_command_output(
     }
 }
 
-/// Whether the jobs that reference a blob exist. A blob of a nonexistent job would never be
-/// deleted. The requesting node may have applied more entries than this one, so catch up to the
-/// commit index before refusing.
+/// Whether the jobs that reference a stored command output exist. The output of a nonexistent job
+/// would never be deleted. The requesting node may have applied more entries than this node, so
+/// catch up to the commit index before refusing.
 async fn are_jobs_known(engine: &Engine, refs: &BlobRefs) -> bool {
     if replicate::are_refs_known(&engine.applied.state(), refs) {
         return true;
@@ -393,7 +395,7 @@ async fn are_jobs_known(engine: &Engine, refs: &BlobRefs) -> bool {
     replicate::are_refs_known(&engine.applied.state(), refs)
 }
 
-/// This node's part of the support archive.
+/// Serves this node's diagnostic data for the cluster's support archive.
 async fn serve_debug_bundle(engine: &Arc<Engine>, from: &str, to: &str) -> PeerResponse {
     let (Ok(from), Ok(to)) = (from.parse(), to.parse()) else {
         return error_response(StatusCode::BAD_REQUEST, "the times are numbers");
@@ -413,7 +415,8 @@ async fn serve_debug_bundle(engine: &Arc<Engine>, from: &str, to: &str) -> PeerR
     }
 }
 
-/// A command's output so far. The requesting node has already checked the caller's rights.
+/// Serves the output that a running command has printed so far. The requesting node has already
+/// checked the caller's rights.
 async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
     let Ok(wanted) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
@@ -424,7 +427,8 @@ async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
     }
 }
 
-/// Probes devices. Only the master may request this, because it has checked the caller's rights.
+/// Runs a read-only probe request against devices. Only the master may send the request, because
+/// the master has checked the caller's rights.
 async fn handle_probe_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     if !engine.cluster.is_following(from.raft_id) {
         return error_response(StatusCode::FORBIDDEN, "only the master may request probes");
@@ -460,8 +464,9 @@ fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
     }
 }
 
-/// Serves a cluster key to a member that lacks it. A removed node has no connection. If this node
-/// has not yet applied the removal, it does not have the new key either.
+/// Serves a cluster key to a member that lacks the key. A removed node cannot obtain a key that was
+/// rotated after its removal. Once this node has applied the removal, the connection is closed, and
+/// until then this node does not have the new key.
 fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
     if engine.applied.state().member_by_raft_id(from.raft_id).is_none() {
         return error_response(StatusCode::FORBIDDEN, "only nodes of the cluster are given keys");
@@ -472,7 +477,8 @@ fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerRespons
     }
 }
 
-/// Issues a new certificate to a member, for the key that State has on record.
+/// Issues a new certificate to a member, for the public key that the replicated state lists for
+/// that member.
 fn issue_certificate(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     let Ok(request) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");

@@ -22,9 +22,10 @@ pub struct AppliedState {
     due: watch::Sender<u64>,
     /// Counts changes to the fields that `watch_cluster_changes` watches.
     cluster: watch::Sender<u64>,
-    /// Counts changes that may affect running or in-doubt jobs.
+    /// Counts changes that may affect running jobs, or indeterminate jobs that still hold locks.
     running: watch::Sender<u64>,
-    /// Whether any job was running or in doubt at the last `notify_work_due`.
+    /// Whether any job was running, or held locks for an indeterminate outcome, at the last
+    /// `notify_work_due`.
     had_running: AtomicBool,
     listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
     job_waiters: Mutex<HashMap<u64, Vec<oneshot::Sender<()>>>>,
@@ -55,8 +56,8 @@ pub struct EventPage {
 /// The configuration sections that the daemon itself depends on.
 const SYSTEM_SECTIONS: [&str; 6] = ["cluster", "groups", "nodes", "settings", "ssl", "users"];
 
-/// Whether two States are equal in the fields that [`AppliedState::watch_cluster_changes`] watches.
-/// Sections are compared by pointer, because unchanged ones are shared.
+/// Whether two States are equal in the fields that `watch_cluster_changes` watches. Config sections
+/// are compared by pointer, because unchanged sections are shared.
 fn has_same_system_state(one: &State, other: &State) -> bool {
     let same_section = |name: &&str| match (
         one.config.get_by_segments(&[name]),
@@ -103,11 +104,12 @@ impl AppliedState {
         self.state.load_full()
     }
 
-    /// Cluster time in microseconds: State's clock plus the time elapsed since that State was
-    /// published. The addition is needed because only entries advance State's clock, and an idle
-    /// cluster writes none.
+    /// Cluster time in microseconds: the replicated clock plus the time elapsed since the newest
+    /// State was published. The addition is needed because only log entries advance the replicated
+    /// clock, and an idle cluster writes no entries.
     pub fn cluster_time_us(&self) -> u64 {
-        // Read both under one lock, or the elapsed time would count twice or not at all.
+        // Read the state and its publication time under one lock. Otherwise the elapsed time could
+        // count twice or not at all.
         let published_at = lock(&self.published_at);
         let passed = published_at.elapsed().as_micros();
         self.state().clock_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
@@ -127,7 +129,7 @@ impl AppliedState {
         }
     }
 
-    /// Signals that [`State::watch_due_work`] may have changed.
+    /// Wakes the scheduler and other watchers, because an applied entry may have made new work due.
     pub fn notify_work_due(&self) {
         self.due.send_modify(|count| *count += 1);
         let runs = {
@@ -140,12 +142,12 @@ impl AppliedState {
     }
 
     /// Sets a callback that runs on the apply thread after each batch, once the waiters are
-    /// notified. It must not block. Only the first call has an effect.
+    /// notified. The callback must not block. Only the first call has an effect.
     pub fn set_batch_callback(&self, listener: Box<dyn Fn() + Send + Sync>) {
         let _ = self.listener.set(listener);
     }
 
-    /// Runs the listener, if one is set.
+    /// Runs the callback from `set_batch_callback`, if any.
     pub fn run_batch_callback(&self) {
         if let Some(listener) = self.listener.get() {
             listener();
@@ -153,23 +155,23 @@ impl AppliedState {
     }
 
     /// Subscribes to changes of the members, keys, feature levels, credentials, revoked tokens and
-    /// system sections of the configuration. Ordinary jobs do not trigger it.
+    /// system sections of the configuration. Ordinary jobs do not wake the subscriber.
     pub fn watch_cluster_changes(&self) -> watch::Receiver<u64> {
         self.cluster.subscribe()
     }
 
-    /// Like `watch_due_work`, but triggers only while jobs are running or in doubt, and once
-    /// afterwards.
+    /// Like `watch_due_work`, but notifies only while jobs are running or hold locks for an
+    /// indeterminate outcome, and once more after the last such job is gone.
     pub fn watch_running_jobs(&self) -> watch::Receiver<u64> {
         self.running.subscribe()
     }
 
-    /// Follows [`AppliedState::notify_work_due`].
+    /// Subscribes to the notifications that new work may be due, which `notify_work_due` sends.
     pub fn watch_due_work(&self) -> watch::Receiver<u64> {
         self.due.subscribe()
     }
 
-    /// Follows the applied index.
+    /// Subscribes to changes of the applied log index.
     pub fn watch_applied_index(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -181,7 +183,7 @@ impl AppliedState {
         let _ = applied.wait_for(|at| *at >= index).await;
     }
 
-    /// Resolves when the job reaches its last stage; at once if it is not live any more.
+    /// Resolves when the job ends, or immediately if the job has already ended or is unknown.
     pub fn wait_for_job_end(&self, sequence: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiters = lock(&self.job_waiters);
@@ -196,16 +198,19 @@ impl AppliedState {
         receiver
     }
 
-    /// Waits until the job has left State, after which its record is chained in the history. A job
-    /// that changed the configuration is signalled twice: when it ends and when it is committed.
+    /// Waits until the job has been moved from the replicated state to the history. A job that
+    /// changed the configuration wakes its waiters twice: when the job ends and when its change is
+    /// committed.
     pub async fn wait_until_archived(&self, sequence: u64) {
         while let Some(receiver) = self.register_job_waiter(sequence) {
-            // The sender outlives its waiters. If it were dropped, the loop would check again.
+            // The sender is never dropped unused. Even if it were, the loop would just check the
+            // job again.
             let _ = receiver.await;
         }
     }
 
-    /// Resolves at the job's next notification; `None` if it is no longer live.
+    /// Returns a receiver that resolves when the job next ends or is committed. Returns `None` if
+    /// the job is not in the replicated state.
     fn register_job_waiter(&self, sequence: u64) -> Option<oneshot::Receiver<()>> {
         let mut waiters = lock(&self.job_waiters);
         if !self.state().jobs.contains_key(&sequence) {
@@ -218,8 +223,8 @@ impl AppliedState {
         Some(receiver)
     }
 
-    /// Wakes the waiters of these jobs. Call it after publishing the State in which the jobs ended
-    /// or were committed.
+    /// Wakes the waiters of these jobs. Call this after publishing the State in which the jobs
+    /// ended or were committed.
     pub fn notify_job_ends(&self, ended: &[u64]) {
         let mut waiters = lock(&self.job_waiters);
         if waiters.is_empty() {
@@ -232,8 +237,8 @@ impl AppliedState {
         }
     }
 
-    /// Resolves when the command's end is in State; at once if it is there already or the job does
-    /// not run.
+    /// Resolves when the replicated state records that the command has ended. Resolves immediately
+    /// if the command has already ended or its job is not running.
     pub fn wait_for_command_end(&self, sequence: u64, key: &str) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiters = lock(&self.command_waiters);
@@ -291,7 +296,7 @@ impl AppliedState {
         *self.newest_event.borrow()
     }
 
-    /// Follows the cursor of the newest event.
+    /// Subscribes to changes of the newest event's cursor.
     pub fn watch_event_cursor(&self) -> watch::Receiver<(u64, u32)> {
         self.newest_event.subscribe()
     }

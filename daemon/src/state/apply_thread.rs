@@ -39,7 +39,8 @@ pub struct Applier {
     pub applied: Arc<AppliedState>,
     pub history: HistoryHandle,
     pub metrics: Arc<Metrics>,
-    /// Tracks the elapsed time that cluster time has not yet counted.
+    /// Tracks the real time that has passed but has not yet been added to the replicated cluster
+    /// clock.
     pub elapsed: Arc<ElapsedCounter>,
     pub snapshotter: Snapshotter,
     /// The current leader, as this node knows it.
@@ -79,7 +80,8 @@ impl Applier {
                 }
             };
             if conf.is_empty() && term == self.state.term {
-                // Do not wake the raft thread. It reads this index the next time that it runs.
+                // Do not wake the raft thread, which reads this applied index on its next
+                // iteration.
                 applied.store(self.state.applied, Ordering::Release);
                 continue;
             }
@@ -91,7 +93,8 @@ impl Applier {
         }
     }
 
-    /// Replaces State with a snapshot. The skipped records become a gap in the history.
+    /// Replaces State with a snapshot. The history records of the skipped entries become a gap in
+    /// the history.
     fn install_snapshot(&mut self, state: State) {
         let head = Head { index: state.chain.index, hash: state.chain.head };
         if let Err(error) = self.history.skip_to(head) {
@@ -100,7 +103,8 @@ impl Applier {
         self.history.set_retention_floor(state.chain.floor_index);
         self.history.hide_read_jobs_below(state.chain.reads_below);
         self.history.set_second_chain_start(state.chain.proof.first, state.chain.proof.begin);
-        // Discard the elapsed time, which the skipped entries have already counted.
+        // Discard the locally measured elapsed time, because the entries in the snapshot have
+        // already advanced the cluster clock.
         self.elapsed.take_elapsed_us();
         let before: Vec<u64> = self.state.jobs.keys().copied().collect();
         let ended: Vec<u64> =
@@ -173,7 +177,8 @@ impl Applier {
         };
         batch_out.events.extend(self.new_master_event(entry));
         if proposal.is_some_and(|proposal| proposal.header.proposer != self.own) {
-            // Discard the elapsed time, which the other master's entry has already counted.
+            // Discard the locally measured elapsed time, because the other master's entry has
+            // already advanced the cluster clock.
             self.elapsed.take_elapsed_us();
         }
         let (answer, effects) = match decode_role_change(entry) {
@@ -216,8 +221,8 @@ impl Applier {
         Some(Event { cursor: (entry.index, 0), body: EventBody::Master { node, term: entry.term } })
     }
 
-    /// Counts a job's outcome. Skips records that the history already has, which are replayed at
-    /// startup.
+    /// Counts a job's outcome in the metrics. Records that the history already has are skipped,
+    /// because they are only being replayed at startup.
     fn count_job_outcome(&self, record: u64, outcome: Option<Outcome>) {
         let is_new = record > self.history.metrics().written.load(Ordering::Relaxed);
         if let Some(outcome) = outcome.filter(|_| is_new) {
@@ -229,7 +234,8 @@ impl Applier {
     fn handle_effect(&mut self, effect: Effect, batch_out: &mut BatchEffects) {
         match effect {
             Effect::Archive(archived, record) => {
-                // Publish the start of the second chain before its first record becomes visible.
+                // Tell the history where the second hash chain (over record digests) starts, before
+                // that chain's first record becomes visible.
                 let proof = self.state.chain.proof;
                 self.history.set_second_chain_start(proof.first, proof.begin);
                 let taken = match record {
@@ -252,13 +258,13 @@ impl Applier {
     }
 }
 
-/// The proposal in an entry's payload.
+/// Decodes the proposal in an entry's payload, and exits the process if the payload is invalid.
 fn decode_proposal(index: u64, payload: &[u8]) -> Proposal {
     Proposal::decode(payload)
         .unwrap_or_else(|error| exit_fatally(&format!("entry {index} cannot be read"), &error))
 }
 
-/// The membership change that raft makes at this entry.
+/// For a conf change entry, returns the affected member's raft id and new role.
 fn decode_role_change(entry: &Entry) -> Option<(u64, MemberRole)> {
     if entry.kind != EntryKind::Conf {
         return None;
@@ -290,8 +296,8 @@ fn collect_ended_work(event: &Event, batch_out: &mut BatchEffects) {
     }
 }
 
-/// Takes this entry's waiter. A waiter whose proposal was overwritten in another term learns that
-/// it never took effect.
+/// Removes and returns the waiter for this entry. Waiters whose proposals were overwritten in
+/// another term get `NotMaster`, because those proposals never took effect.
 fn take_waiter(
     waiters: &mut VecDeque<ProposalWaiter>,
     entry: &Entry,

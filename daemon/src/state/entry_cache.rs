@@ -14,8 +14,8 @@ const RETAINED_ALONE: u64 = 512;
 const RETAINED_SHARED: u64 = 10_000;
 /// Bytes of payload that stay in memory.
 const BYTES_MAX: u64 = 16 << 20;
-/// This many times more entries stay while a member fetches a snapshot. The entries after it must
-/// still be here, or under load the member would need one snapshot after another.
+/// The factor by which the cache limits grow while a member fetches a snapshot. The entries after
+/// that snapshot must stay cached, or under load the member would need one snapshot after another.
 const SNAPSHOT_FACTOR: u64 = 8;
 
 /// Whether this node is the only member. Learners count, because they need entries too.
@@ -34,7 +34,8 @@ pub struct EntryCache {
 }
 
 impl EntryCache {
-    /// Creates a cache that starts after `floor`. `alone` is true if this node is the only member.
+    /// Creates a cache that starts after the log index `floor`. `alone` is true if this node is the
+    /// only member.
     pub fn new(floor: u64, alone: bool) -> EntryCache {
         let mut memory =
             EntryCache { batches: VecDeque::new(), bytes: 0, floor, keep: RETAINED_ALONE };
@@ -55,15 +56,15 @@ impl EntryCache {
         self.batches.push_back((last.index, bytes));
     }
 
-    /// The index up to which entries can be evicted when a snapshot covers `index`. This applies
-    /// only to entries that the cache does not track. Tracked entries are evicted by count and
-    /// size, regardless of snapshots.
+    /// Returns the index up to which entries can be evicted once a snapshot covers `index`. A
+    /// snapshot evicts only entries that the cache does not track. Tracked entries are evicted by
+    /// count and size, regardless of snapshots.
     pub fn evictable_by_snapshot(&self, index: u64) -> u64 {
         index.min(self.floor)
     }
 
-    /// Takes the applied index, and returns the index up to which entries can be dropped. `awaited`
-    /// says that a member was recently offered a snapshot, or waits for one.
+    /// Given the applied index, returns the index up to which entries can be evicted from memory.
+    /// `awaited` is true if a member was recently offered a snapshot or is waiting for a snapshot.
     pub fn evict_applied(&mut self, index: u64, awaited: bool) -> Option<u64> {
         let times = if awaited { SNAPSHOT_FACTOR } else { 1 };
         let mut floor = self.floor;

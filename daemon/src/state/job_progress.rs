@@ -1,7 +1,7 @@
 //! The progress of running jobs. It is best effort, and never replicated.
 //!
 //! Stores the latest update of each job for `job_info`, and the recent updates of all jobs, in
-//! order, for connected subscribers. `pipeline/world` writes the updates, and `methods` reads them.
+//! order, for connected subscribers. Running jobs write the updates, and the RPC methods read them.
 
 use serde_json::{Value, json};
 use std::collections::{HashMap, VecDeque};
@@ -20,12 +20,12 @@ pub struct ProgressUpdate {
     pub user: String,
     /// From 0 to 100.
     pub percent: u8,
-    /// The current step.
+    /// A description of the job's current step.
     pub text: String,
 }
 
 impl ProgressUpdate {
-    /// The event as a subscriber gets it.
+    /// Formats the update as the JSON event that subscribers receive.
     pub fn to_json(&self) -> Value {
         json!({"kind": "progress", "job": self.job, "percent": self.percent, "text": self.text})
     }
@@ -79,7 +79,8 @@ impl ProgressTracker {
         self.count.subscribe()
     }
 
-    /// Returns the retained updates that follow the first `consumed`, and the current count.
+    /// Returns the retained updates that a subscriber has not seen, given that it has seen
+    /// `consumed` updates. Also returns the current total count.
     pub fn updates_after(&self, consumed: u64) -> (Vec<ProgressUpdate>, u64) {
         let progress_log = self.progress_log();
         let count = self.update_count();

@@ -17,12 +17,12 @@ use tiebeam_replica::raft_log::Log;
 pub enum ToLog {
     /// Append this batch.
     Append(WriteBatch),
-    /// Drop segments that hold nothing above this index.
+    /// Delete the log segments that contain no entry above this index.
     Compact(u64),
 }
 
-/// Idle time before the writer prepares a spare segment. It exceeds the gap between two calls of a
-/// single client, so that the preparation delays no call.
+/// Idle time before the writer preallocates a spare segment. The delay exceeds the pause between
+/// two consecutive calls of a single client, so that preallocation delays no call.
 const IDLE_DELAY: Duration = Duration::from_millis(20);
 
 /// The maximum number of entries merged into one write, which bounds its buffer.

@@ -21,11 +21,11 @@ pub struct OutcomeLabel {
 pub struct Metrics {
     /// Jobs archived on this node, by outcome.
     pub jobs: Family<OutcomeLabel, Counter>,
-    /// Reads that left no record.
+    /// Unrecorded (volatile) reads: read jobs that left no history record.
     pub volatile_reads: Counter,
-    /// Plans that were recomputed because their inputs had changed.
+    /// Job plans that were recomputed because the configuration that they had read changed.
     pub replans: Counter,
-    /// Manual edits of the published configuration.
+    /// Manual edits of the generated file `config/cluster.yaml`.
     pub hand_edits: Counter,
     /// Syncs of the raft log, counted by the log writer.
     pub log_syncs: AtomicU64,
@@ -47,7 +47,8 @@ pub struct Metrics {
     pub progress: ProgressTracker,
 }
 
-/// Log entries whose compaction waits until a majority has their history records on disk.
+/// Counts the log entries that cannot be compacted until a majority has the entries' history
+/// records on disk.
 #[derive(Default)]
 pub struct CompactionBacklog {
     entries: AtomicU64,
@@ -72,7 +73,7 @@ impl CompactionBacklog {
     }
 }
 
-/// The time since which a condition holds, if it does.
+/// Measures how long a condition has been true without interruption.
 #[derive(Default)]
 pub struct ConditionTimer(Mutex<Option<Instant>>);
 

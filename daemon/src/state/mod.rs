@@ -1,9 +1,10 @@
 //! Runs the replicated state machine on this node: the threads for raft, the log and apply.
 //!
-//! `raft_thread` owns the raft node and does no I/O, `log_writer` owns the log, `apply_thread` owns State, and
-//! `snapshotter` writes snapshots of it. Group commit results from draining the queue at each stage,
-//! without timers. `proposal_queue` buffers proposals while a replication round is in flight. The
-//! rest of the daemon proposes through `proposer` and reads State from `applied_state`.
+//! `raft_thread` owns the raft node and does no I/O, `log_writer` owns the log, `apply_thread` owns
+//! State, and `snapshotter` writes snapshots of State. Group commit results from draining the queue
+//! at each stage, without timers. `proposal_queue` buffers proposals while a replication round is
+//! in flight. The rest of the daemon proposes through `proposer` and reads State from
+//! `applied_state`.
 //!
 //! These modules assert their invariants. A failure logs its cause and exits the process, because a
 //! partly working node is worse than a stopped one.
@@ -77,8 +78,8 @@ impl From<Box<dyn std::any::Any + Send>> for Panicked {
     }
 }
 
-/// Runs `work` and exits the process if it panics. Ending only the thread would leave the others
-/// waiting for it. `what` describes the failure.
+/// Runs `work` and exits the process if `work` panics. Ending only the panicking thread would leave
+/// the other threads waiting forever. `what` describes the failure.
 pub fn exit_on_panic<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|panic| exit_fatally(&what(), &Panicked::from(panic)))
@@ -95,8 +96,8 @@ pub fn set_fatal_hook(hook: impl Fn(&str) -> Duration + Send + Sync + 'static) {
     let _ = FATAL_HOOK.set(Box::new(hook));
 }
 
-/// Broadcasts why this node is about to stop. Only the first cause counts. It is sent before a
-/// failing master transfers leadership, so that the successor can record it.
+/// Broadcasts why this node is about to stop. Only the first cause counts. The cause is sent before
+/// a failing master transfers leadership, so that the successor can record the cause.
 fn broadcast_fatal_cause(why: String) -> &'static (String, Duration) {
     static CAUSE: OnceLock<(String, Duration)> = OnceLock::new();
     CAUSE.get_or_init(|| {
@@ -105,11 +106,13 @@ fn broadcast_fatal_cause(why: String) -> &'static (String, Duration) {
     })
 }
 
-/// Ends the process because this node cannot go on. The reason is the last line of its log.
+/// Logs an unrecoverable error, notifies the other members, and exits the process with status 70.
+/// The reason is the last line of the node's log output.
 pub fn exit_fatally(what: &str, why: &dyn std::error::Error) -> ! {
     let why = report::chain(why);
     tracing::error!(why, "{what}: this node stops");
-    // Avoid `eprintln!`. It panics if standard error is not writable, which would skip the exit.
+    // Avoid `eprintln!`, which panics if standard error is not writable. That panic would skip the
+    // exit.
     let _ = writeln!(std::io::stderr(), "tiebeamd: {what}: {why}: this node stops");
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {

@@ -1,5 +1,5 @@
-//! The queue of proposals for the raft thread. That thread takes all of them after each round, and
-//! is not woken earlier.
+//! The queue of proposals for the raft thread. The raft thread takes all queued proposals after
+//! each replication round, and is not woken during a round.
 
 use crate::state::proposer::{PendingProposal, ProposeError};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,9 @@
 //! The interface to the raft log: proposes a body and awaits the result of applying it, or requests
 //! a read index.
 //!
-//! A proposal took effect if and only if the entry applied at its index has its term. This module
-//! adds the wall clock and the elapsed time to the header, and makes no decisions.
+//! A proposal took effect if and only if the entry applied at the proposal's index has the
+//! proposal's term. This module adds the wall clock and the elapsed time to the proposal's header,
+//! and makes no decisions.
 
 use crate::local::wall_clock;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
-    /// The error as the client sees it; `retry_safe` if the call had a request id.
+    /// Converts to the RPC error for the client. `retry_safe` is true if the call had a request id,
+    /// which makes a retry idempotent.
     pub fn to_rpc_error(self, retry_safe: bool) -> RpcError {
         match self {
             ProposeError::NotMaster => {
@@ -66,7 +68,7 @@ pub struct PendingProposal {
     /// The decoded proposal, so that this node need not decode it again.
     pub proposal: Arc<Proposal>,
     pub reply: oneshot::Sender<ProposalResult>,
-    /// The membership change, if the proposal is the context of one.
+    /// The raft conf change that carries this proposal as its context, if any.
     pub change: Option<RaftMemberChange>,
 }
 
@@ -79,15 +81,17 @@ pub fn to_conf_change(change: &MemberChange) -> RaftMemberChange {
     }
 }
 
-/// Tracks the elapsed time that has not yet been added to cluster time.
+/// Tracks the elapsed time that has not yet been added to cluster time, the monotonic clock that
+/// the log carries.
 ///
 /// Each entry carries the time since its proposer's previous entry. Time that another master's
-/// entries have counted must not be counted again.
+/// entries have already added must not be added again.
 #[derive(Debug)]
 pub struct ElapsedCounter {
     started: Instant,
     last_us: AtomicU64,
-    /// The cluster time of rejected proposals, which the next one carries.
+    /// The elapsed time that rejected proposals would have added to the cluster clock. The next
+    /// proposal carries this time instead.
     refunded_us: AtomicU64,
 }
 
@@ -109,7 +113,8 @@ impl ElapsedCounter {
         now_us.saturating_sub(last) + self.refunded_us.swap(0, Ordering::Relaxed)
     }
 
-    /// Returns the time of a rejected proposal to the counter, so that the next entry carries it.
+    /// Adds the elapsed time of a rejected proposal back to the counter, so that the next entry
+    /// carries that time.
     fn refund_elapsed_us(&self, us: u64) {
         self.refunded_us.fetch_add(us, Ordering::Relaxed);
     }
@@ -171,7 +176,7 @@ impl Proposer {
         }
     }
 
-    /// The wall clock, for display.
+    /// The current wall-clock time, which is only displayed and never used for deadlines.
     pub fn wall_now(&self) -> Time {
         wall_clock::wall_now()
     }
@@ -181,7 +186,7 @@ impl Proposer {
         self.propose_entry(body, None).await
     }
 
-    /// Proposes a change of membership with `body` as its context.
+    /// Proposes a raft conf change with `body` as its context.
     pub async fn propose_conf_change(&self, change: &MemberChange, body: Body) -> ProposalResult {
         self.propose_entry(body, Some(to_conf_change(change))).await
     }
@@ -199,8 +204,8 @@ impl Proposer {
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
             Ok(Ok(answered)) => {
-                // Do not refund on `NotMaster`, because the other master's entries advance cluster
-                // time.
+                // Do not refund the elapsed time on `NotMaster`, because the other master's entries
+                // advance the cluster clock.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
                     self.stamp.refund_elapsed_us(elapsed_us);
                 }

@@ -15,7 +15,8 @@ pub struct RaftRole {
 }
 
 impl RaftRole {
-    /// The fields that decide who is the master.
+    /// Returns the leader flag and the term, from which the executor decides whether this node is
+    /// the master.
     pub fn leadership(&self) -> Leadership {
         Leadership { is_leader: self.leads, term: self.term }
     }

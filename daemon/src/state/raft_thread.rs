@@ -1,9 +1,9 @@
 //! The raft thread, which owns the raft node and does no I/O. It drains its queue into the node,
 //! and dispatches the node's outputs to the log writer, the apply thread and the peers.
 //!
-//! As in the simulation, a leader's snapshot is fetched before raft sees the offer. A node that has
-//! accepted a snapshot is unresponsive until it is durable, which could leave two of three voters
-//! without a master.
+//! A leader's snapshot is downloaded before the raft node sees the snapshot message, as in the
+//! simulation tests. A node that has accepted a snapshot message is unresponsive until the snapshot
+//! is durable, which could leave two of three voters without a master.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +33,8 @@ use tokio::sync::{oneshot, watch};
 
 /// The maximum number of messages drained into one batch.
 const DRAINED_MAX: usize = 4_096;
-/// Delay before a new commit index is sent on its own, unless new entries carry it first.
+/// Delay before a new commit index is sent in a separate message, unless an append of new entries
+/// carries the index first.
 const COMMIT_SEND_DELAY: Duration = Duration::from_millis(3);
 /// Timeout for a member to fetch an offered snapshot. The offer is repeated afterwards.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,7 +49,8 @@ pub enum ToRaft {
     PersistFailed,
     /// State has applied the entries up to this index.
     Applied(u64),
-    /// State accepted or rejected a membership change. This precedes the `Applied` for its index.
+    /// The state machine accepted or rejected a membership change. This message precedes the
+    /// `Applied` message for the same index.
     ConfApplied {
         /// The log index of the change.
         index: u64,
@@ -83,7 +85,8 @@ pub enum ToRaft {
     },
     /// The offered snapshot is not available from any member. The leader may offer another one.
     SnapshotMissing(LogPosition),
-    /// Whether this node may lead. A node that lacks acknowledged history records must not.
+    /// Whether this node may become leader. A node that lacks acknowledged history records must not
+    /// become leader.
     Electable(bool),
     /// This node's election priority, added to the base priority of all nodes.
     Priority(u32),
@@ -97,15 +100,16 @@ pub enum ToRaft {
 pub trait Outbox: Send + Sync {
     /// Queues a message without blocking. Returns false if the message was dropped.
     fn send(&self, to: u64, message: Vec<u8>) -> bool;
-    /// Announces that a message to this member follows, so that other frames can be sent with it.
+    /// Announces that a raft message to this member will follow soon, so that other frames for the
+    /// member can be sent together with that message.
     fn expect_message_to(&self, to: u64);
     /// Starts fetching the snapshot at this position. [`ToRaft::Fetched`] or
     /// `ToRaft::SnapshotMissing` follows, unless another snapshot is requested first.
     fn fetch_snapshot(&self, mark: LogPosition);
     /// Whether a member is downloading this node's snapshot at `index`, and so needs no new offer.
     fn is_serving_snapshot(&self, index: u64) -> bool;
-    /// Whether a caller waits for the members to apply an entry. If so, the commit index is sent to
-    /// them without delay.
+    /// Whether a client call is waiting for the members to apply an entry. If so, the commit index
+    /// is sent to the members without delay.
     fn is_commit_awaited(&self) -> bool;
 }
 
@@ -157,7 +161,7 @@ pub struct RaftThreadOptions {
     pub metrics: Arc<Metrics>,
     /// The queue of pending proposals.
     pub proposals: Arc<ProposalQueue>,
-    /// The applied index, which the apply thread stores here when no message is needed.
+    /// The applied index. The apply thread updates this value without waking the raft thread.
     pub applied: Arc<AtomicU64>,
 }
 
@@ -171,28 +175,32 @@ pub struct RaftThread {
     tickets: u64,
     proposed: HashMap<u64, PendingProposal>,
     reads: HashMap<u64, oneshot::Sender<Result<u64, ProposeError>>>,
-    /// Keyed by index and ticket, because a re-elected node may still have waiters at the same or a
-    /// later index from an earlier term.
+    /// The proposers that wait for their entries, keyed by log index and proposal ticket. The index
+    /// alone is not unique, because a re-elected node may still have waiters from an earlier term
+    /// at the same or a later index.
     waiters: BTreeMap<(u64, u64), ProposalWaiter>,
     proposals: Arc<ProposalQueue>,
     /// A buffer for drained proposals, reused to avoid allocations.
     taken: Vec<PendingProposal>,
-    /// State's applied index. `reported_applied` is the last one passed to the raft node.
+    /// The state machine's applied index. `reported_applied` is the last index passed to the raft
+    /// node.
     applied: Arc<AtomicU64>,
     reported_applied: u64,
-    /// The deadline for sending the commit index to the members, unless new entries carry it first.
+    /// The deadline for sending the commit index to the members, unless an append of new entries
+    /// carries the index first.
     commit_send_at: Option<Instant>,
     entry_cache: EntryCache,
     compaction: CompactionPlanner,
     metrics: Arc<Metrics>,
-    /// The offer whose snapshot is being fetched.
+    /// The leader's snapshot message, withheld while its snapshot is being downloaded.
     offer: Option<PendingSnapshotOffer>,
     /// The term for which a leader last transferred leadership to this node.
     transfer_term: Option<u64>,
-    /// The downloaded State, held while the raft node processes the offer.
+    /// The State from the downloaded snapshot, held while the raft node processes the snapshot
+    /// message.
     fetched: Option<Box<State>>,
-    /// The time and snapshot index of the last offer to each member. The index is 0 if a new offer
-    /// is pending.
+    /// The time and index of the last snapshot offered to each member. The index is 0 if a new
+    /// snapshot offer is pending.
     offered: BTreeMap<u64, (Instant, u64)>,
 }
 
@@ -306,8 +314,8 @@ impl RaftThread {
         self.taken = taken;
     }
 
-    /// Sends the commit index to the members that lack it, if that is due. Returns whether it was
-    /// sent.
+    /// Sends the commit index to the members that lack it, once `COMMIT_SEND_DELAY` has passed or a
+    /// caller is waiting. Returns whether the index was sent.
     fn send_commit_index(&mut self, now: Instant) -> bool {
         if self.node.peers_lacking_commit().next().is_none() {
             self.commit_send_at = None;
@@ -429,8 +437,8 @@ impl RaftThread {
         else {
             return self.node.receive_input(Input::Message { from, bytes });
         };
-        // Ignore further offers of the same term. The leader does not know that a download is in
-        // progress.
+        // Ignore further snapshot offers of the same term. The leader repeats the offer because it
+        // does not know that a download is in progress.
         if self.offer.as_ref().is_none_or(|other| other.term < offer.term) {
             tracing::info!(index = offer.position.index, "a snapshot is offered: it is fetched");
             self.outbox.fetch_snapshot(offer.position);
@@ -452,9 +460,9 @@ impl RaftThread {
         offer.term >= status.role.term && offer.position.index > status.commit
     }
 
-    /// Repeats snapshot offers that were not fetched in time. A member that has installed an
-    /// earlier snapshot than the last one offered resumes log replication. Raft would otherwise
-    /// wait for it to install the later one.
+    /// Repeats snapshot offers that were not fetched in time. Also resumes log replication for a
+    /// member that has installed an older snapshot than the latest offer. Raft would otherwise wait
+    /// for the member to install the newer snapshot.
     fn retry_snapshot_offers(&mut self, now: Instant) {
         if self.offered.is_empty() {
             return;
@@ -477,8 +485,8 @@ impl RaftThread {
         }
     }
 
-    /// Lets raft offer a member another snapshot, if it still needs one. The entries after the
-    /// snapshot that the member may be fetching stay in memory meanwhile.
+    /// Lets raft offer a member another snapshot, if the member still needs a snapshot. Meanwhile,
+    /// the entries after the snapshot that the member may be fetching stay in memory.
     fn reoffer_snapshot(&mut self, peer: u64, now: Instant) {
         self.offered.insert(peer, (now, 0));
         self.node.receive_input(Input::SnapshotSent { peer, delivered: false });
@@ -552,14 +560,14 @@ impl RaftThread {
         }
     }
 
-    /// The leader, if that is another member.
+    /// The leader's raft id, or `None` if there is no known leader or this node leads.
     fn remote_leader(&self) -> Option<u64> {
         let role = self.role.borrow();
         role.leader.filter(|_| !role.leads)
     }
 
-    /// Passes the withheld offer to the raft node once its snapshot is downloaded. The node may
-    /// ignore it, if it has caught up from the log or follows another leader.
+    /// Passes the withheld snapshot message to the raft node once the snapshot is downloaded. The
+    /// node may ignore the message if it has caught up from the log or follows another leader.
     fn on_snapshot_fetched(&mut self, position: LogPosition, state: Box<State>) {
         let Some(offer) = self.offer.take_if(|offer| offer.position == position) else { return };
         self.fetched = Some(state);
@@ -571,7 +579,7 @@ impl RaftThread {
     }
 
     /// Installs the downloaded snapshot. The raft node's next write batch resets the log to start
-    /// after it.
+    /// after the snapshot.
     fn install_snapshot(&mut self, position: LogPosition) {
         let Some(state) = self.fetched.take() else {
             let why = std::io::Error::other(format!("{position:?}"));
@@ -590,7 +598,7 @@ impl RaftThread {
     }
 
     /// Fails all pending proposals with `Unknown` if the log's disk hangs and this node has lost
-    /// leadership. No entry is applied during the stall, so they cannot complete.
+    /// leadership. No entry is applied during the stall, so the proposals cannot complete.
     fn fail_stalled_waiters(&mut self) {
         if self.role.borrow().leads || self.metrics.log_stalls.active_for().is_none() {
             return;
@@ -602,8 +610,8 @@ impl RaftThread {
         for message in messages {
             let to = message.recipient_id();
             let sent = self.outbox.send(to, message.encode());
-            // Raft resends lost messages, except snapshot offers. For those it waits for a delivery
-            // report.
+            // Raft resends lost messages, except snapshot offers. For a snapshot offer, raft waits
+            // for a delivery report.
             if let Some(index) = message.offered_snapshot_index() {
                 match sent {
                     true => drop(self.offered.insert(to, (Instant::now(), index))),
@@ -643,8 +651,8 @@ fn refusal_result(reason: replica::RaftRefusalReason) -> ProposalResult {
     match reason {
         R::TooBusy => Err(ProposeError::TooBusy),
         R::NotLeader { .. } | R::Transferring | R::Halted => Err(ProposeError::NotMaster),
-        // The change was based on an outdated membership or leader. Apply reports that as `Stale`
-        // too.
+        // The conf change was based on an outdated membership or leader. The state machine reports
+        // the same situation as `Stale`.
         R::InvalidChange(_) | R::IsLeader => Ok(ApplyResult::Stale),
         R::InvalidPayload => Err(ProposeError::TooLong),
     }

@@ -71,7 +71,8 @@ pub struct ReplicaWiring {
     pub applied: Arc<AppliedState>,
     pub history: HistoryHandle,
     pub metrics: Arc<Metrics>,
-    /// Tracks the elapsed time that cluster time has not yet counted.
+    /// Tracks the real time that has passed but has not yet been added to the replicated cluster
+    /// clock.
     pub stamp: Arc<ElapsedCounter>,
     /// Sends raft messages to the peers.
     pub outbox: Arc<dyn Outbox>,
@@ -116,24 +117,24 @@ impl RecoveredReplica {
         &self.state
     }
 
-    /// The newest term that this node knew when it stopped. Any term that it leads after this start
-    /// is higher.
+    /// The newest term that this node knew when it stopped. Any term in which this node leads after
+    /// the restart is higher.
     pub fn last_known_term(&self) -> u64 {
         self.start.hard_state.term
     }
 
-    /// Whether this node is certainly the only voter. That holds if it was at the snapshot, and the
-    /// log has no membership change.
+    /// Whether this node is certainly the only voter: the snapshot lists no other voter, and the
+    /// log after the snapshot has no membership change.
     pub fn is_only_voter(&self) -> bool {
         let changes = |entry: &Entry| entry.kind == EntryKind::Conf;
         self.start.snapshot.membership.is_only_voter(self.raft_id)
             && !self.start.entries.iter().any(changes)
     }
 
-    /// Starts the threads.
+    /// Starts the raft, log writer and apply threads.
     ///
     /// # Errors
-    /// The node or a thread cannot be made.
+    /// The raft node or a thread cannot be created.
     pub fn spawn_threads(
         self,
         settings: &Settings,
@@ -220,7 +221,7 @@ pub(super) fn spawn_critical_thread(
     std::thread::Builder::new().name(name.to_owned()).spawn(work).map_err(ReplicaError::Thread)
 }
 
-/// The running threads.
+/// Handles to the running raft, log writer and apply threads.
 pub struct ReplicaThreads {
     to_raft: Sender<ToRaft>,
     proposals: Arc<ProposalQueue>,
@@ -252,7 +253,8 @@ impl ReplicaThreads {
         self.role.clone()
     }
 
-    /// Ends the threads in order: raft first, then the log and apply, which drain their queues.
+    /// Stops the raft thread first, then the log writer and the apply thread, which drain their
+    /// queues.
     pub fn stop(self) {
         let _ = self.to_raft.send(ToRaft::Request(RaftRequest::Stop));
         drop(self.to_raft);

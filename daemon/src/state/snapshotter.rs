@@ -1,11 +1,12 @@
 //! Takes snapshots of State, so that the log before them can be dropped.
 //!
-//! A snapshot is taken every 100,000 entries or 64 MiB of log. It is taken earlier if it is cheap,
-//! which shortens the replay at startup. It is also taken when the history's floor rises, because
-//! the records below the floor can be deleted only afterwards.
+//! A snapshot is taken every 100,000 entries or 64 MiB of log. Snapshots are taken earlier while
+//! they are cheap, which shortens the replay at startup. A snapshot is also taken when the
+//! history's retention floor rises, because the records below the floor can be deleted only
+//! afterwards.
 //!
 //! A separate thread writes the snapshot from a shallow copy of State, once the history is durable
-//! up to State's chain head.
+//! up to the newest record in that State.
 
 use super::raft_thread::ToRaft;
 use crate::local::raft_disk::DataDisk;
@@ -26,12 +27,12 @@ use tiebeamd_store::history::HistoryHandle;
 
 /// The maximum number of entries between two snapshots.
 const EVERY_ENTRIES: u64 = 100_000;
-/// The number of entries between two cheap snapshots. At about 40 µs per entry, the replay at
-/// startup then takes about 100 ms.
+/// The number of entries after which an early snapshot is taken, if snapshots are cheap. At about
+/// 40 µs per entry, the replay at startup then takes about 100 ms.
 const CHEAP_ENTRIES: u64 = 2_500;
-/// The log bytes between two cheap snapshots, for the case of few large entries.
+/// The log bytes after which an early snapshot is taken, for workloads with few but large entries.
 const CHEAP_BYTES: u64 = 2 << 20;
-/// Early snapshots may use at most one twentieth of the time.
+/// The pause between early snapshots is at least this many times the duration of the last snapshot.
 const CHEAP_SHARE: u32 = 20;
 /// The minimum interval between two early snapshots.
 const CHEAP_PAUSE: Duration = Duration::from_secs(1);
@@ -63,7 +64,7 @@ pub struct Snapshotter {
     raft: Sender<ToRaft>,
     entries: u64,
     bytes: u64,
-    /// The history floor in the most recently started snapshot.
+    /// The history's retention floor in the most recently started snapshot.
     floor: u64,
     busy: Arc<AtomicBool>,
     /// The end of the log replay at startup. The first early snapshot waits until this index is
@@ -76,9 +77,9 @@ pub struct Snapshotter {
 }
 
 impl Snapshotter {
-    /// Creates a snapshotter that notifies the raft thread of each snapshot. `chain` comes from the
-    /// newest snapshot. Records that it marks as dropped are deleted here, in case a crash
-    /// prevented that. `last` is the last log index.
+    /// Creates a snapshotter that notifies the raft thread of each snapshot. `chain` is the history
+    /// position in the newest snapshot. History records below its retention floor are deleted here,
+    /// in case a crash interrupted their deletion. `last` is the last log index.
     pub fn new(
         data: PathBuf,
         history: HistoryHandle,
@@ -105,8 +106,9 @@ impl Snapshotter {
         }
     }
 
-    /// Whether an early snapshot is worth taking. The first is taken right after the replay.
-    /// Otherwise a node that is killed repeatedly would replay more each time.
+    /// Whether an early snapshot is worth taking. The first early snapshot is taken right after the
+    /// log replay at startup. Otherwise a node that is killed repeatedly would replay more entries
+    /// each time.
     fn is_early_snapshot_due(&self, applied: u64) -> bool {
         let took = Duration::from_micros(self.took_us.load(Ordering::Relaxed));
         let pause = (took * CHEAP_SHARE).max(CHEAP_PAUSE);
@@ -117,7 +119,8 @@ impl Snapshotter {
         (self.entries >= CHEAP_ENTRIES || self.bytes >= CHEAP_BYTES) && rested
     }
 
-    /// Counts applied entries; takes a snapshot when there are enough.
+    /// Counts applied entries and bytes, and takes a snapshot when a threshold is reached or the
+    /// history's retention floor has changed.
     pub fn on_applied(&mut self, state: &State, entries: u64, bytes: u64) {
         self.entries += entries;
         self.bytes += bytes;
@@ -128,11 +131,11 @@ impl Snapshotter {
         }
     }
 
-    /// Deletes all but the newest two snapshots, after one from the leader was installed. A node
-    /// that installs one snapshot after another takes none itself, so they would otherwise fill the
-    /// disk.
+    /// Deletes all but the newest two snapshots, after a snapshot from the leader was installed.
+    /// Old snapshots are otherwise deleted only when this node takes a snapshot itself, so repeated
+    /// installs would fill the disk.
     pub fn delete_old_snapshots(&self) {
-        // A snapshot in progress prunes when it finishes.
+        // A snapshot that is in progress deletes the old snapshots when it finishes.
         let Some(_guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
         let all = snapshot::list_indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
@@ -141,7 +144,7 @@ impl Snapshotter {
         }
     }
 
-    /// Takes a snapshot, unless one is being taken.
+    /// Starts a snapshot on a background thread, unless a snapshot is already in progress.
     pub fn start_snapshot(&mut self, state: &State) {
         let HistoryChain { floor_index: floor, reads_below, .. } = state.chain;
         let Some(guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
@@ -181,7 +184,8 @@ impl Snapshotter {
     }
 }
 
-/// A failed snapshot. The log is kept, and the next snapshot is tried.
+/// The reason that taking a snapshot failed. The log stays uncompacted until a later snapshot
+/// succeeds.
 #[derive(Debug, thiserror::Error)]
 enum TakeSnapshotError {
     #[error("the history is not durable")]

@@ -4,18 +4,19 @@
 //! variable cannot stop a released daemon. They are placed wherever the order of a write and an
 //! effect matters.
 
-/// Names the crash point, and optionally the hit at which to crash: `log.sync.before@17`.
+/// The environment variable that names the crash point, and optionally which hit of that point
+/// crashes: `log.sync.before@17`.
 #[cfg(feature = "crash-points")]
 const CRASH_AT: &str = "TIEBEAM_CRASH_AT";
-/// With the value `panic`, the point panics instead of killing the process.
+/// If this environment variable is `panic`, the crash point panics instead of killing the process.
 #[cfg(feature = "crash-points")]
 const CRASH_BY: &str = "TIEBEAM_CRASH_BY";
-/// Names a file that is created when the point is hit. A test cannot otherwise observe that a shim
-/// crashed.
+/// The environment variable that names a file to create when the crash point is hit. A test cannot
+/// otherwise observe that a detached command helper (shim) crashed.
 #[cfg(feature = "crash-points")]
 const CRASH_MARK: &str = "TIEBEAM_CRASH_MARK";
 
-/// The variables that a child process needs to have crash points, too.
+/// The environment variables to pass to a child process, so that its crash points work too.
 #[cfg(feature = "crash-points")]
 pub const VARIABLES: [&str; 3] = [CRASH_AT, CRASH_BY, CRASH_MARK];
 

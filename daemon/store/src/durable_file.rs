@@ -1,9 +1,10 @@
 //! Durably writes small files: keys, certificates, identity, settings.
 //!
-//! The sequence is always the same: write a temporary file next to the target, sync it, rename it,
-//! and sync the directory. A partial write is never reported as a success, and the content is
-//! opaque to this module. The setup commands and the certificate jobs use it, while the raft log
-//! and the history have their own writers. It returns every failure as an error and never panics.
+//! The sequence is always the same: write a temporary file next to the target, sync the file,
+//! rename it, and sync the directory. A partial write is never reported as a success, and the
+//! content is opaque to this module. The setup commands and the certificate jobs use this module,
+//! while the raft log and the history have their own writers. Every failure is returned as an
+//! error, and nothing panics.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -38,7 +39,7 @@ fn io_error<'a>(
     move |source| DurableError { operation, path: path.to_owned(), source }
 }
 
-/// Makes a folder with exactly `mode`; an existing one is left as it is.
+/// Creates a directory with exactly `mode`. An existing directory is left unchanged.
 ///
 /// # Errors
 /// The directory cannot be created, or a file of that name exists.

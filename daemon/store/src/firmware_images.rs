@@ -1,8 +1,9 @@
 //! The `images` directory: firmware files named by their SHA-256, and marker files that record
 //! transfers to BMCs.
 //!
-//! A transfer writes its marker first and then checks for `closed`. Closing writes its marker first
-//! and then reads the others. At least one side therefore sees the other, and no lock is needed.
+//! A transfer writes its own marker first and then checks for the `closed` marker. The code that
+//! closes a transfer writes `closed` first and then reads the other markers. At least one side
+//! therefore sees the other, and no lock is needed.
 
 use crate::blobs::is_digest;
 use crate::durable_file::sync_folder_io;
@@ -16,7 +17,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tiebeam_proto::canonical::hex;
 
-/// An unreferenced file stays this long, which is longer than any import.
+/// The time for which an unreferenced firmware file is retained. It exceeds the duration of any
+/// import.
 const UNREFERENCED_TTL: Duration = Duration::from_secs(2 * 3600);
 /// Lifetime of a transfer marker, which outlasts the longest update.
 const MARK_TTL: Duration = Duration::from_secs(2 * 86_400);
@@ -114,7 +116,8 @@ impl ImageStore {
         is_intact
     }
 
-    /// The file's path, if it is here and its digest is right.
+    /// The absolute path of a firmware file, if the file exists on this node and matches its
+    /// digest.
     pub fn verified_path(&self, digest: &str) -> Option<PathBuf> {
         std::path::absolute(self.image_path(digest).ok()?)
             .ok()

@@ -1,8 +1,9 @@
 //! A node's files beside the replicated log: the history, job files, outputs of commands, and small
 //! files that must survive a power cut.
 //!
-//! This crate writes, looks up and verifies data, but makes no policy decisions. State, on which
-//! this crate does not depend, decides which data is archived, dropped or referenced.
+//! This crate writes, looks up and verifies data, but makes no policy decisions. The replicated
+//! state machine, on which this crate does not depend, decides which data is archived, dropped or
+//! referenced.
 
 pub mod blobs;
 pub mod crash_point;

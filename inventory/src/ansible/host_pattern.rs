@@ -3,7 +3,7 @@
 use crate::builder::{InventoryBuilder, InventoryResult};
 use crate::hostlist::NAMES_MAX;
 
-/// The names of a pattern, and its port.
+/// Expands an Ansible host pattern into its host names and its optional port.
 pub fn expand_host_pattern<'a>(
     pattern: &'a str,
     builder: &mut InventoryBuilder,

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Nesting deeper than this is treated as a cycle.
 const DEPTH_MAX: usize = 32;
 
-/// The line and the value of each variable. A list or map has no value here.
+/// The line number and value of each Ansible variable. The value is `None` for a list or map.
 type Variables = BTreeMap<String, (usize, Option<String>)>;
 
 #[derive(Default)]
@@ -153,7 +153,8 @@ impl AnsibleModel {
     }
 }
 
-/// Ansible still reads the names that its connection variables had before version 2.
+/// Maps the name that a connection variable had before Ansible 2 to its modern name. Ansible still
+/// accepts both.
 fn modern_variable_name(variable: &str) -> &str {
     match variable {
         "ansible_ssh_host" => "ansible_host",

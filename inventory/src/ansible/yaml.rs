@@ -87,7 +87,8 @@ fn read_group(
     Ok(())
 }
 
-/// The members of a map, the names in a list, or one name.
+/// The named entries of a YAML node: the keys and values of a map, the items of a list, or a single
+/// scalar.
 fn named_entries(node: &Node) -> Vec<(Name, Option<&Node>)> {
     match &node.content {
         Content::Map(members) => {

@@ -8,7 +8,8 @@
 use super::RecordSection;
 use serde_json::{Map, Number, Value};
 
-/// Columns that a container of a job file may fill before it is written over several lines.
+/// The maximum line width for an inline list or map in a job file. A wider container is written
+/// over several lines.
 pub(super) const COLUMNS: usize = 100;
 
 /// An implicit key of YAML has at most 1,024 characters; longer ones are written as `? key`.
@@ -312,7 +313,8 @@ fn is_plain_scalar(text: &str) -> bool {
         && !RESERVED_WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
-/// Whether a string can go unquoted as the rest of a line. This allows more than a job file does.
+/// Whether a string can be written unquoted as the rest of a line. This check is more permissive
+/// than the rule for job files.
 fn is_plain_line(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
         && text.chars().all(|letter| matches!(letter, ' '..='~') || letter.is_alphanumeric())

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 /// Maximum number of manual edits that a summary lists.
 const LISTED_EDITS_MAX: usize = 3;
 
-/// Maximum time between a killed node's last sign of life and its death.
+/// Maximum time between the last moment at which a killed node was known to be running and the
+/// moment at which it died.
 const LAST_ALIVE_SLACK_US: i64 = 6_000_000;
 
 /// Summarises the failures and the activity of a period.
@@ -32,7 +33,7 @@ pub fn incidents(placed: &[Placed], names: &Names) -> Vec<String> {
     answers
 }
 
-/// The last edits of the published configuration.
+/// Describes the most recent manual edits of `cluster.yaml`.
 pub fn hand_edits(placed: &[Placed], names: &Names) -> Vec<String> {
     let edits = placed.iter().rev().filter(|one| one.seen.is("hand_edit")).take(LISTED_EDITS_MAX);
     let text = |one: &Placed| {
@@ -57,7 +58,7 @@ fn describe_full_outage(outages: &[Outage], names: &Names) -> Option<String> {
         .then(|| format!("All nodes were off from {from} to {to}."))
 }
 
-/// Problems that were not solved.
+/// Describes the reported problems that are still unresolved.
 fn describe_open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
     let mut open: BTreeMap<(Option<u32>, Option<&str>), &Placed> = BTreeMap::new();
     for one in placed {
@@ -107,14 +108,14 @@ pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
     vec![answer]
 }
 
-/// The user, the job and the reason of a change.
+/// Formats the user, job id and reason behind a config change.
 pub fn author(seen: &Seen) -> String {
     let deferral = rows::deferral_note(seen);
     let parts = [&seen.user, &seen.job, &seen.reason, &deferral];
     parts.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Whether a change is at, above or below a path.
+/// Whether a config change touches `path`, an ancestor of it or a descendant of it.
 pub fn touches(change: &Change, path: &str) -> bool {
     let within = |inner: &str, outer: &str| {
         let rest = inner.strip_prefix(outer);
@@ -177,16 +178,18 @@ pub fn of_user(user: &str, rows: &[Row]) -> Vec<String> {
 pub struct Compared<'a> {
     /// The last successful run of the same job.
     pub worked: Option<&'a Seen>,
-    /// The jobs that have since changed paths that this job locks, newest first.
+    /// The jobs that changed config paths locked by the failed job after its last success, newest
+    /// first.
     pub changed: Vec<&'a Seen>,
-    /// Descriptions of the job's nodes whose version has changed since.
+    /// Descriptions of the job's nodes whose software version changed after the last success.
     pub upgraded: Vec<String>,
 }
 
 /// The summary of a failed job if nothing has changed since its last success.
 pub const UNCHANGED: &str = "Of what it uses nothing was changed since.";
 
-/// Summarises a job's outcome. For a failure it adds the last success, and the changes since.
+/// Summarises a job's outcome. For a failed job, adds its last successful run and the changes made
+/// after that run.
 pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String> {
     let (id, name) = (job.job.as_deref().unwrap_or_default(), &job.name);
     let origin = [&job.user, &job.reason, &rows::deferral_note(job)];

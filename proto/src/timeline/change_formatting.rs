@@ -67,7 +67,8 @@ pub(super) fn format_difference(old: &Value, new: &Value) -> String {
     format!("{} → {}", from_there(&old_text), from_there(&new_text))
 }
 
-/// The elements that a list gained and lost; `None` if they would not show the difference.
+/// Lists the elements that were added to and removed from a list. Returns `None` if such a listing
+/// would not show the difference.
 fn format_list_difference(old: &[Value], new: &[Value]) -> Option<String> {
     let texts = |list: &[Value]| -> Vec<String> { list.iter().map(format_value).collect() };
     let (old, new) = (texts(old), texts(new));

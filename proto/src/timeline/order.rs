@@ -1,14 +1,14 @@
 //! Orders records by when they happened, and corrects their times for clock steps.
 //!
-//! Logged records are in the log's order. A node's own observation is placed by its clock, but
-//! after the last entry that the node had applied, and before the entry that reported it. Times
-//! from a wrong clock are corrected and marked.
+//! Records of raft entries are sorted in log order. An event that a node observed locally is placed
+//! by that node's clock, but after the last entry that the node had applied, and before the entry
+//! that reported the event. Times from a wrong clock are corrected and marked.
 
 use super::Seen;
 use crate::time::{Time, rounded_s};
 use std::collections::BTreeSet;
 
-/// A clock error up to this size is not marked.
+/// A clock error up to this size is neither corrected nor flagged in the timeline.
 const EXACT_US: i64 = 1_000_000;
 
 /// A record with its corrected time and its position in the timeline.
@@ -45,12 +45,13 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     let (mut logged, mut observed): (Vec<Placed>, Vec<Placed>) = (Vec::new(), Vec::new());
     let (mut newest, mut stops) = (0, BTreeSet::new());
     for (index, seen) in records {
-        // Every member receives a node's stop reason, so two masters may record it.
+        // Every node receives a stopping node's stop reason, so two successive masters may both
+        // record the stop.
         if seen.is("stopped") && !stops.insert((seen.node, seen.time)) {
             continue;
         }
-        // A record from before feature level 3 has no log index, so it keeps its position in the
-        // chain.
+        // A record written before cluster feature level 3 has no raft log index, so it keeps its
+        // position in the history.
         let is_step = seen.clock_step_us().is_some();
         let log = if is_step { seen.after } else { seen.log.last() }.unwrap_or(newest);
         newest = newest.max(log);
@@ -101,11 +102,12 @@ fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
     offsets
 }
 
-/// Corrects the time of a node's own observation, and finds the logged record before which it
-/// belongs.
+/// Corrects the time of an event that a node observed locally, and finds the record in `logged`
+/// before which the event belongs.
 fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
-    // A clock step is not a log entry. It happened at some point after the entry that it names.
+    // A clock step is not a raft log entry. The step happened at some point after the entry in its
+    // `after` field.
     let was_known =
         |other: &Placed| other.log > 0 && !(other.log == after && other.seen.after.is_some());
     let applied = logged.partition_point(|other| other.log <= after);

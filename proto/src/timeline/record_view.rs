@@ -194,7 +194,7 @@ impl Seen {
         self.commands.iter().filter(ran)
     }
 
-    /// Whether this is an act on a device, or a change of that device's entry.
+    /// Whether this record is an action on the device, or a change of the device's config entry.
     pub fn is_about_device(&self, device: &str) -> bool {
         let changes = |change: &Change| match change.path.split('/').collect::<Vec<_>>()[..] {
             // The first devices are added together with the `devices` section itself.

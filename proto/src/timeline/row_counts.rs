@@ -52,8 +52,8 @@ impl Tally {
         }
     }
 
-    /// Counts the row of a read job. A failed read is not counted as a failure, because it only
-    /// found nothing.
+    /// Counts the row of a read job. A failed read job does not count as a failure, because the
+    /// failure only means that nothing was found.
     pub fn add_read(&mut self, row: &Row) {
         self.has_rows = true;
         if row.what == "denied" || row.text.starts_with("declined") {

@@ -23,7 +23,7 @@ pub enum RowKind {
     Act,
     /// A job that did not succeed.
     Failed,
-    /// A login, a failed one, a denial.
+    /// A login, a failed login or a denied call.
     Access,
     /// An event that happened outside any job.
     Event,
@@ -54,7 +54,8 @@ pub struct Row {
     /// The number of identical occurrences folded into this row.
     #[serde(skip_serializing_if = "is_one")]
     pub count: u64,
-    /// The raft log index of the record's last entry, or 0 before feature level 3.
+    /// The raft log index of the record's last entry, or 0 for a record written before cluster
+    /// feature level 3.
     pub log: u64,
     /// The record's index in the chain, or 0 if it is not archived yet.
     pub record: u64,

@@ -46,7 +46,8 @@ pub fn parse_call(body: &[u8]) -> Result<Call, XmlError> {
 ///
 /// # Errors
 ///
-/// [`ResponseError::Fault`] if the server answered with one, else [`ResponseError::Document`].
+/// [`ResponseError::Fault`] if the server responded with a fault, otherwise
+/// [`ResponseError::Document`].
 pub fn parse_response(body: &[u8]) -> Result<Value, ResponseError> {
     let text = decode(body)?;
     let mut walk = XmlRpcParser::new(&text, RESPONSE_NESTING_MAX);

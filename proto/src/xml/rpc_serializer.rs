@@ -127,7 +127,8 @@ fn write_scalar(tag: &str, text: &str, out: &mut String) {
     }
 }
 
-/// A carriage return is written as a reference, or readers would turn it into a line feed.
+/// Writes text with XML escapes. A carriage return becomes a character reference, because parsers
+/// would otherwise turn it into a line feed.
 fn write_escaped_text(text: &str, out: &mut String) {
     out.reserve(text.len());
     for c in text.chars() {

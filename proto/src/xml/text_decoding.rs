@@ -62,7 +62,7 @@ pub fn is_blank(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'))
 }
 
-/// One of XML's own five entities.
+/// Resolves one of the five entities that XML predefines.
 pub fn entity(name: &str) -> Option<char> {
     match name {
         "lt" => Some('<'),
@@ -85,10 +85,10 @@ pub fn is_base64(text: &str) -> bool {
     normal_base64(text).is_some_and(|normal| normal == text)
 }
 
-/// RFC 3339 from the forms of `dateTime.iso8601` that clients send.
+/// Converts the forms of `dateTime.iso8601` that clients send to RFC 3339.
 ///
-/// `20261120T04:05:06` is the form of the XML-RPC specification, of ConfD and of Python; dashes in
-/// the date, a fraction and a zone are accepted. Without a zone it is UTC.
+/// The XML-RPC specification, ConfD and Python use `20261120T04:05:06`. Dashes in the date, a
+/// fraction and a time zone are also accepted. A time without a zone is UTC.
 pub fn rfc3339(text: &str) -> Option<String> {
     let (date, time) = text.split_once('T')?;
     let date: String = date.chars().filter(|c| *c != '-').collect();

@@ -91,7 +91,7 @@ impl<'a> JsonNodeReader<'a> {
     }
 }
 
-/// A boolean, null or number.
+/// Parses a JSON boolean, null or number.
 fn parse_literal(text: &str) -> Result<Value, String> {
     match text {
         "null" => Ok(Value::Null),

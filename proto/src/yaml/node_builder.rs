@@ -173,8 +173,8 @@ impl<'a> YamlNodeReader<'a> {
     }
 }
 
-/// An alias's weight towards the limit. A long string counts as many values, because each alias
-/// copies it.
+/// The number of values that an alias counts toward the document's value limit. A long string
+/// counts as many values, because each alias copies it.
 fn alias_weight(node: &Node) -> usize {
     const TEXT_BYTES_PER_VALUE: usize = 128;
     let of_member =
@@ -186,7 +186,7 @@ fn alias_weight(node: &Node) -> usize {
     }
 }
 
-/// The members of a map, or of a list of maps, that is merged.
+/// The members that a `<<` merge key contributes from a map or a list of maps.
 fn merged_members(node: Node) -> Result<Vec<(Name, Node)>, YamlError> {
     match node.content {
         Content::Map(members) => Ok(members),

@@ -10,7 +10,7 @@ use serde::forward_to_deserialize_any;
 use serde_json::Value;
 use std::fmt;
 
-/// Reads a node as a type.
+/// Deserializes a YAML node into `T`.
 pub(super) fn deserialize_node<T: DeserializeOwned>(node: &Node) -> Result<T, YamlError> {
     T::deserialize(node).map_err(|error| error.with_default_position(node.place))
 }

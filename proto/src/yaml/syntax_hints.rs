@@ -1,5 +1,5 @@
-//! Guesses the cause of a YAML syntax error, such as a character pasted from a web page. The parser
-//! itself only names a rule.
+//! Guesses the cause of a YAML syntax error, such as a character pasted from a web page. The YAML
+//! parser's own message only names the violated grammar rule.
 
 /// The error for a comment in JSON.
 pub(super) const NO_COMMENT: &str =

@@ -40,8 +40,8 @@ impl FileSource for CachedFiles {
     }
 }
 
-/// Reads a file, or standard input for `-`. `limited` names the thing that `bytes_max` limits, for
-/// the error message.
+/// Reads a file, or standard input for `-`, up to `bytes_max` bytes. The `limited` argument names
+/// the limit's subject in the error message, such as "a request".
 ///
 /// # Errors
 /// The file cannot be read, or is too large.

@@ -14,8 +14,8 @@
 //!   certificate) is taken as it is; give it as one word.
 //! * A name without a value is null; an empty word is the empty text.
 //!
-//! Parsing reads no files and does not contact the cluster. `file_values` and `coerce` run
-//! afterwards.
+//! Parsing reads no files and does not contact the cluster. File placeholders are expanded and
+//! types are coerced afterwards.
 
 use crate::cli::output::cli_error::Failure;
 use serde_json::Value;
@@ -32,7 +32,8 @@ pub struct ParamValue {
     pub text: Option<String>,
     /// The parsed YAML node, which keeps the spelling, and its source text.
     source: Option<(Node, Rc<str>)>,
-    /// The error to report unless the parameter is a string, such as an integer with 25 digits.
+    /// The error to report if the value cannot be represented in JSON, such as an integer with 25
+    /// digits. It is ignored if the job declares the parameter as a string.
     pub error: Option<String>,
 }
 
@@ -51,7 +52,8 @@ impl ParamValue {
         ParamValue { value, text, source: Some((node, source)), error: wrong }
     }
 
-    /// Converts the scalars at and below these JSON pointers to strings, with their typed spelling.
+    /// Converts the scalars at and below these JSON pointers to strings, spelled as the user
+    /// entered them.
     pub fn preserve_strings_at(&mut self, pointers: &[String]) {
         if let Some((mut node, source)) = self.source.take_if(|_| !pointers.is_empty()) {
             node.keep_strings(pointers);
@@ -59,7 +61,8 @@ impl ParamValue {
         }
     }
 
-    /// Warnings for words such as `1e5`, except at and below these JSON pointers.
+    /// Returns warnings for words such as `1e5` that may have been meant as numbers. Skips values
+    /// at and below the JSON pointers in `strings`.
     pub fn ambiguous_number_warnings(&self, strings: &[String]) -> Vec<String> {
         let warnings = |(node, source): &(Node, Rc<str>)| node.ambiguous_numbers(source, strings);
         self.source.as_ref().map(warnings).unwrap_or_default()
@@ -132,7 +135,7 @@ fn parse_pair(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
     (!after_name && is_param_name(name)).then(|| (name.to_owned(), Some(value.trim_start())))
 }
 
-/// Whether a word begins a pair.
+/// Whether a word has the form `name:`, which begins a parameter.
 pub fn is_param_key(word: &str) -> bool {
     word.strip_suffix(':').is_some_and(is_param_name)
 }

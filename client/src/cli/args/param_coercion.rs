@@ -1,4 +1,4 @@
-//! Converts typed values to the types that the job declares for its parameters.
+//! Converts the values that the user entered to the types that the job declares for its parameters.
 //!
 //! Users type `version: 8.10` for a string and `enabled: yes` for a boolean, but YAML may read
 //! other types. The job's declaration decides which type was meant. A value that fits no declared
@@ -9,11 +9,11 @@ use crate::cli::output::cli_error::Failure;
 use crate::job_description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
 
-/// The position of the JSON Schema among a job's details.
+/// The index of the parameters' JSON Schema in the `details` array of a job description.
 const SCHEMA_INDEX: usize = 9;
 
-/// Preserves the typed spelling wherever the job expects strings inside a list or map. Returns
-/// warnings for ambiguous words whose type is not declared.
+/// Keeps scalars as the user spelled them wherever the job expects strings inside a list or map.
+/// Returns warnings for ambiguous words whose type is not declared.
 pub fn preserve_declared_strings(parameters: &mut Parameters, job: &JobDescription) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, given) in parameters {

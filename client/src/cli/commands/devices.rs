@@ -10,7 +10,8 @@ use crate::cli::session::Session;
 use serde_json::{Value, json};
 use tiebeam_proto::rows::{self, Concern};
 
-/// The most devices that an explanation line lists by name. The rest are only counted.
+/// The maximum number of devices named in one explanation line below the table. Further devices are
+/// only counted.
 const NAMED_MAX: usize = 4;
 
 /// Show the state of devices, the worst first

@@ -192,7 +192,7 @@ fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
     pieces
 }
 
-/// Adds a chunk's result to `results`. A repeated PDU keeps its first result.
+/// Adds a chunk's result to `results`. A PDU that appears in several chunks keeps its first result.
 fn add_chunk_result(results: &mut ImportResults, output: &Value) {
     for key in ["added", "changed", "kept"] {
         let names = hostlist::expand(output[key].as_str().unwrap_or_default()).unwrap_or_default();

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 /// The positions of the examples and of the description in the list that `job_desc` returns.
 const EXAMPLES_INDEX: usize = 6;
 const DESCRIPTION_INDEX: usize = 11;
-/// Longer lines are hard to read.
+/// The maximum width of wrapped help text. Longer lines are hard to read.
 const WIDTH_MAX: usize = 100;
 
 /// Explain a job: parameters, who may run it, examples; or a command of this program
@@ -56,14 +56,15 @@ impl Execute for Help {
     }
 }
 
-/// Prints a job's help in ConfD's form, and then its description and its examples as command lines.
+/// Prints a job's help in the format of `confd_client`, followed by the job's description and its
+/// examples as command lines.
 fn print_extended_job_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
     let client = session.client()?;
     let details = Value::from(client.job_desc(job)?.details);
     let screen = session.screen;
     let mut text = String::new();
     for line in client.job_help(job)?.lines() {
-        // Scripts may read the examples as JSON, so only a terminal goes without them.
+        // Omit the JSON examples on a terminal only, because scripts may parse them.
         if !(screen.terminal && line.starts_with("Example: ")) {
             text.push_str(&format!("{line}\n"));
         }

@@ -85,7 +85,8 @@ impl Execute for History {
             return verify.run(session);
         }
         let wanted = if self.filter.all { usize::MAX } else { self.filter.limit as usize };
-        // Most of a person's jobs are reads, so they are hidden unless a job is named.
+        // Most of a person's jobs are read-only, so hide read-only jobs unless the filter names a
+        // job.
         let hides_reads = session.screen.terminal && !session.screen.json;
         let hides_reads = hides_reads && !self.filter.reads && self.filter.name.is_none();
         let mut records = Vec::new();
@@ -105,8 +106,8 @@ impl Execute for History {
 }
 
 impl Filter {
-    /// Adds a hint to a login error if `--user` was probably meant as a filter. That option sets
-    /// the login.
+    /// Adds a hint to a login error if `--user` was probably meant as a filter. `--user` selects
+    /// the user to log in as, while `--by` filters.
     fn add_login_hint(&self, error: Error, session: &Session) -> Failure {
         let user = session.options.user.as_deref();
         match (user, &error) {
@@ -153,8 +154,8 @@ pub fn render_history_table(records: &[Value], screen: &Screen) -> String {
     screen.render_table(&["job", &submitted, "name", "user", "outcome", "rev", "reason"], &rows)
 }
 
-/// Builds the table row for a summary or a full record. Audit records and addenda have no outcome,
-/// so the name column shows their type.
+/// Builds the table row for a summary or a full record. Audit records and addenda (late additions
+/// to a finished job's record) have no outcome, so the name column shows their type.
 fn history_row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let first = |keys: &[&str]| {
         let found = keys.iter().find_map(|key| record[*key].as_str());

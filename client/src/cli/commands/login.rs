@@ -126,7 +126,7 @@ fn fetch_node_addresses(client: &blocking::Client) -> Vec<String> {
     )
 }
 
-/// Writes the client file and the token beside it.
+/// Writes the client configuration file (`client.yaml`), and the token file in the same directory.
 fn save_login(
     options: &Options,
     target: &Target,
@@ -167,8 +167,8 @@ fn save_login(
     let content = serde_json::to_value(&content).map_err(|e| Failure::usage(e.to_string()))?;
     let text = jobfile::yaml(&content);
     if std::fs::read_to_string(&file).ok().as_deref() != Some(text.as_str()) {
-        // Delete the old token first. If a later step fails, it must not be left next to another
-        // cluster's addresses.
+        // Delete the old token first. If a later step fails, the old token must not remain next to
+        // another cluster's addresses.
         match std::fs::remove_file(&token_file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(failed(&token_file)(error));

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The most finished child jobs that `show` lists.
 const LISTED_MAX: usize = 100;
 
-/// The depth and the last printed line of each live child job.
+/// The nesting depth and the last printed line of each running child job, by job id.
 #[derive(Debug, Default)]
 pub struct ChildJobLines(BTreeMap<String, (usize, String)>);
 
@@ -91,7 +91,7 @@ pub fn render_child_jobs(info: &Value, client: &Client, screen: &Screen) -> Stri
     {
         return String::new();
     }
-    // Ignore errors, because an older master does not know the `whole` filter.
+    // Ignore errors, because an older master cannot filter by parent job (the `whole` filter).
     let records = client.history_pages(filter).map_while(Result::ok).flat_map(|page| page.records);
     let mut ended =
         Vec::from_iter(records.filter(|part| part["outcome"].is_string()).take(LISTED_MAX + 1));

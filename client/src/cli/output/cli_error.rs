@@ -145,7 +145,8 @@ impl Failure {
         }
         let mut text =
             format!("{} {}\n", screen.bold_red("error:"), screen.escape_text(&self.full_message()));
-        // The name is for scripts. To a person it only repeats the message.
+        // Print the error's name only for scripts. On a terminal the name would only repeat the
+        // message.
         let name = Some(self.error_name()).filter(|_| !screen.terminal);
         for (label, value) in [
             ("name", name),

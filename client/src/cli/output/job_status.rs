@@ -1,8 +1,8 @@
 //! Reduces the response of `job_info` to the status that a person needs.
 //!
-//! All functions are pure. [`current_status`] summarises the job. [`updates_since_poll`] lists the stages
-//! reached and the commands started or ended since the last poll. [`output_since_poll`] returns the new
-//! output of running commands.
+//! All functions are pure. [`current_status`] summarises the job. `updates_since_poll` lists the
+//! stages reached and the commands started or ended since the last poll. `output_since_poll`
+//! returns the new output of running commands.
 
 use super::screen::{Screen, Tone, status_tone};
 use serde_json::{Value, json};
@@ -82,7 +82,8 @@ fn progress_fraction(progress: &Value) -> Option<f64> {
     Some(share.clamp(0.0, 1.0))
 }
 
-/// The updates in `now` that `before` lacks, oldest first.
+/// Compares two `job_info` responses, and returns the stages and command events that only the newer
+/// response has, oldest first.
 pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
     let mut updates = Vec::new();
     for stage in Stage::ALL {

@@ -8,7 +8,8 @@ use tiebeam_proto::natural;
 /// Columns that come first, in this order. The others stay in JSON's alphabetical order.
 const LEADING: [&str; 10] =
     ["name", "device", "permit", "id", "devices", "target", "result", "runs", "from", "to"];
-/// The same for the records of commands such as `history`. `-o name` prints the first column.
+/// The leading columns for the records of subcommands such as `history`. `-o name` prints the first
+/// column.
 const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
 /// The widest cell for a default table. Output with a wider cell is printed as YAML.
 const CELL_CHARS_MAX: usize = 200;
@@ -27,7 +28,7 @@ pub enum ListingFormat {
 struct Listing {
     columns: Vec<String>,
     cells: Vec<Vec<String>>,
-    /// The source of the cells.
+    /// The JSON rows from which `cells` was built.
     rows: Vec<Value>,
     /// The output's fields other than `rows`.
     rest: Map<String, Value>,
@@ -61,7 +62,9 @@ fn csv_cell(value: &Value) -> String {
     text
 }
 
-/// `compared` describes the image, but next to the installed version it reads as the opposite.
+/// Returns a cell's text and colour. On a terminal, `newer` in the `compared` column becomes
+/// "update available". The value describes the firmware image, but could be misread as describing
+/// the installed version.
 fn table_cell(column: &str, text: &str, screen: &Screen) -> (String, Tone) {
     if screen.terminal && column == "compared" && text == "newer" {
         return ("update available".to_owned(), Tone::Warning);
@@ -113,7 +116,8 @@ impl Listing {
         }
     }
 
-    /// A row without a name, such as a login in the history, gives no line.
+    /// Renders the first column, one name per line. Skips rows without a name, such as a login in
+    /// the history.
     fn render_names(&self, screen: &Screen) -> String {
         let names = self.cells.iter().filter_map(|row| row.first()).filter(|name| !name.is_empty());
         names.map(|name| screen.escape_line(name).into_owned() + "\n").collect()
@@ -171,7 +175,8 @@ pub fn render_job_listing(
     listing.render(effective_format, screen)
 }
 
-/// As [`render_job_listing`], for the data of a command such as `history`.
+/// Renders the records of a subcommand such as `history` in `format`. Returns `None` if the caller
+/// should print the records unchanged.
 pub fn render_records(records: &Value, format: ListingFormat, screen: &Screen) -> Option<String> {
     Listing::from_output(records, &RECORD_LEADING)?.render(format, screen)
 }

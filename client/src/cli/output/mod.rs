@@ -1,6 +1,6 @@
 //! Terminal output: tables, colours, progress, prompts, errors and exit statuses.
 //!
-//! This is the lowest folder of the command line. It imports none of the others.
+//! This module is the lowest layer of the command line. It imports none of its sibling modules.
 
 pub mod child_jobs;
 pub mod cli_error;

@@ -115,13 +115,13 @@ impl Default for JobProgressBar {
 #[derive(Debug, PartialEq)]
 struct BarLayout {
     template: String,
-    /// Columns of the text.
+    /// The number of terminal columns available for the status text.
     text: usize,
 }
 
 impl BarLayout {
     fn for_width(width: usize, has_fraction: bool) -> BarLayout {
-        // The spinner and its space.
+        // Reserve two columns for the spinner and its space, and room for the elapsed time.
         let available = width.saturating_sub(2 + ELAPSED);
         if !has_fraction {
             return BarLayout {

@@ -23,7 +23,7 @@ const TEXT_WIDTH_MIN: u16 = 12;
 pub struct Screen {
     /// Whether to print data for programs (`-j`, `-o`), instead of text for people.
     pub json: bool,
-    /// The format of that data, if it is not JSON.
+    /// The format of the machine-readable output, if it is not JSON.
     pub format: Option<ListingFormat>,
     /// Whether the stream is a terminal.
     pub terminal: bool,
@@ -74,8 +74,8 @@ impl Screen {
         }
     }
 
-    /// Applies `--output`. `table` gives the terminal's layout, also in a pipe. The other formats
-    /// have the data of the command's `-j`.
+    /// Applies `--output`. `table` selects the terminal's layout, even in a pipe. The other formats
+    /// print the same data as `-j`.
     #[must_use]
     pub fn with_format(self, format: Option<ListingFormat>) -> Screen {
         match format {
@@ -261,8 +261,8 @@ pub fn status_tone(word: &str) -> Tone {
     }
 }
 
-/// The index of another column to wrap: the widest one before the last, if the last column would be
-/// too narrow otherwise.
+/// Returns the widest column before the last, if that column must wrap to leave the last column a
+/// readable width.
 fn column_to_wrap(widths: &[u16], width: u16) -> Option<usize> {
     let (last, before) = widths.split_last()?;
     let taken: usize = before.iter().map(|width| usize::from(*width) + 2).sum();

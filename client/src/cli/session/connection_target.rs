@@ -1,5 +1,5 @@
-//! Finds the cluster and the login: by flags, then `TIEBEAM_*`, then the client file, then the
-//! socket.
+//! Determines the cluster's address and the credentials. The order of precedence is flags,
+//! `TIEBEAM_*` variables, the client file (`client.yaml`), and the local socket.
 //!
 //! Defines this order and the format of the client file. Resolution is pure, and takes its inputs
 //! from [`Environment`]. The login in the file is bound to the file's addresses and CA, and is
@@ -58,7 +58,8 @@ pub struct Environment {
     pub variables: BTreeMap<String, String>,
     /// The client file.
     pub file: ClientFile,
-    /// Whether flags or variables name another CA than the client file.
+    /// Whether a flag or variable names a different CA certificate than the client file
+    /// (`client.yaml`) does.
     pub other_ca: bool,
     /// The local node's socket, if there is one.
     pub socket: Option<PathBuf>,
@@ -84,12 +85,12 @@ pub struct Target {
     pub token_file: Option<PathBuf>,
     /// Client certificate and key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// Whether the certificate belongs to the client file's user, while another user is named
-    /// without a password. It is then not sent, because the call would run as the certificate's
-    /// owner.
+    /// Whether the client certificate belongs to the user in `client.yaml`, while another user is
+    /// named without a password. The certificate is then not sent, because the call would run as
+    /// its owner.
     pub foreign_cert: bool,
-    /// The cluster of the client file's login, if that login was ignored because this is another
-    /// cluster.
+    /// Describes the cluster that the saved login belongs to. Set only if the saved login was
+    /// ignored because the call goes to a different cluster.
     pub login_cluster: Option<String>,
 }
 
@@ -107,7 +108,8 @@ impl Environment {
             named.or_else(|| Some(PathBuf::from(DEFAULT_SOCKET)).filter(|path| path.exists()));
         let mut file = client_file_path(options)?
             .map_or(Ok(ClientFile::default()), |path| read_client_file(&path))?;
-        // A mistyped name must not fall back to the cluster of the variables or the local socket.
+        // A mistyped cluster name must not fall back to the cluster that the environment variables
+        // or the local socket point to.
         if let Some(name) = selected_cluster_name(options)
             && file.url.is_empty()
             && options.url.is_empty()
@@ -181,7 +183,8 @@ impl ClientFile {
         self.url.is_empty() || urls.iter().any(is_known)
     }
 
-    /// The cluster's addresses: that of the login first, then the others as fallbacks.
+    /// The cluster's addresses: first the addresses used at login, then the other nodes as
+    /// fallbacks.
     fn urls_with_fallbacks(&self) -> Vec<String> {
         let mut urls = self.url.clone();
         for member in self.members.iter().filter(|_| !self.url.is_empty()) {
@@ -272,7 +275,7 @@ pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Fa
         [named, file.urls_with_fallbacks()].into_iter().find(|urls| !urls.is_empty())
     {
         target.urls = urls;
-        // The environment that gives the address may also list the other nodes.
+        // If `TIEBEAM_URL` gives the address, `TIEBEAM_MEMBERS` may list the other nodes.
         if options.url.is_empty() {
             let more = split_urls(&variable("MEMBERS").unwrap_or_default());
             target.urls.extend(more.into_iter().filter(|_| variable("URL").is_some()));
@@ -315,7 +318,7 @@ impl Target {
                 ));
             });
         }
-        // A program that ends with its call has no use for members that it learns after it.
+        // Disable node discovery. It runs after a call, when the program is about to exit.
         builder = builder.learn_members(false);
         for url in self.urls {
             builder = builder.url(url);

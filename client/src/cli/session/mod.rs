@@ -56,8 +56,8 @@ impl Session {
         }
     }
 
-    /// Extends a login error with the cluster that the stored login belongs to, if that is another
-    /// one. Other errors are returned unchanged.
+    /// Extends a login error with a hint if the saved login belongs to a different cluster. Other
+    /// errors are returned unchanged.
     pub fn add_login_hint(&self, failure: Failure) -> Failure {
         let Some(login_cluster) = &self.login_cluster else { return failure };
         match failure {
@@ -122,8 +122,8 @@ impl Session {
 }
 
 impl Session {
-    /// The job that is named, or else the caller's newest one that is neither a read nor a child
-    /// job.
+    /// Returns the given job id, or else the id of the caller's newest job that is neither
+    /// read-only nor a child job.
     pub fn job_id_or_newest(&mut self, named: Option<String>) -> Result<String, Failure> {
         if let Some(job) = named {
             return Ok(job);

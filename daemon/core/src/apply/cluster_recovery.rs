@@ -30,14 +30,16 @@ pub const GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncarnationCause {
-    /// The quorum is permanently lost, and this node continues alone with all its data. The live
-    /// jobs still belong to it, so the next master resumes them.
+    /// The quorum is permanently lost, and this node continues alone with all its data. Unfinished
+    /// jobs are kept, and the next master resumes them.
     Recovered,
-    /// A backup was restored on another machine, so the fate of its running commands is unknown.
+    /// A backup was restored on another machine, so the results of the commands that were running
+    /// are unknown.
     Restored,
 }
 
-/// The parameters of a new incarnation: its only member, and the details for its record.
+/// The parameters for restarting a cluster after a recovery or restore: its only member, and the
+/// details for the history record.
 #[derive(Clone, Debug)]
 pub struct Incarnation {
     pub cause: IncarnationCause,
@@ -59,7 +61,8 @@ pub struct Incarnation {
     pub reason: String,
     /// Additional parameters for the record.
     pub facts: Map<String, Value>,
-    /// A new floor of the history, and the hash before it, if records below it are lost.
+    /// The new retention floor (the oldest retained record index) and the preceding chain hash, if
+    /// older history records are lost.
     pub floor: Option<(u64, Hash)>,
     /// Whether to remove encrypted secrets, because their keys are not available.
     pub drop_secrets: bool,
@@ -90,7 +93,8 @@ impl State {
         let revision = next_after_gap(self.revision);
         let config = self.build_incarnation_config(new, revision)?;
         let header = Header { wall: new.wall, elapsed_us: 0, proposer: new.node };
-        // The applied index jumps too, so that a subscriber with a lost index sees a gap.
+        // The applied index jumps too, so that an event subscriber whose cursor refers to a lost
+        // log entry sees a gap.
         self.applied = next_after_gap(self.applied) - 1;
         let mut entry = self.begin_applying_entry(self.applied + 1, new.term, header);
         if let Some((index, previous)) = new.floor {
@@ -153,8 +157,8 @@ impl State {
             }
         }
         if new.cause == IncarnationCause::Restored {
-            // Touch every user, which invalidates their tokens. The backup does not contain later
-            // logouts.
+            // Update every user's revision, which invalidates their bearer tokens. The backup does
+            // not contain later logouts.
             for user in self.config_section_keys("users") {
                 config = config.bump_revision_at(&path(&["users", &user]), revision)?;
             }
@@ -207,7 +211,8 @@ impl State {
         }
     }
 
-    /// The job that records the new incarnation, still without its change.
+    /// Creates the job that records the recovery or restore in the history. The caller adds the
+    /// configuration diff.
     fn create_incarnation_job(&mut self, new: &Incarnation) -> Job {
         self.last_job = next_after_gap(self.last_job);
         let dropped: Vec<u32> =
@@ -275,17 +280,18 @@ impl State {
             self.credentials = self.credentials.clone().into_iter().map(used).collect();
             self.derived = imbl::OrdMap::new();
         }
-        // Drop permits with an expiry or a use limit. Cluster time has been stopped, and uses may
-        // have been consumed meanwhile.
+        // Drop permits with an expiry or a use limit. Cluster time stood still during the outage,
+        // and uses may have been consumed meanwhile.
         let is_unlimited = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued =
             self.permits.issued.clone().into_iter().filter(is_unlimited).collect();
-        // Reset the former members' feature levels, clock notes and key state. Only this node's
+        // Reset the former members' feature levels, clock offsets and key state. Only this node's
         // data counts.
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();
         self.shared_key = crate::replicated_state::SharedKey::default();
-        // This node's cursor is kept, so that the rows in its spool are not recorded twice.
+        // Keep this node's observation cursor, so that the events and logins in its local spool
+        // file are not recorded twice.
         let own = self.told.get(&new.node).cloned();
         self.told = own.into_iter().map(|cursor| (new.node, cursor)).collect();
         // Keep the cluster id, because users' certificates contain it. Old members are rejected by

@@ -1,5 +1,5 @@
-//! Applies a job's plan. Its reads are checked for staleness, and its writes become the next
-//! revision.
+//! Applies the configuration change that a job has planned. The job's reads are checked for
+//! staleness, and its writes become the next config revision.
 
 use crate::account_identity::AccountChanges;
 use crate::config_path::Path;
@@ -37,7 +37,7 @@ impl PendingWrites {
 }
 
 impl State {
-    /// Whether every path that the plan read is unchanged since.
+    /// Whether every configuration path that the job read is still unchanged.
     pub fn are_config_reads_current(&self, reads: &[PlanRead]) -> bool {
         reads.iter().all(|read| {
             // An invalid path cannot have been read, so treat the plan as stale.
@@ -60,7 +60,7 @@ impl State {
         Ok(pending)
     }
 
-    /// Checks a configuration that differs from the newest one at these paths only.
+    /// Validates a configuration that differs from the current configuration only at these paths.
     pub(crate) fn validate_changed_paths(
         &self,
         config: &Tree,
@@ -238,8 +238,8 @@ fn topmost_changed_path(config: &Tree, at: &Path) -> Path {
     top
 }
 
-/// Drops the credentials, join tokens and permits of deleted accounts. This includes an account
-/// whose name a rollback gives to another.
+/// Drops the credentials, join tokens and permits of deleted accounts. An account also counts as
+/// deleted if a rollback gives its name to a different account.
 fn purge_deleted_accounts(before: &Tree, pending: &mut PendingWrites) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");

@@ -1,5 +1,5 @@
-//! Applies the entries of actions on devices: permit uses, expiry, locks taken later, and each
-//! device's last actions.
+//! Applies the log entries of device actions: permit uses, expired requests, locks that a running
+//! job acquires, and each device's recent actions.
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
@@ -12,8 +12,8 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 
 impl State {
-    /// Rechecks the job's rights before its first request, and consumes one use of its permit. The
-    /// recheck is needed because a drain may have taken days.
+    /// Rechecks the job's rights before its first device request, and consumes one use of its
+    /// permit. The recheck is needed because draining the device may have taken days.
     pub(super) fn authorize_device_action(&mut self, sequence: u64) -> Result<(), AccessDenied> {
         let job = self.jobs[&sequence].clone();
         let rule = self.reauthorize_job(&job)?;
@@ -72,8 +72,8 @@ impl State {
         };
         let mut acts = self.past_device_actions(&aim.device).to_vec();
         if acts.len() >= PAST_ACTS_MAX {
-            // Evict the least important action, so that those which a rule still counts are
-            // retained.
+            // Evict the least important device action. Actions that still put a cluster node at
+            // risk, or that count as recent restarts, are evicted last.
             let weight = |act: &PastAct| {
                 (act.member_at_risk(self.clock_us), act.is_recent_restart(self.clock_us))
             };

@@ -2,8 +2,8 @@
 //! that old revisions stay readable.
 //!
 //! A full tree is a separate record. It directly follows the record of the job that created the
-//! revision, so it can be found at the next record index without a lookup table. Until it is
-//! archived, State retains the tree like the base of a live job.
+//! revision, so it can be found at the next record index without a lookup table. Until the tree is
+//! archived, State retains it like the configuration that a running job is based on.
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
@@ -14,8 +14,9 @@ use tiebeam_proto::chain;
 use tiebeam_proto::record::{FORMAT, FullTree, JobRecord, TreeRecord};
 use tiebeam_proto::time::Time;
 
-/// The number of revisions between two full trees. With a tree of at most 4 MiB, this bounds both
-/// the space that trees add to the history and the diffs to undo when reading an old revision.
+/// The number of revisions between two full copies of the configuration in the history. A copy has
+/// at most 4 MiB, so this bounds both the space that copies take and the number of diffs to undo
+/// when reading an old revision.
 pub const TREE_EVERY: u64 = 1_000;
 
 fn is_full_config_revision(revision: u64) -> bool {
@@ -23,8 +24,9 @@ fn is_full_config_revision(revision: u64) -> bool {
 }
 
 impl State {
-    /// Raises the history's floor. The entry carries the hash before the new floor, because
-    /// verification must start from the same hash on all nodes, and State cannot compute it.
+    /// Raises the history's retention floor. The entry carries the chain hash before the new floor,
+    /// because verification must start from the same hash on all nodes, and State cannot compute
+    /// that hash.
     pub(super) fn apply_truncate_history(&mut self, cut: &TruncateHistory) -> ApplyResult {
         if cut.floor_index > self.chain.floor_index && cut.floor_index <= self.chain.index {
             self.chain.floor_index = cut.floor_index;
@@ -36,16 +38,16 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Retains the newest configuration until its job is archived, if this revision gets a full
-    /// tree.
+    /// Retains the newest configuration until its job is archived, if the history is to store a
+    /// full copy of this revision.
     pub(super) fn retain_config_for_archive(&mut self, revision: u64) {
         if is_full_config_revision(revision) {
             self.retain_base_config(revision);
         }
     }
 
-    /// Archives the configuration that `job` created, if its revision gets a full tree. Call it
-    /// right after archiving the job.
+    /// Archives the configuration that `job` created, if the history is to store a full copy of
+    /// that revision. Call this right after archiving the job.
     pub(super) fn archive_full_config(
         &mut self,
         entry: &mut ApplyContext,

@@ -11,7 +11,8 @@ use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::NodesApplied;
 use tiebeam_proto::{Outcome, Stage};
 
-/// The most in-doubt jobs without locks that State retains.
+/// The maximum number of indeterminate jobs without locks that State tracks while it waits for
+/// their late results.
 const UNLOCKED_DOUBTS_MAX: usize = 1_000;
 
 /// The distinct nodes of these commands.
@@ -65,7 +66,7 @@ impl State {
         job
     }
 
-    /// Corrects the plan's outcome against State.
+    /// Corrects the outcome that the master proposed for a job, using the replicated state.
     ///
     /// A job that was never cancelled cannot end as cancelled. It times out if its deadline has
     /// passed, by cluster time or on a node that stopped one of its commands, and fails otherwise.
@@ -87,7 +88,8 @@ impl State {
         }
     }
 
-    /// Releases a job's locks, or keeps them in doubt while a command's result is unknown.
+    /// Releases a finished job's locks, or keeps them held ("in doubt") while a command's result is
+    /// unknown.
     fn release_or_retain_locks(&mut self, job: &mut Job, finish: &Finish) {
         let open: Vec<_> = job.open_commands().map(|c| (c.key.clone(), c.node)).collect();
         let unknown = job
@@ -107,7 +109,8 @@ impl State {
         self.locks_held.release(&job.locks);
         let mut locks = Vec::new();
         if commands.is_empty() {
-            // An expired request holds no lock. A later report from its node becomes an addendum.
+            // An expired device request holds no lock. A later report from its node is appended to
+            // the job's record as an addendum.
             let expired = job
                 .record
                 .commands
@@ -133,9 +136,9 @@ impl State {
         self.prune_in_doubt_jobs();
     }
 
-    /// Drops doubts without locks whose late results are of no use: those whose job record was
-    /// truncated, and the oldest ones beyond the limit. A doubt with locks ends only through a late
-    /// result or `lock_release`.
+    /// Stops tracking indeterminate jobs that hold no locks, if their record was truncated from the
+    /// history, or if they are the oldest beyond the limit. An indeterminate job that holds locks
+    /// is tracked until a late result arrives or `lock_release` runs.
     pub(super) fn prune_in_doubt_jobs(&mut self) {
         let floor = self.chain.floor_index;
         let unlocked = self.doubts.iter().filter(|(_, doubt)| doubt.locks.is_empty());
@@ -149,8 +152,8 @@ impl State {
         }
     }
 
-    /// Whether the plan ends the job in doubt although State has all its commands' results. The
-    /// master then missed the last result, and must decide again.
+    /// Whether the entry ends the job as indeterminate although State has the results of all its
+    /// commands. The master then missed the last result, and must decide the outcome again.
     fn is_indeterminate_outcome_stale(&self, finish: &Finish) -> bool {
         let Some(job) = self.jobs.get(&finish.job).filter(|_| !finish.plan.open.is_empty()) else {
             return false;

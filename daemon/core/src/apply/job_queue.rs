@@ -41,8 +41,8 @@ impl State {
         ApplyResult::Job { id, record: None }
     }
 
-    /// The reason to decline an action whose device is busy. Any other job would wait for the lock
-    /// instead.
+    /// The reason to decline a device action because its device is busy. Other kinds of jobs wait
+    /// for the lock instead.
     fn device_conflict_reason(&self, job: &Job) -> Option<String> {
         let aim = job.own_device_action().filter(|_| {
             !job.excludes_queue_from_deadline() && self.has_lock_conflict(&job.locks)
@@ -170,8 +170,8 @@ impl State {
             entry.wake_scheduler_and_agent();
             return ApplyResult::Cancel(if cancel.late { "too_late" } else { "cancelled" });
         }
-        // A late cancel ignores a job that has started meanwhile, because the job's driver enforces
-        // the deadline.
+        // A cancellation for a missed deadline ignores a job that has started meanwhile, because
+        // the task that runs the job enforces the deadline.
         if cancel.late || !self.running.contains(&cancel.job) {
             return ApplyResult::Cancel("too_late");
         }
@@ -181,8 +181,8 @@ impl State {
         ApplyResult::Cancel("stopping")
     }
 
-    /// Moves a running job with a stale plan to the newest revision. Any master that plans it again
-    /// then uses that revision.
+    /// Moves a running job whose configuration reads are stale to the newest config revision. Any
+    /// master that runs the job function again then uses that revision.
     pub(super) fn rebase_job(&mut self, sequence: u64) {
         let newest = self.revision;
         let running = self.running.contains(&sequence);
@@ -193,15 +193,16 @@ impl State {
         self.release_base_config(before);
     }
 
-    /// Retains the configuration of `revision` for a job that was scheduled on it. Bases are
-    /// reference-counted.
+    /// Retains the configuration of `revision` for a job that was scheduled on that revision.
+    /// Retained configurations are reference-counted.
     pub(super) fn retain_base_config(&mut self, revision: u64) {
         let (count, tree) =
             self.bases.get(&revision).cloned().unwrap_or_else(|| (0, self.config.clone()));
         self.bases.insert(revision, (count + 1, tree));
     }
 
-    /// Drops one reference to the configuration of `revision`, and removes it with the last one.
+    /// Drops one reference to the retained configuration of `revision`. Dropping the last reference
+    /// removes the configuration.
     pub(super) fn release_base_config(&mut self, revision: u64) {
         let (count, tree) = self.bases.get(&revision).cloned().expect("the base is held");
         if count == 1 {

@@ -35,7 +35,7 @@ impl State {
         let valid = requested
             .filter(|wanted| wanted.raft_id_and_role() == change && self.can_change_member(wanted));
         let (Some(proposal), Some(wanted)) = (proposal, valid) else {
-            // The plan is stale, because it was made for a different membership.
+            // The proposal is stale, because it was made for a different membership.
             let (_, effects) = self.apply(index, term, None);
             if let Some(Body::Finish(finish)) = proposal.map(|proposal| &proposal.body) {
                 self.rebase_job(finish.job);
@@ -65,10 +65,10 @@ impl State {
         (result, entry.effects, accepted)
     }
 
-    /// Marks a removed node's commands as lost. Its open commands become indeterminate, and doubts
-    /// about them remain until an operator releases them. Commands that have already ended are
-    /// marked too, because their job may still end in doubt, and a later member with this id cannot
-    /// resolve it.
+    /// Marks a removed node's commands as lost. Its open commands become indeterminate, and their
+    /// jobs keep their locks until an operator releases them. Commands that have already ended are
+    /// marked too, because their job may still end as indeterminate, and a later node with the same
+    /// id cannot report their results.
     pub(super) fn mark_commands_lost(&mut self, entry: &mut ApplyContext, node: u32) {
         let of_node = |job: &Job| job.commands.iter().any(|command| command.node == node);
         let jobs =

@@ -80,7 +80,7 @@ impl ApplyContext {
         });
     }
 
-    /// Wakes the scheduler and the agent.
+    /// Wakes the master's job scheduler and the node's command agent, because new work may be due.
     pub(crate) fn wake_scheduler_and_agent(&mut self) {
         self.effects.push(Effect::Due);
     }
@@ -186,7 +186,8 @@ impl State {
         mut record: Arc<JobRecord>,
     ) -> Arc<JobRecord> {
         assert!(record.outcome.is_some(), "only a job that ended is archived");
-        // Commands have salts from feature level 3 on.
+        // Command records carry a salt from feature level 3 on. Reuse the first such salt for the
+        // job's result.
         if let Some(salt) = record.commands.iter().find_map(|command| command.salt.clone()) {
             Arc::make_mut(&mut record).result.salt = Some(salt);
         }

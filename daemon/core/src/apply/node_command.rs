@@ -1,5 +1,5 @@
-//! Applies the entries of a running job's commands: intents, results, late results and recorded
-//! values.
+//! Applies the log entries of the commands that a job runs on nodes: intent entries, results, late
+//! results and recorded values.
 
 use super::ApplyContext;
 use super::job_completion::command_nodes;
@@ -23,8 +23,8 @@ impl State {
         self.jobs.get_mut(&sequence).map(Arc::make_mut)
     }
 
-    /// Checks an intent. Returns the result for a duplicate or refused one, or `None` if it creates
-    /// a new command.
+    /// Checks a command's intent entry, which is logged before the command starts. Returns the
+    /// result for a duplicate or refused entry, or `None` if the entry creates a new command.
     fn check_command_intent(&mut self, intent: &Intent) -> Option<ApplyResult> {
         let conflict = |text: &str| Some(refused_result(ErrorCode::Conflict, text));
         let Some(job) = self.jobs.get(&intent.job).filter(|_| self.running.contains(&intent.job))
@@ -114,9 +114,10 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Archives the late result of a job in doubt as an addendum. The job's locks are all released
-    /// once its last open command has a result. A report without a definite result adds no
-    /// information, so it leaves the doubt unchanged and creates no record.
+    /// Archives a command result that arrives after its job ended as indeterminate, as an addendum
+    /// to the job's record. The job's locks are all released once its last open command has a
+    /// result. A report without a definite result adds no information, so it changes nothing and
+    /// creates no record.
     fn apply_late_command_result(
         &mut self,
         entry: &mut ApplyContext,

@@ -1,11 +1,13 @@
-//! Turns a node's status notices into events, one for each change.
+//! Turns a node's notices about its wall clock and about hand-edited configuration files into
+//! events, one for each change.
 
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, EventBody};
 use crate::node_notice::{ClockOffsets, Notice};
 use crate::replicated_state::State;
 
-/// Length limit in an event for the name of a hand-edited file's saved copy.
+/// The maximum length of the file name in a `hand_edit` event. The file is the saved copy of a
+/// hand-edited configuration.
 const NAME_BYTES_MAX: usize = 64;
 
 impl State {

@@ -1,4 +1,4 @@
-//! Turns the observations that nodes report into records, and drops duplicates.
+//! Turns the events and logins that nodes have observed into history records, and drops duplicates.
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;

@@ -1,27 +1,28 @@
-//! Limits the records of read jobs by age and by number.
+//! Limits the history records of read-only jobs by age and by number.
 //!
 //! To propose pruning, the master needs the record index that was the newest a given number of days
-//! or reads ago. State therefore stores a mark once an hour, and after every sixteenth of
-//! `reads_keep_count`. The marks are replicated, so they survive a change of master. Retention is
-//! never below the settings, and exceeds them by at most the distance between two marks. Apply
-//! prunes at the index that the entry carries, and reads no setting for that.
+//! or reads ago. State therefore stores a checkpoint once an hour, and after every sixteenth of
+//! `reads_keep_count`. The checkpoints are replicated, so they survive a change of master.
+//! Retention is never below the settings, and exceeds them by at most the distance between two
+//! checkpoints. Apply prunes at the index that the log entry carries, without reading the settings.
 
 use crate::general_settings::integer_setting;
 use crate::raft_proposal::TruncateHistory;
 use crate::replicated_state::{ReadCheckpoint, State};
 
-/// Interval between marks in cluster time, while there are few reads.
+/// The interval between retention checkpoints in cluster time, while there are few read-only jobs.
 const CHECKPOINT_INTERVAL_US: u64 = 3_600_000_000;
 
-/// The number of marks per `reads_keep_count` reads, while there are many reads.
+/// The number of retention checkpoints per `reads_keep_count` read-only jobs, while there are many
+/// such jobs.
 const MARKS_PER_KEEP_COUNT: u64 = 16;
 
-/// The minimum number of reads between two count-based marks. The settings are checked only this
-/// often.
+/// The minimum number of read-only jobs between two count-based retention checkpoints. The settings
+/// are checked only this often.
 const MARK_READS_MIN: u64 = 64;
 
-/// The most marks that State holds: a little over a year of hourly marks. If the oldest is dropped,
-/// its records are pruned at the next mark.
+/// The maximum number of retention checkpoints in State, a little over a year at one per hour. If
+/// the oldest checkpoint is dropped, its records are pruned with the next checkpoint.
 const MARKS_MAX: usize = 10_000;
 
 const DAY_US: u64 = 24 * CHECKPOINT_INTERVAL_US;
@@ -31,8 +32,8 @@ const DAY_US: u64 = 24 * CHECKPOINT_INTERVAL_US;
 const DEADLINES_KEPT: u64 = 5;
 
 impl State {
-    /// The proposal that prunes the read records due at this cluster time, or `None` if none are
-    /// due.
+    /// Returns the proposal that prunes the records of read-only jobs that are past retention at
+    /// this cluster time, or `None` if there are none.
     pub fn read_pruning_proposal(&self, clock_us: u64) -> Option<TruncateHistory> {
         let setting = |section, key| integer_setting(&self.config, section, key);
         let age_us = setting("history", "reads_keep_days").saturating_mul(DAY_US);
@@ -43,7 +44,8 @@ impl State {
             let above = self.chain.reads.saturating_sub(mark.reads);
             old_us >= age_us || (above >= count && old_us >= young_us)
         };
-        // Age and read count both decrease from mark to mark, so the due marks form a prefix.
+        // Age and read count both decrease from one checkpoint to the next, so the due checkpoints
+        // form a prefix.
         let due = self.read_marks.iter().take_while(|(_, mark)| is_due(mark)).last();
         due.map(|(index, _)| TruncateHistory {
             reads_below: index + 1,
@@ -51,7 +53,8 @@ impl State {
         })
     }
 
-    /// Prunes the records of reads below this index, and drops the marks of pruned records.
+    /// Prunes the records of read-only jobs below this record index, and drops the retention
+    /// checkpoints of pruned records.
     pub(super) fn prune_read_job_records(&mut self, below: u64) {
         if below > self.chain.reads_below && below <= self.chain.index + 1 {
             self.chain.reads_below = below;
@@ -63,12 +66,12 @@ impl State {
         }
     }
 
-    /// Adds a mark for the current record index, if one is due.
+    /// Adds a retention checkpoint for the current record index, if a checkpoint is due.
     pub(super) fn add_read_retention_checkpoint(&mut self) {
         let chain = &self.chain;
         let due = match self.read_marks.get_max() {
-            // Set a first mark right away. It also covers the records that an older version
-            // archived without counting them.
+            // Add the first checkpoint immediately. It also covers the records that an older
+            // version archived without counting them.
             None => chain.index > 0 && chain.index >= chain.reads_below,
             Some((_, mark)) => {
                 let reads = chain.reads.saturating_sub(mark.reads);

@@ -1,5 +1,5 @@
-//! Adds evidence to records from [`level::RECORDED`] on: the second hash chain, events, and each
-//! job's log indexes and access rule.
+//! Adds audit data to the history from feature level [`level::RECORDED`] on: the second hash chain
+//! (over record digests), event records, and each job's log indexes and access rule.
 
 use super::ApplyContext;
 use crate::apply_effects::{Effect, EventBody};
@@ -11,8 +11,8 @@ use tiebeam_proto::proof;
 use tiebeam_proto::record::{EventRecord, FORMAT};
 
 impl HistoryChain {
-    /// Appends the newest record to the second chain. `previous` is the hash before that record in
-    /// the first chain. If the second chain is empty, it starts from that hash.
+    /// Appends the newest record's digest to the second hash chain. `previous` is the hash before
+    /// that record in the first chain. If the second chain is empty, it starts from that hash.
     fn extend_digest_chain(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.proof.first == 0 {
             self.proof = ProofChain { first: self.index, begin: *previous, head: *previous };
@@ -20,9 +20,9 @@ impl HistoryChain {
         self.proof.head = proof::link(&self.proof.head, &proof::digest(canonical));
     }
 
-    /// Truncates the second chain at a new floor. `before` is the link that precedes the floor.
-    /// Without it the later links cannot be recomputed, so the chain is reset and restarts with the
-    /// next record.
+    /// Truncates the second hash chain (over record digests) at a new retention floor. `before` is
+    /// the hash that precedes the floor. Without that hash the later links cannot be recomputed, so
+    /// the chain is reset and restarts with the next record.
     pub(super) fn truncate_digest_chain(&mut self, floor: u64, before: Option<Hash>) {
         if self.proof.first > 0 && floor > self.proof.first {
             let cut = before.map(|begin| ProofChain { first: floor, begin, ..self.proof });
@@ -39,7 +39,8 @@ impl ApplyContext {
         }
     }
 
-    /// Returns `log` with this entry's index appended, from level `RECORDED` on.
+    /// Returns the list of log indexes `log` with this entry's index appended. Appends nothing
+    /// below feature level `RECORDED`.
     pub(super) fn append_entry_index(&self, log: &[u64]) -> Vec<u64> {
         log.iter().copied().chain(self.records_index.then_some(self.index)).collect()
     }
@@ -50,7 +51,8 @@ impl State {
         self.feature_level >= feature_level::RECORDED
     }
 
-    /// Appends the newest record to the second chain, if the feature level has one.
+    /// Appends the newest record's digest to the second hash chain, if the feature level supports
+    /// that chain.
     pub(super) fn extend_digest_chain(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.is_audit_trail_enabled() {
             self.chain.extend_digest_chain(previous, canonical);

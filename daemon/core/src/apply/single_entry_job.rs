@@ -62,7 +62,8 @@ impl State {
         self.end_job(entry, job, &run.plan, pending, at(run.times.finished))
     }
 
-    /// Evaluates a plan's writes. A plan that did not succeed has none.
+    /// Evaluates the writes that a job has planned, without changing State. An unsuccessful job has
+    /// no writes.
     pub(super) fn evaluate_plan_writes(
         &self,
         plan: &Plan,
@@ -108,8 +109,8 @@ impl State {
         Job::from_submission(submission, sequence, self.clock_us)
     }
 
-    /// Makes the authoritative rights check; the one at submission was only preliminary. Returns
-    /// the access rule that allows the job, as text for its record.
+    /// Makes the authoritative check of the user's rights. The check before the proposal was only
+    /// preliminary. Returns the access rule that allows the job, as text for its record.
     pub(super) fn authorize_submission(
         &self,
         submission: &Submission,
@@ -126,7 +127,8 @@ impl State {
         Ok(self.access_rule_for_record(rule))
     }
 
-    /// Ends a job that the scheduler or apply refuses.
+    /// Ends a job with the outcome `declined`, because rights or rules refuse it, and archives its
+    /// record.
     pub(super) fn decline_job(
         &mut self,
         entry: &mut ApplyContext,

@@ -1,4 +1,5 @@
-//! A BMC's firmware inventory and tasks. Jobs record these types, so they are a stored format.
+//! A BMC's firmware inventory and tasks. Jobs store these types in the log, so they must stay
+//! backward compatible.
 
 use super::bmc_task::BmcTask;
 use super::image::{Component, matches_any_pattern};
@@ -11,17 +12,18 @@ use serde_json::Value;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    /// The installed firmware. Empty if the poll found its watched task still running.
+    /// The installed firmware components. Empty if the poll was watching a BMC task and that task
+    /// was still running.
     pub items: Vec<FirmwareItem>,
     /// The newest tasks that are about firmware, the newest first.
     pub tasks: Vec<BmcTask>,
     /// The reason why the BMC cannot take an image from a node.
     pub obstacle: Option<String>,
-    /// Whether the BMC needs an upload because it cannot fetch images. Only a `PollDepth::Full`
-    /// poll sets it.
+    /// Whether images must be uploaded because the BMC cannot download them. Only a
+    /// `PollDepth::Full` poll sets this field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_upload: bool,
-    /// A hardware fault. Only a `PollDepth::Full` poll reads it.
+    /// A hardware fault that the BMC reports. Only a `PollDepth::Full` poll sets this field.
     pub defect: Option<String>,
     /// The number of seconds by which the BMC's clock is ahead. Only a `PollDepth::Full` poll sets
     /// it.
@@ -29,7 +31,7 @@ pub struct Inventory {
     /// A warning about a resource that could not be read, although the versions were read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// Whether `when: now` makes the BMC restart the machine.
+    /// Whether the BMC restarts the machine by itself when an update is applied with `when: now`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restarts_host_itself: bool,
     /// Components that this BMC flashes only during a host restart, although they need no restart
@@ -41,13 +43,13 @@ pub struct Inventory {
     pub can_clear_queue: bool,
 }
 
-/// The extent of a poll. A BMC needs about a second for each resource.
+/// The set of Redfish resources that a poll reads. A BMC needs about a second for each resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PollDepth {
-    /// Items, tasks, power supplies and clock.
+    /// Reads the firmware inventory, tasks, power supplies and clock.
     Full,
-    /// Items and tasks, including the task at this path.
+    /// Reads the firmware inventory and tasks, including the task at this Redfish path.
     Watch(Option<String>),
 }
 
@@ -57,9 +59,9 @@ pub enum PollDepth {
 pub struct FirmwareItem {
     /// The component's stable name, which updates do not change.
     pub target: String,
-    /// Redfish's id, which may hold the version.
+    /// The `Id` of the component's Redfish resource, which may contain the version.
     pub id: String,
-    /// Redfish's name.
+    /// The `Name` of the component's Redfish resource.
     pub name: String,
     pub path: String,
     /// The vendor's id of the firmware that is compatible with the component.
@@ -90,7 +92,7 @@ pub fn resource_id(path: &str) -> &str {
 }
 
 impl Inventory {
-    /// The item of a target.
+    /// The firmware component whose stable name is `target`.
     pub fn find_item_by_target(&self, target: &str) -> Option<&FirmwareItem> {
         self.items.iter().find(|item| item.target == target)
     }
@@ -121,8 +123,8 @@ impl FirmwareItem {
         [&self.target, &self.id, &self.name].iter().any(|text| matches_any_pattern(patterns, text))
     }
 
-    /// Builds the items of the system `own` from a BMC's inventory resources. Items that belong
-    /// only to other `systems` are omitted.
+    /// Builds the firmware components of one Redfish system from a BMC's inventory resources. `own`
+    /// is that system's path. Components that belong only to other `systems` are omitted.
     pub fn from_resources(
         profile: &dyn VendorProfile,
         resources: &[(String, Value)],

@@ -1,12 +1,12 @@
-//! A BMC's Redfish task or job. Tiebeam's jobs record these types, so the fields are a stored
-//! format.
+//! A BMC's Redfish task or job. Tiebeam's jobs store these types in the log, so the fields must
+//! stay backward compatible.
 
 use crate::check_result::sanitized_string;
 use crate::device_selector::json_array_strings;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The states of an unfinished task. Only in these can a message change the phase to
+/// The Redfish states of an unfinished task. Only in these states can a message change the phase to
 /// [`TaskPhase::Staged`].
 const OPEN_STATES: [&str; 11] = [
     "New",
@@ -39,8 +39,8 @@ pub struct BmcTask {
     /// Whether the image runs only after the machine has lost its standby power.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_ac_cycle: bool,
-    /// Whether this is the update service's own state, which does not distinguish one update from
-    /// the next.
+    /// Whether this task represents the status of the BMC's update service. That status does not
+    /// distinguish one update from the next.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_service_state: bool,
 }
@@ -49,7 +49,8 @@ pub struct BmcTask {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskPhase {
-    /// The task has not ended, and does not wait for a restart. An unknown state counts as this.
+    /// The task has not ended and is not waiting for a restart. Unknown Redfish states also map to
+    /// this phase.
     Running,
     /// The image waits for a restart.
     Staged,
@@ -132,7 +133,7 @@ impl BmcTask {
         BmcTask { is_service_state: true, ..BmcTask::new(path, phase, message) }
     }
 
-    /// The id of the last message; empty without one.
+    /// The `MessageId` of the task's last message; empty if there is none.
     pub fn last_message_id(resource: &Value) -> &str {
         last_message(resource)["MessageId"].as_str().unwrap_or_default()
     }
@@ -153,7 +154,7 @@ impl BmcTask {
         ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
     }
 
-    /// Whether the task may still write.
+    /// Whether the BMC task is running or waiting for a restart, and so may still write firmware.
     pub fn is_unfinished(&self) -> bool {
         matches!(self.phase, TaskPhase::Running | TaskPhase::Staged)
     }

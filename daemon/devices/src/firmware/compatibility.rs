@@ -1,4 +1,5 @@
-//! An image's field `fits`, which selects the machines and components for it.
+//! The `fits` field of a firmware image, which selects the machines and components that the image
+//! is compatible with.
 
 use super::bmc_inventory::FirmwareItem;
 use super::image::matches_any_pattern;
@@ -45,7 +46,8 @@ impl Compatibility {
         !self.ids.is_empty() || !self.pci.is_empty() || names_machines && !self.targets.is_empty()
     }
 
-    /// The rule that excludes the image for this item of this machine; `None` if it is compatible.
+    /// The rule that makes the image incompatible with this firmware component of this machine;
+    /// `None` if the image is compatible.
     pub fn find_mismatch(&self, system: &BmcSystem, item: &FirmwareItem) -> Option<ImageMismatch> {
         match self.matches_by_id(item) {
             Some(true) if self.targets.is_empty() || item.matches_name_patterns(&self.targets) => {
@@ -65,8 +67,8 @@ impl Compatibility {
         }
     }
 
-    /// Whether a software id or the PCI ids match; `None` if image and item have no kind of id in
-    /// common.
+    /// Whether a software id or the PCI ids match; `None` if the image and the component have no
+    /// kind of id in common.
     fn matches_by_id(&self, item: &FirmwareItem) -> Option<bool> {
         let is_of_class =
             item.class.is_none() || !is_excluded_by_patterns(&self.classes, item.class.as_ref());
@@ -122,7 +124,7 @@ impl Compatibility {
         )
     }
 
-    /// Whether both list models, and have none in common.
+    /// Whether both images list machine models, and have no model in common.
     fn is_for_other_models(&self, other: &Compatibility) -> bool {
         let own = &self.models;
         let theirs = &other.models;
@@ -132,12 +134,13 @@ impl Compatibility {
             && !matches_any_text(theirs, own)
     }
 
-    /// Whether both share an id but list different models. An iDRAC needs both images in that case.
+    /// Whether two images share a software id but list different machine models. An iDRAC needs
+    /// both images in that case.
     pub fn differs_by_model_alone(&self, other: &Compatibility) -> bool {
         matches_any_text(&self.ids, &other.ids) && self.is_for_other_models(other)
     }
 
-    /// Whether both apply to some of the same components and machines.
+    /// Whether two images apply to some of the same components and machines.
     pub fn overlaps(&self, other: &Compatibility) -> bool {
         (self.targets == other.targets || matches_any_text(&self.targets, &other.targets))
             && (matches_any_text(&self.models, &other.models)

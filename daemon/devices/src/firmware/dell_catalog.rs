@@ -9,8 +9,8 @@ use tiebeam_proto::time::Time;
 const IDRAC_ID: &str = "25227";
 const CPLD_ID: &str = "27763";
 const PCI_KEYS: [&str; 4] = ["vendorID", "deviceID", "subVendorID", "subDeviceID"];
-/// Maps keywords in `LUCategory` and `Category`, and the latter's short codes, to components. The
-/// first match wins.
+/// Maps keywords in the catalog's `LUCategory` and `Category` elements, and the short codes of
+/// `Category`, to component kinds. The first match wins.
 const CATEGORIES: [(Component, &[&str]); 5] = [
     (Component::Cpld, &["cpld", "fpga"]),
     (Component::Backplane, &["backplane"]),
@@ -24,7 +24,7 @@ const CATEGORIES: [(Component, &[&str]); 5] = [
 pub struct XmlElement {
     /// The local name.
     pub name: String,
-    /// Values by local name.
+    /// The attribute values, keyed by local name.
     pub attributes: BTreeMap<String, String>,
     /// The character data directly in the element.
     pub text: String,
@@ -64,15 +64,15 @@ pub enum Checksum {
 /// An update package that an iDRAC can install.
 #[derive(Clone, Debug)]
 pub struct DellPackage {
-    /// The name of its image.
+    /// The name of the firmware image that is created from the package.
     pub name: String,
     /// The file's path, relative to the catalog's directory.
     pub path: String,
-    /// The size, if the catalog has one.
+    /// The file size, if the catalog lists it.
     pub bytes: Option<u64>,
     /// The checksums that the catalog has, the strongest first.
     pub checksums: Vec<Checksum>,
-    /// Whether the package is for 32 bits. Many releases have a package for 64 bits, too.
+    /// Whether this is a 32-bit package. Many releases also have a 64-bit package.
     pub is_32_bit: bool,
     /// Whether the package holds tools, such as a driver pack or diagnostics, rather than firmware.
     pub is_tool: bool,
@@ -80,7 +80,8 @@ pub struct DellPackage {
     pub fields: Value,
 }
 
-/// The package of a component; `None` for drivers and for packages that only Linux installs.
+/// Parses a catalog's `SoftwareComponent` element; `None` for drivers and for packages that only
+/// Linux can install.
 pub fn parse_package(component: &XmlElement) -> Option<DellPackage> {
     let package_type = component.attribute("packageType");
     let kind = component.child_value_attribute("ComponentType");

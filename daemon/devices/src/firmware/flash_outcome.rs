@@ -7,18 +7,19 @@ use super::image_store_protocol::TransferState;
 use super::version_ordering::is_not_installed;
 use serde::{Deserialize, Serialize};
 
-/// Polls that must agree on the version.
+/// The number of BMC polls that must report the same firmware version.
 pub const AGREEING_POLLS: u32 = 3;
 /// The number of polls that may still show the old version. BMCs refresh their inventory with a
 /// delay after a restart.
 pub const STALE_VERSION_POLLS: u32 = 20;
-/// Polls in which a BMC must begin to fetch.
+/// The number of polls within which a BMC must start downloading the image.
 pub const FETCH_POLLS: u32 = 10;
 /// The number of polls for which a BMC may be unresponsive or show no task. Many BMCs restart
 /// during an update and lose the task.
 pub const UNRESPONSIVE_POLLS: u32 = 60;
 
-/// The outcome of watching a write. Jobs record it, so the names are a stored format.
+/// The observed outcome of flashing firmware. Jobs store this value in the log, so the variant
+/// names must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WriteOutcome {
@@ -32,7 +33,7 @@ pub enum WriteOutcome {
     Failed(String),
 }
 
-/// The next step of an update after an attempt is closed.
+/// The next step of a firmware update after an attempt to transfer the image has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterAttempt {
     /// The attempt has written nothing and never will.
@@ -57,13 +58,14 @@ impl WriteOutcome {
     }
 }
 
-/// Judges from the HTTP status whether the BMC may have stored an upload. An upload has no fence,
-/// so only a clear refusal counts. A 5xx may come from a proxy whose BMC has the file.
+/// Infers from the HTTP status whether the BMC may have stored an uploaded image. An upload cannot
+/// be revoked once sent, so only a clear refusal counts as not stored. A 5xx may come from a proxy
+/// whose BMC has the file.
 pub fn upload_transfer_state(status: Option<u16>) -> TransferState {
     if matches!(status, Some(300..500)) { TransferState::Nothing } else { TransferState::Whole }
 }
 
-/// The target's version in one poll.
+/// The firmware version that the updated component reports in one poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunningVersion {
@@ -71,12 +73,13 @@ pub enum RunningVersion {
     New(String),
     /// The version from before the update.
     Old,
-    /// An unexpected version, or a change of another target.
+    /// The component has an unexpected version, or another component's version changed.
     Other(String),
 }
 
 impl RunningVersion {
-    /// Compares two polls; `None` if the later one lacks the target.
+    /// Classifies the component's version by comparing the polls before and after the update;
+    /// `None` if the later poll lacks the component.
     pub fn from_polls(
         image: &Image,
         target: &str,

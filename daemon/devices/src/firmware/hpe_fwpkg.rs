@@ -17,7 +17,7 @@ const COMPONENTS: [(&str, Component); 4] = [
 /// One image of a package.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FwpkgImage {
-    /// The file in the package that iLO gets; `None` if iLO gets the whole package.
+    /// The file in the package that is sent to iLO; `None` if the entire package is sent.
     pub member: Option<String>,
     /// The image's fields, except `file`.
     pub fields: Value,

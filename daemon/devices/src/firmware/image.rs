@@ -21,7 +21,7 @@ pub const STRING_FIELDS: [&str; 5] = ["/fits", "/needs/from", "/order", "/tags",
 /// Images by name.
 pub type Images = BTreeMap<String, Image>;
 
-/// An entry below `firmware/images`.
+/// A firmware image's metadata, as stored under `firmware/images` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Image {
@@ -43,7 +43,7 @@ pub struct Image {
     pub wait_s: u16,
 }
 
-/// The fields that need the feature level for makers' catalogs.
+/// The image fields that are accepted only from the feature level that supports vendor catalogs.
 pub const CATALOG_FIELDS: [&str; 9] = [
     "/bmc_keeps_previous",
     "/catalog",
@@ -56,18 +56,18 @@ pub const CATALOG_FIELDS: [&str; 9] = [
     "/restart_if_staged",
 ];
 
-/// The parts of a device's and an image's version that must be equal.
+/// The method for comparing a device's firmware version with an image's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum VersionComparison {
-    /// The whole strings.
+    /// Compares the entire version strings.
     #[default]
     Text,
     /// The first dotted number in each version, if both have one.
     Number,
 }
 
-/// Kinds of targets, in the order in which a machine is updated.
+/// Kinds of firmware components, in the order in which they are updated on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Component {
@@ -86,15 +86,15 @@ pub enum Component {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Restart {
-    /// Nothing is needed.
+    /// No restart is needed.
     None,
     /// A restart of the BMC.
     Bmc,
     /// Any restart of the machine.
     Host,
-    /// Off and on.
+    /// A power cycle of the machine.
     Cold,
-    /// Off and on at the outlets.
+    /// A power cycle at the PDU outlets.
     Outlet,
 }
 
@@ -104,7 +104,7 @@ pub struct ImageFile {
     /// The vendor's file name. Some BMCs depend on its extension.
     pub name: String,
     pub bytes: u64,
-    /// In hex.
+    /// The file's SHA-256, in hex.
     pub sha256: String,
 }
 
@@ -124,7 +124,7 @@ pub struct ImageRequirements {
     pub from: Option<String>,
 }
 
-/// The stored images.
+/// Reads all firmware images from the configuration.
 pub fn images_from_config(config: &Tree) -> Images {
     parse_config_entries(config, &["firmware", "images"])
 }
@@ -205,7 +205,7 @@ impl Image {
         self.required_restart() >= Restart::Host
     }
 
-    /// The tags, or the default.
+    /// The image's tags, or the default tag if the image has none.
     pub fn effective_tags(&self) -> impl Iterator<Item = &str> {
         self.tags.iter().map(String::as_str).chain(self.tags.is_empty().then_some(DEFAULT_TAG))
     }

@@ -29,7 +29,7 @@ pub struct ImageDescription {
     pub fields: Value,
 }
 
-/// Reads a file with one description or a list of them.
+/// Parses a JSON file that contains one firmware image description or a list of them.
 ///
 /// # Errors
 /// Returns the error of the first invalid description.

@@ -136,8 +136,8 @@ impl<'a> ImageSelector<'a> {
         })
     }
 
-    /// Selects the image for the options. Also returns a note if a newer image needs a second
-    /// update.
+    /// Selects the firmware image that matches the options. Also returns a note if a newer image
+    /// can be installed only in a second update.
     ///
     /// # Errors
     /// Returns the closest image and the rule that excluded it.

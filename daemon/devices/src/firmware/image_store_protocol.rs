@@ -1,5 +1,5 @@
-//! Requests to a node's image store. Nodes of different versions exchange them, so fields may only
-//! be added, each with a default.
+//! Requests to a node's firmware image store. Nodes of different versions exchange these requests,
+//! so fields may only be added, each with a default.
 
 use super::bmc_inventory::FirmwareItem;
 use super::image::ImageFile;
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The timeout in seconds for an import, and for a copy between nodes.
 pub const LOAD_S: u64 = 3600;
-/// Some BMCs reject longer URLs.
+/// The maximum length of an image's download URL. Some BMCs reject longer URLs.
 const URL_BYTES_MAX: usize = 128;
 
 /// An idempotent request to one node's image store.
@@ -23,14 +23,14 @@ const URL_BYTES_MAX: usize = 128;
 pub enum ImageRequest {
     /// Imports files. The response is an [`ImportResult`].
     Load(Box<ImportRequest>),
-    /// Verifies the node's copy, and fetches one from another node if needed. The response says
-    /// whether the node serves images to BMCs.
+    /// Verifies the node's copy of the image file, and fetches the file from another node if
+    /// needed. The response says whether the node serves images to BMCs.
     Keep(ImageFile),
     /// Returns the `IP:PORT` at which this BMC can reach the node.
     Locate(Address),
-    /// Returns the attempt's current [`TransferState`].
+    /// Returns the current [`TransferState`] of an attempt to transfer an image to a BMC.
     Count(TransferAttempt),
-    /// Ends the attempt and returns its final transfer state.
+    /// Ends an attempt to transfer an image to a BMC, and returns its final transfer state.
     Close(TransferAttempt),
 }
 
@@ -55,25 +55,26 @@ pub enum TransferState {
     Whole,
 }
 
-/// The details of an image's download URL. Recording this value opens a transfer attempt.
+/// The parts of an image's download URL for a BMC. A job starts a transfer attempt by recording
+/// this value in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ImageOffer {
     /// The member that serves the file.
     pub node: u32,
     /// The node's address as the BMC reaches it.
     pub address: String,
-    /// Authenticates the URL as issued by the master.
+    /// The authentication code that proves that the master issued the URL.
     pub code: String,
     pub file: ImageFile,
 }
 
 impl TransferAttempt {
-    /// The key of the [`ImageOffer`].
+    /// The key under which the job records this attempt's [`ImageOffer`].
     pub fn offer_key(self) -> String {
         format!("offer-{}", self.nth)
     }
 
-    /// The key of the value that closes the attempt.
+    /// The key under which the job records that this transfer attempt is closed.
     pub fn closed_key(self) -> String {
         format!("closed-{}", self.nth)
     }
@@ -95,7 +96,7 @@ impl TransferAttempt {
     }
 }
 
-/// An entry below `remote_volumes`.
+/// A directory or S3 bucket, as stored under `remote_volumes` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RemoteVolume {
@@ -104,9 +105,9 @@ pub struct RemoteVolume {
     /// `file` or `s3`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The folder or the bucket.
+    /// The location of the directory or bucket.
     pub url: String,
-    /// The name of the access key and its secret.
+    /// The name of the credential that holds the S3 access key and secret.
     pub credential: Option<String>,
     /// The S3 region, for signing requests.
     pub region: Option<String>,
@@ -122,11 +123,11 @@ pub struct ImportRequest {
     pub from: String,
     /// The volume of type s3 that has the files.
     pub bucket: Option<RemoteVolume>,
-    /// The credential of that volume.
+    /// The credential for the S3 volume in `bucket`.
     pub logins: DeviceCredentials,
     /// The image's name and fields, if `from` is a single file without metadata.
     pub bare: Option<(String, Value)>,
-    /// The node's `images.folder` setting. That node fills in this field.
+    /// The `images.folder` setting of the importing node, which fills in this field.
     pub folder: Option<PathBuf>,
     /// The SHA-256 that the file `from` must have.
     pub sha256: Option<String>,
@@ -141,13 +142,14 @@ pub struct ImportRequest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CatalogSelection {
-    /// Each model among the registered machines, with the parts that any of them has.
+    /// Each model among the registered machines, with all firmware components found on machines of
+    /// that model.
     pub machines: Vec<(BmcSystem, Vec<FirmwareItem>)>,
-    /// Patterns of further models, for which every package is wanted.
+    /// Patterns of additional machine models, for which every package is imported.
     pub models: Vec<String>,
-    /// Whether every package is wanted.
+    /// Whether to import every package in the catalog.
     pub all: bool,
-    /// Whether driver packs and diagnostics are wanted, too.
+    /// Whether to import driver packs and diagnostics too.
     pub tools: bool,
     /// Whether a missing file is downloaded from the location that the catalog specifies.
     pub download: bool,
@@ -157,15 +159,16 @@ pub struct CatalogSelection {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ImportResult {
-    /// Name and fields of each image, with `file`.
+    /// The name and fields of each imported image, including the field `file`.
     pub images: Vec<(String, Value)>,
-    /// The reasons for refusals, by file.
+    /// The reason why each rejected file was not imported, by file name.
     pub refused: BTreeMap<String, String>,
     /// Whether nothing was imported, because the source is a catalog and the request has no
     /// selection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_selection: bool,
-    /// Components of a catalog that were not selected; `None` without a catalog.
+    /// The number of catalog components that were not selected; `None` if the source is not a
+    /// catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<u64>,
     /// The packages of a catalog that a dry run would load.
@@ -176,7 +179,7 @@ pub struct ImportResult {
 /// A file in the output of a dry run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListedPackage {
-    /// The name of its image.
+    /// The name of the firmware image that the package would create.
     pub image: String,
     /// The file's name.
     pub file: String,

@@ -1,8 +1,9 @@
-//! Pure rules for firmware: a BMC's [`bmc_inventory`], an [`image`], the [`image_selection`] of one for each
-//! component, and the [`flash_outcome`] of an update.
+//! Firmware logic without I/O: a BMC's inventory ([`bmc_inventory`]), firmware images ([`image`]),
+//! the choice of an image for each component ([`image_selection`]), and the outcome of an update
+//! ([`flash_outcome`]).
 //!
-//! A package's [`image_metadata`] describes an image, and [`version_ordering`] orders images. [`image_store_protocol`]
-//! are the requests to the nodes' image stores.
+//! [`image_metadata`] parses the image descriptions in a package, and [`version_ordering`] orders
+//! versions. [`image_store_protocol`] defines the requests to the nodes' image stores.
 
 pub mod bmc_inventory;
 pub mod bmc_task;

@@ -3,7 +3,7 @@
 /// The sort key of a version: its dotted number and an optional build number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VersionKey {
-    /// Without zeros at the end, so that 20 equals 20.0.0.
+    /// The parts of the dotted number without trailing zeros, so that 20 equals 20.0.0.
     numbers: Vec<u64>,
     build: Option<u64>,
 }

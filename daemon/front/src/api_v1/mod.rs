@@ -1,8 +1,8 @@
 //! `/api/v1`: a plain HTTP API for dashboards and scripts that do not speak RPC.
 //!
-//! `routes` maps a URL to a call, with the same login and rights as any other call. GETs are
-//! volatile, so a dashboard writes no records. POSTs start jobs, in `post_routes`. `response_rendering` formats the
-//! response as JSON, text or HTML.
+//! `routes` maps a URL to a call, with the same login and rights as any other call. GETs run as
+//! unrecorded (volatile) reads, so a dashboard adds nothing to the history. `post_routes` starts
+//! the jobs for POSTs. `response_rendering` formats the response as JSON, text or HTML.
 
 mod openapi;
 mod post_routes;
@@ -44,8 +44,8 @@ impl From<RpcError> for ApiRefusal {
             ErrorCode::Forbidden => StatusCode::FORBIDDEN,
             ErrorCode::Conflict => StatusCode::CONFLICT,
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-            // These jobs are unknown until an upgrade has reached every node, so that error is
-            // temporary.
+            // The device jobs are unknown until an upgrade has reached every node, so `UnknownJob`
+            // is a temporary error here.
             ErrorCode::NoMaster
             | ErrorCode::TooBusy
             | ErrorCode::OutcomeUnknown
@@ -62,8 +62,8 @@ pub fn is_api_path(path: &str) -> bool {
         || path.strip_prefix(V2_PREFIX) == Some("/reboot")
 }
 
-/// The value of the `Allow` header for a path. An unknown path allows all methods, so that each
-/// gets a 404.
+/// The value of the `Allow` header for a path. An unknown path allows all methods, so that every
+/// method gets a 404.
 pub fn allowed_methods(path: &str) -> &'static str {
     Route::find(path)
         .map_or("GET, HEAD, POST, DELETE, OPTIONS", |(route, _)| route.allowed_methods())
@@ -161,7 +161,7 @@ async fn serve_route(
     Ok(response_rendering::table_response(route, &table, query)?)
 }
 
-/// Runs a volatile job and returns its output.
+/// Runs a read-only job without writing a history record, and returns the job's output.
 async fn run_unrecorded_read_job(
     context: &RequestContext,
     job: &str,

@@ -30,8 +30,8 @@ pub(super) async fn start_job_from_post(
     let device = query.last_value("tc_worker_id").or(query.last_value("h")).unwrap_or_default();
     let (rule, task) =
         (query.last_value("rule"), query.last_value("task_name").unwrap_or("reboot"));
-    // Accept only a plain name, so that a script that inserts a worker's name cannot select a
-    // group.
+    // Accept only a plain device name, so that a script that interpolates a name into the URL
+    // cannot accidentally select a group of devices.
     let is_name =
         device != "all" && device.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
     if !is_name && query.last_value("tc_worker_id").or(rule).is_some() {
@@ -84,7 +84,8 @@ fn job_call_for_task(device: &str, task: &str) -> Value {
     json!({"job": job, "params": params})
 }
 
-/// The call for the task `loan` or `return`, which places or releases a hold.
+/// The job call for the task `loan` or `return`, which places or releases a hold (reservation) on
+/// the device.
 fn hold_call_for_loan(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
     match task {
         "loan" => {
@@ -100,8 +101,8 @@ fn hold_call_for_loan(device: &str, task: &str, reason: Option<&str>) -> Option<
     }
 }
 
-/// The call that a rule currently advises. The rule is evaluated again, because the page with the
-/// button may be hours old.
+/// The job call that an advice rule currently recommends for a device. The rule is evaluated again,
+/// because the HTML page that offered the action may be hours old.
 async fn job_call_for_advice(
     context: &RequestContext,
     device: &str,

@@ -134,7 +134,8 @@ fn html_table(columns: &[&str], rows: &[&Value], query: &ApiQuery) -> String {
     format!("<table>\n<thead><tr>{head}</tr></thead>\n<tbody>\n{body}</tbody>\n</table>")
 }
 
-/// The advice of a row with its reason; as a button if the caller may follow it.
+/// Renders a row's recommended device action and the reason for it. The action is a button if the
+/// caller may run it.
 fn advice_html(row: &Value) -> String {
     let [device, rule, text, because] =
         ["device", "advice.rule", "advice", "advice.because"].map(|key| rows::cell(&row[key]));

@@ -11,21 +11,22 @@ use tiebeam_proto::RpcError;
 pub struct Route {
     /// The path below the prefix; a `{name}` at its end takes the rest of a request's path.
     pub path: &'static str,
-    /// The title of its page.
+    /// The title of the route's HTML page.
     pub summary: &'static str,
     pub source: RouteHandler,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RouteHandler {
-    /// `device_status` with these devices and checks, in addition to the query's. `{}` stands for
-    /// the rest of the path.
+    /// Runs the job `device_status` with these devices and checks, in addition to those in the
+    /// query string. `{}` is replaced by the rest of the request path.
     Status { devices: &'static str, checks: &'static str },
-    /// `device_status` of a check if there is one of this name, else of a device.
+    /// Runs the job `device_status` for the check that the path names or, if there is no such
+    /// check, for the device of that name.
     CheckOrDevice,
-    /// `device_list`.
+    /// Lists the device groups with the job `device_list`.
     Groups,
-    /// `job_info`; DELETE is `job_cancel`.
+    /// GET calls `job_info`, and DELETE calls `job_cancel`.
     Job,
     /// A POST that starts a job. Holds the mandatory parameters that select the job.
     Start(&'static [(&'static str, &'static str)]),
@@ -41,7 +42,7 @@ const fn device_status_handler(checks: &'static str) -> RouteHandler {
     RouteHandler::Status { devices: "", checks }
 }
 
-/// All routes. The first one also handles the bare prefix.
+/// All routes. The first route also handles a request for `/api/v1` itself.
 pub static ROUTES: [Route; 16] = [
     route("/status", "Devices", device_status_handler("")),
     route("/status/cmd/uptime", "One check", device_status_handler("uptime")),
@@ -84,7 +85,7 @@ const TASKS: &str =
 const POST_PARAMETERS: [(&str, &str); 3] =
     [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
 
-/// The optional query parameters. Each route accepts a prefix of this list.
+/// The optional query parameters. Each route accepts the first few entries of this list.
 const PARAMETERS: [(&str, &str); 9] = [
     ("format", "json, text or html; wins over Accept"),
     ("sort", "a column; descending behind a `-`"),
@@ -226,17 +227,18 @@ impl ApiQuery {
         named.map(|(_, value)| value.as_str())
     }
 
-    /// The value of one parameter.
+    /// The last value given for the query parameter `name`.
     pub fn last_value(&self, name: &str) -> Option<&str> {
         self.pairs.iter().rfind(|(own, _)| own == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the query chooses devices.
+    /// Whether the query string selects devices or device groups.
     pub fn has_device_filter(&self) -> bool {
         self.values(&["h", "devices", "g", "groups"]).next().is_some()
     }
 
-    /// The parameters of `device_status`: the route's devices and checks, and the query's.
+    /// Builds the parameters of the job `device_status` by combining the route's devices and checks
+    /// with those in the query string.
     pub fn device_status_params(&self, devices: &str, checks: &str) -> Value {
         let groups = self.values(&["groups", "g"]).flat_map(|list| list.split(',')).map(str::trim);
         let groups = groups.map(|g| if g == "all" { g.to_owned() } else { format!("group:{g}") });

@@ -20,7 +20,8 @@ use tiebeam_proto::limits::BODY_BYTES_BEFORE_LOGIN;
 use zeroize::Zeroizing;
 
 const KEY_HEADER: &str = "tiebeam-key";
-/// A shorter key could be guessed from its hash in the token.
+/// The minimum length of a session key. A shorter key could be guessed from its hash in the session
+/// token.
 const KEY_BYTES_MIN: usize = 16;
 
 #[derive(Deserialize)]

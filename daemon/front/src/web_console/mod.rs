@@ -1,6 +1,7 @@
 //! `/console/`: serves the browser pages, their login and their API calls.
 //!
-//! The static `static_files` are public. Everything else needs a `login_session`, or a code from `console_code`.
+//! The files in `static_files` are public. Every other request needs a login session, or a code
+//! that `console_code` issued.
 
 mod login_session;
 mod static_files;
@@ -22,7 +23,8 @@ pub(crate) const ROOT: &str = "/console/";
 const SESSION: &str = "/console/session";
 const SAVE: &str = "/console/save/";
 
-/// The content security policy. Only lit-html may create HTML, from the templates in the scripts.
+/// The content security policy. Only the lit-html library may create HTML, from the templates in
+/// the console's scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'; require-trusted-types-for 'script'; \
@@ -37,7 +39,7 @@ pub(crate) fn allowed_methods(path: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether a browser asks for the root of the host.
+/// Whether the request is a browser's GET of `/`.
 pub(crate) fn is_browser_at_root(parts: &Parts) -> bool {
     let accepted = || parts.headers.get(ACCEPT).and_then(|all| all.to_str().ok());
     parts.method == Method::GET

@@ -30,8 +30,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn master_change(run: Run) -> Result<Value, JobError> {
-    // After a transfer the job runs again on the new master. This check tells whether that master
-    // is the requested one.
+    // After a leadership transfer, the job function runs again on the new master. The job is done
+    // if the current master is one of the requested nodes.
     let (master, _) = run.cluster().master_and_term();
     let was = run.world().master_at_submission();
     let wanted = master_candidates(&run)?;

@@ -1,8 +1,8 @@
 //! Checks that a membership change leaves a majority of voters online.
 //!
 //! The membership jobs share these rules: one node changes at a time, voters and learners are
-//! limited in number, and a majority must stay online. Apply decides whether a change is possible,
-//! and this module whether it is safe. It writes nothing to State.
+//! limited in number, and a majority must stay online. The state machine decides whether a change
+//! is possible, and this module decides whether it is safe. This module writes no replicated state.
 
 use crate::error::invalid_param;
 use crate::node_selector;
@@ -23,9 +23,11 @@ pub(crate) const VOTERS_MAX: usize = 7;
 pub(crate) const LEARNERS_MAX: usize = 64;
 /// Joining nodes become voters by default up to this number. Further voters need an explicit role.
 pub(crate) const DEFAULT_VOTERS: usize = 3;
-/// The largest node id. A raft id has 48 bits for it, but a certificate's name has less room.
+/// The largest node id. A raft id has 48 bits for the node id, but the name in a node's certificate
+/// has less room.
 pub(crate) const NODE_ID_MAX: i64 = 0xffff;
-/// The number of polls for live nodes. Together they last longer than an election timeout.
+/// The number of polls while waiting for nodes to come online. Together the polls last longer than
+/// an election timeout.
 const POLLS_MAX: u32 = 8;
 const POLL_EVERY_MS: u64 = 200;
 
@@ -33,7 +35,7 @@ const POLL_EVERY_MS: u64 = 200;
 pub(crate) const NODE_PARAM: Param =
     Param::mandatory("nid", ParamType::Nodes, "the id or name of the node");
 
-/// ConfD's name of the parameter `address`.
+/// An alias of the `address` parameter, for clients of the legacy ConfD daemon.
 pub(crate) const PRIV_NET: Param =
     Param::optional("priv_net", ParamType::Line, "ConfD's name for `address`");
 
@@ -68,7 +70,7 @@ pub(crate) fn find_member(run: &Run, node: u32) -> Result<Member, JobError> {
     })
 }
 
-/// Nodes that vote, or will once they have caught up.
+/// The number of nodes whose configured role is voter, including those that are still catching up.
 pub(crate) fn count_configured_voters(entries: &BTreeMap<u32, Value>) -> usize {
     entries.values().filter(|entry| entry["role"] == "voter").count()
 }
@@ -99,8 +101,8 @@ pub(crate) async fn check_online_majority(run: &Run, remaining: &[u32]) -> Resul
     )))
 }
 
-/// Waits briefly until at least one of these nodes is not offline. A new master has not heard from
-/// them yet.
+/// Waits briefly until at least one of these nodes is not offline. A newly elected master reports
+/// nodes as offline until it hears from them.
 pub(crate) async fn wait_for_any_contact(run: &Run, nodes: &[u32]) {
     let is_silent =
         || nodes.iter().all(|node| run.cluster().node_state(*node) == NodeState::Offline);
@@ -156,7 +158,7 @@ fn is_host_port(text: &str) -> bool {
     host_fits && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
-/// Validates a node's name, address and role, as far as they are given.
+/// Validates the `name`, `address` and `role` parameters, if present.
 pub(crate) fn check_node_params(params: &Params) -> Result<(), RpcError> {
     let text = |name: &str| params.get(name).and_then(Value::as_str);
     if text("name").is_some_and(|name| !is_node_name(name)) {

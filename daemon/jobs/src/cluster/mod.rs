@@ -1,4 +1,5 @@
-//! Jobs about the cluster and its members. `membership_checks` decides which nodes may leave the raft group.
+//! Jobs that inspect the cluster and change its membership. `membership_checks` decides which nodes
+//! may leave the raft group.
 
 pub mod cluster_info;
 #[cfg(feature = "next-level")]

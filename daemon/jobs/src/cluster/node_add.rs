@@ -1,8 +1,8 @@
-//! `node_add`: adds a node that has presented a token.
+//! `node_add`: adds a node that has presented a join token.
 //!
 //! The node's key must come from its own join request, never from a caller. The public declaration
-//! therefore has no parameter for the key. [`NODE_JOIN`] has one, and only the join endpoint, which
-//! checks tokens, runs it.
+//! therefore has no parameter for the key. [`NODE_JOIN`] has that parameter, and is run only by the
+//! join endpoint, which checks tokens.
 
 use crate::cluster::membership_checks;
 use crate::error::check_param_range;
@@ -151,7 +151,8 @@ fn find_valid_join_token<'a>(
     })
 }
 
-/// The id from the `nid` parameter or the token, or else the next free one.
+/// Chooses the new node's id from the `nid` parameter or the join token, or else takes the next
+/// free id.
 fn choose_node_id(
     run: &Run,
     token: &JoinToken,

@@ -1,4 +1,4 @@
-//! `node_modify`: changes a node's address and its affinity to be the master.
+//! `node_modify`: changes a node's address and its affinity (its priority in master elections).
 
 use crate::cluster::membership_checks;
 use crate::error::{check_param_range, invalid_param};
@@ -8,7 +8,8 @@ use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
-/// The largest affinity. Affinity only ranks a handful of nodes, so a small range is enough.
+/// The largest affinity (priority as master). Affinity only ranks a handful of nodes, so a small
+/// range is enough.
 const AFFINITY_MAX: i64 = 1000;
 
 pub(crate) static JOB: Job = Job {

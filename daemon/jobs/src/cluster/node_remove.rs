@@ -1,7 +1,8 @@
 //! `node_remove`: removes nodes from the cluster.
 //!
-//! Each membership change is one job, so that one job explains each revision. This job removes a
-//! single node itself. For several nodes it starts a child job each, and reports their outcomes.
+//! Each membership change is a separate job, so that every config revision maps to one job. This
+//! job removes a single node itself. For several nodes it starts one child job per node, and
+//! reports their outcomes.
 
 use crate::cluster::membership_checks;
 use crate::node_batches::{self, BatchPolicy, NodeResult};
@@ -59,7 +60,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(node_remove(run)),
 };
 
-/// With child jobs the parent takes no lock, because that would block them.
+/// Takes the membership lock only for a single node. For several nodes the child jobs take that
+/// lock, so the parent job must not hold it.
 fn locks(state: &State, params: &Params) -> Vec<Lock> {
     match node_selector::selects_single_node(params.get("nid")) {
         true => membership_checks::membership_lock(state, params),

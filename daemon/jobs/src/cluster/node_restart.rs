@@ -14,8 +14,8 @@ use tiebeam_core::membership::NodeState;
 use tiebeam_proto::Outcome;
 
 const POLL_MS: u64 = 200;
-/// Number of polls to wait for the other voters before declining. A new master has not heard from
-/// any node yet.
+/// Number of polls for contact with the other voters before the job is declined. Polling is needed
+/// because a newly elected master has not heard from any node yet.
 const CONTACT_POLLS: u32 = 25;
 
 pub(crate) static JOB: Job = Job {
@@ -59,7 +59,8 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
             Ok(version) => output[node.to_string()] = json!({"result": "ok", "version": version}),
             Err(error) => {
                 output[node.to_string()]["result"] = json!(error.outcome().name());
-                // Callers take "declined" to mean that nothing was done.
+                // Report a decline after the first restart as a failure, because "declined" tells
+                // callers that nothing was done.
                 let outcome =
                     Some(error.outcome()).filter(|end| done == 0 || *end != Outcome::Declined);
                 let (outcome, text) =

@@ -16,11 +16,12 @@ const DEFAULT_TTL_S: u64 = 3600;
 /// Maximum lifetime of a token in seconds. A week allows for machines that have not been delivered
 /// yet.
 const TTL_S_MAX: u64 = 7 * 24 * 3600;
-/// Maximum number of valid tokens, because State stores all of them.
+/// Maximum number of valid join tokens. The limit bounds the replicated state, which stores them
+/// all.
 const TOKENS_MAX: usize = 256;
 /// Hex digits of the CA fingerprint in a token. 128 bits rule out an accidental match.
 const FINGERPRINT_DIGITS: usize = 32;
-/// Digits of a token's id.
+/// The number of hex digits in a join token's id.
 const ID_DIGITS: usize = 12;
 
 pub(crate) static JOB: Job = Job {

@@ -1,5 +1,5 @@
-//! Writes below `app` for the `config_*` jobs. It checks the path, and encrypts the values that a
-//! schema marks as secret.
+//! Writes to the `app` section of the configuration for the `config_*` jobs. This module checks the
+//! path, and encrypts the values that a schema marks as secret.
 //!
 //! Shared by `config_set`, `config_merge`, `config_delete` and `config_rollback`. A value is
 //! written to the draft in two steps: first without its secret fields, then each secret in sealed
@@ -20,7 +20,8 @@ pub(crate) fn path_write_lock(_: &State, params: &Params) -> Vec<Lock> {
     vec![Lock::write(params.get("path").and_then(Value::as_str).unwrap_or_default())]
 }
 
-/// Refuses a path outside `app`, and names the jobs that the section belongs to.
+/// Refuses a path outside the `app` section. The error's hint names the jobs that can change that
+/// path's section.
 pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let path = Path::parse(text).unwrap_or_default();
@@ -34,7 +35,8 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
         .hint(format!("use {jobs}")))
 }
 
-/// Returns `value` as a parameter to hide in the record if a schema marks any part of it as secret.
+/// The names of the parameters to redact in the job's record. Returns `["value"]` if a schema marks
+/// any part of the value as secret.
 pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
     let path = params.get("path").and_then(Value::as_str).map(Path::parse);
     let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
@@ -48,7 +50,8 @@ pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static s
     if secret { vec!["value"] } else { Vec::new() }
 }
 
-/// Fails in conflict unless the last change at `path` is the one the caller expects.
+/// Returns a conflict error if the `expect_revision` parameter differs from the config revision of
+/// the last change at `path`.
 pub(crate) fn check_expected_revision(run: &Run, path: &Path) -> Result<(), JobError> {
     let Some(expected) = run.int_param("expect_revision") else { return Ok(()) };
     let found = run.revision_at(path).unwrap_or(0);
@@ -59,7 +62,7 @@ pub(crate) fn check_expected_revision(run: &Run, path: &Path) -> Result<(), JobE
     Err(JobError::Conflict(text))
 }
 
-/// Refuses a caller's value that uses the form of sealed secrets.
+/// Refuses a caller's value that contains the key reserved for encrypted secrets.
 pub(crate) fn refuse_reserved_key(value: &Value) -> Result<(), JobError> {
     if config_transaction::contains_sealed_key(value) {
         return Err(JobError::failed(format!("the value uses the reserved name `{SEALED}`")));
@@ -78,8 +81,8 @@ pub(crate) fn child_path(at: &Path, name: &str) -> Result<Path, JobError> {
         .map_err(|why| JobError::failed(format!("a name below {at} cannot be used: {why}")))
 }
 
-/// Writes `value` at `path`, and seals the fields that a schema marks as secret. A field that holds
-/// the commitment of the current secret leaves that secret unchanged.
+/// Writes `value` at `path`, and encrypts the fields that a schema marks as secret. A field that
+/// holds the commitment (hash) of the current secret leaves that secret unchanged.
 pub(crate) fn write_value_sealing_secrets(
     run: &Run,
     path: &Path,
@@ -128,7 +131,8 @@ pub(crate) fn write_value_sealing_secrets(
     Ok(())
 }
 
-/// A diff repeats the path of each value, so one long key above many values would take gigabytes.
+/// Refuses a value that would create an overlong config path. A diff repeats the path of each
+/// value, so one long key above many values would take gigabytes.
 fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
     if bytes > VALUE_PATH_BYTES_MAX {
         return Err(JobError::failed(format!(

@@ -7,7 +7,7 @@ use tiebeam_core::Path;
 use tiebeam_core::config_tree::Node;
 use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
 
-/// The limit of values in one output, which the history stores.
+/// Maximum number of values in the job's output, which is limited because the history stores it.
 const VALUES_MAX: usize = 5_000;
 
 pub(crate) static JOB: Job = Job {

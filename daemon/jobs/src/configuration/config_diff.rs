@@ -37,8 +37,9 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     Ok(json!(tree_diff::diff_trees(&old, &new, &Path::root())))
 }
 
-/// Replaces each secret in the tree with a leaf that holds only its commitment. This makes a tree
-/// from State, where secrets are sealed, comparable with one from the history, where they are maps.
+/// Replaces each secret in the tree with a leaf that holds only the secret's commitment (hash).
+/// This makes the current configuration, whose secrets are encrypted, comparable with a
+/// configuration from the history, whose secrets are commitment maps.
 fn normalize_secrets(from: &Tree) -> Result<Tree, JobError> {
     Ok(Tree::new().set(
         &Path::root(),

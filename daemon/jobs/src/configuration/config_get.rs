@@ -41,8 +41,8 @@ async fn config_get(run: Run) -> Result<Value, JobError> {
     value.ok_or_else(|| missing_path_error(&path, revision))
 }
 
-/// The current configuration, or that of a retained revision. An older revision has commitments in
-/// place of secrets.
+/// The current configuration, or the configuration at a retained revision. An older revision has
+/// hashes (commitments) in place of secrets.
 pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
     let newest = run.state().revision;
     match revision {

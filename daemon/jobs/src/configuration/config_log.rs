@@ -147,8 +147,8 @@ fn summarize_changes(changes: &[Change]) -> String {
     words.join("; ")
 }
 
-/// The log entry for revision 1, if that revision affects `path`. It has no job record, because
-/// `init` created it.
+/// The `config_log` entry for config revision 1, if that revision affects `path`. Revision 1 has no
+/// job record, because `init` created it.
 fn initial_revision_entry(state: &State, path: &Path) -> Option<(Option<Time>, Value)> {
     let old = state.config.revision_at(path) == Some(1);
     let made = ["cluster", "groups", "users", "nodes", "app"].contains(&path.section());

@@ -46,8 +46,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(config_rollback(run)),
 };
 
-/// Locks only the sections that are rolled back. A lock on everything would wait for every service
-/// restart, and block all changes behind it.
+/// Locks only the sections that are rolled back. A lock on the whole configuration would wait for
+/// every running service restart, and meanwhile block all other changes.
 fn locks(_: &State, params: &Params) -> Vec<Lock> {
     match params.get("path").and_then(Value::as_str).unwrap_or_default() {
         "" => config_sections::restorable_sections()

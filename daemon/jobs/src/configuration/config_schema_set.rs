@@ -94,7 +94,8 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
     Ok(json!(run.config_changes()))
 }
 
-/// The paths that a schema for `covered` marks as secret but that hold a plaintext value.
+/// The config paths that currently hold a plaintext value although the schema `wanted` marks them
+/// as secret. `covered` is the path that the schema applies to.
 pub(crate) fn plaintext_secret_paths(config: &Tree, covered: &Path, wanted: &Value) -> Vec<Path> {
     let Some(value) = config.redacted_value(covered) else { return Vec::new() };
     let mut places = Vec::new();

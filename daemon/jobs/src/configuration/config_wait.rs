@@ -1,4 +1,4 @@
-//! `config_wait`: waits until nodes have published a revision.
+//! `config_wait`: waits until nodes have written a config revision to their `config/cluster.yaml`.
 
 use crate::error::check_param_range;
 use crate::node_selector;

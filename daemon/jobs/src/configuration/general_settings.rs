@@ -1,4 +1,4 @@
-//! `general_settings`: changes general settings.
+//! `general_settings`: changes the cluster-wide settings.
 
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};

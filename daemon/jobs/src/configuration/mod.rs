@@ -1,5 +1,5 @@
-//! Jobs about the configuration. `app_section_writes` writes below `app`. `rollback_rules` decides what a
-//! rollback restores, and `rollback_writes` writes it.
+//! Jobs that read and change the configuration. `app_section_writes` writes below `app`.
+//! `rollback_rules` decides which values a rollback restores, and `rollback_writes` writes them.
 
 mod app_section_writes;
 pub mod config_blame;

@@ -10,10 +10,11 @@ use serde_json::{Map, Value, json};
 use tiebeam_core::Path;
 use tiebeam_core::config_tree::sealed_digest;
 
-/// The keys of `ssl` that are restored together.
+/// The keys of the `ssl` section that form one certificate and are restored only together.
 pub(crate) const CERTIFICATE_KEYS: [&str; 3] = ["certificate", "authority", "key"];
 
-/// The restored value for `at`; `None` to delete it.
+/// Computes the value that a rollback writes at the path `at`. `None` means that the path is
+/// deleted.
 pub(crate) fn value_after_rollback(
     at: &Path,
     then: Option<&Value>,
@@ -49,8 +50,8 @@ pub(crate) fn value_after_rollback(
     Some(Value::Object(children.collect()))
 }
 
-/// The restored value for `ssl`. A certificate is restored only if its key is still the current
-/// one.
+/// Computes the `ssl` section that a rollback writes. An old certificate is restored only if its
+/// private key is still the current key.
 pub(crate) fn ssl_after_rollback(
     at: &Path,
     then: Option<&Value>,
@@ -77,8 +78,8 @@ pub(crate) fn ssl_after_rollback(
     Some(Value::Object(restored))
 }
 
-/// The restored entry of a user. It grants no access that is revoked now: a restored user cannot
-/// log in, and removed keys stay removed.
+/// Computes the user entry that a rollback writes. The entry grants no access that has been
+/// revoked. A deleted user is restored with login disabled, and removed ssh keys stay removed.
 pub(crate) fn user_after_rollback(
     at: &Path,
     then: &Value,

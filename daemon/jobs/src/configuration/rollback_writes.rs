@@ -14,7 +14,8 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::Write;
 use tiebeam_core::{Path, config_validation};
 
-/// The reason why the caller may not run these jobs, if there is one.
+/// Explains why the caller lacks the right to run one of `jobs`. Returns `None` if the caller may
+/// run them all.
 pub(crate) fn missing_rights_reason(run: &Run, jobs: &[&str]) -> Option<String> {
     jobs.iter().find_map(|name| {
         let declaration = &crate::find_job(name)?.declaration;
@@ -40,8 +41,8 @@ fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
     let before = config_validation::overlapping_schemas(&run.state().config, &Path::root());
     for (covered, schema) in config_validation::overlapping_schemas(&config, &Path::root()) {
         if !before.iter().any(|(at, known)| *at == covered && *known == schema) {
-            // Record a read, because a value that the restored schema marks could be set in
-            // plaintext meanwhile.
+            // Add the schema's path to the job's read set, because another job could meanwhile
+            // store a plaintext value that the restored schema marks as secret.
             run.revision_at(&covered);
         }
         if let Some(place) = plaintext_secret_paths(&config, &covered, &schema).first() {
@@ -52,8 +53,8 @@ fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Restores `at`, which is a section or a path within one. Values that are not restored are
-/// reported in `left_out`.
+/// Restores the config path `at`, which is a section or a path within a section, to the value
+/// `old`. Values that are not restored are reported in `left_out`.
 pub(crate) fn restore_config_path(
     run: &Run,
     at: &Path,

@@ -59,7 +59,8 @@ impl<'a> DeviceRights<'a> {
         registry
     }
 
-    /// The permits that allow a job with this verb on all of these devices.
+    /// The ids of the caller's permits that allow `job` with the action `verb` on all of these
+    /// devices.
     pub fn covering_permits(&self, (job, verb): (&str, &str), devices: &[&String]) -> Vec<u64> {
         let covers = |permit: &Permit, named: &BTreeSet<String>| {
             permit.may.iter().any(|may| may == job || may.split_once('/') == Some((job, verb)))
@@ -71,14 +72,14 @@ impl<'a> DeviceRights<'a> {
     }
 }
 
-/// The registry as a caller sees it.
+/// The device registry, filtered to the devices that the caller may see.
 pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRegistry {
     let registry = DeviceRegistry::from_config(&state.config);
     DeviceRights::for_caller(state, caller, &registry).filter_visible(registry)
 }
 
-/// The scope of a read-only poll. Any permit allows it, and the job shows only the devices that the
-/// caller may see.
+/// The permit scope of a read-only device job. Any of the caller's permits allows such a job, which
+/// shows only the devices that the caller may see.
 pub(crate) fn read_only_permit_scope(
     state: &State,
     caller: Principal<'_>,

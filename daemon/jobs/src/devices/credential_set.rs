@@ -67,8 +67,8 @@ async fn credential_set(run: Run) -> Result<Value, JobError> {
         &at,
         json!({"user": run.str_param("user"), "ipmi": run.bool_param("ipmi", false)}),
     )?;
-    // Rewrite the secret even if it is unchanged. The new revision ends the backoff after a denied
-    // login, which may have been the BMC's mistake.
+    // Rewrite the secret even if it is unchanged. The new config revision ends the login backoff
+    // after a BMC rejected the credential, possibly by mistake.
     run.replace_secret(&at.child("secret"), &json!(run.str_param("secret")))?;
     Ok(Value::Null)
 }

@@ -1,4 +1,4 @@
-//! `device_define`: stores a profile, a program or a rule of advice.
+//! `device_define`: stores a device profile, a program or an advice rule.
 
 use super::registry_edit::{self, EditSummary};
 use super::{shared_params, status_advice};
@@ -10,7 +10,7 @@ use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
 use tiebeam_proto::RpcError;
 
-/// The parameter that says which kind of definition is meant.
+/// The `what` parameter, which selects a profile, a program or an advice rule.
 pub(super) const WHAT_PARAM: Param =
     Param::mandatory("what", ParamType::Line, "the kind of definition: profile, program or advice");
 
@@ -44,7 +44,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(device_define(run)),
 };
 
-/// The section that `what` names.
+/// The config section that stores the kind of definition given in the `what` parameter.
 pub(super) fn definition_section(params: &Params) -> Result<&'static str, RpcError> {
     match shared_params::str_param(params, "what") {
         "profile" => Ok("profiles"),

@@ -1,4 +1,4 @@
-//! `device_discover`: finds Redfish BMCs among addresses.
+//! `device_discover`: scans network addresses for Redfish BMCs.
 
 use super::register_discovered::{DiscoveredSystem, Discovery};
 use super::result_summary::ResultSummary;
@@ -129,8 +129,8 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     if !run.bool_param("add", false) {
         return Ok(json!(scan_addresses(run).await?));
     }
-    // Memoize the scan. The function runs again if the registry changes meanwhile, and must not
-    // send the passwords again.
+    // Memoize the scan. The job function runs again if the device registry changes meanwhile, and
+    // must not send the passwords again.
     let mut output = run.memoize("found", scan_addresses(run.clone())).await?;
     run.acquire_lock(Lock::write("devices")).await?;
     register_discovered::register_systems(&run, &mut output)?;
@@ -223,7 +223,8 @@ async fn probe_address(
         .map_err(|failure| JobError::Failed(failure.why))
 }
 
-/// The probe target for an address. It has the pin of the device that is registered there, if any.
+/// Builds the probe target for a scanned address. If a device is registered at that address, the
+/// target carries the device's pinned BMC key.
 fn build_probe_target(address: Address, devices: &[Device]) -> ProbeTarget {
     let mut target = ProbeTarget { name: address.to_string(), ..ProbeTarget::default() };
     let address = address.with_default_port(Some(BmcProtocol::Redfish.default_port()));

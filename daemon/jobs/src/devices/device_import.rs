@@ -43,7 +43,8 @@ pub(crate) static JOB: Job = Job {
             Param::optional("groups", ParamType::Lines, "groups to add to each device"),
         ],
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
-        // Inventories often have passwords, and the record keeps the parameters.
+        // Redact an inventory that may contain passwords, because the job's history record stores
+        // its parameters.
         extra_secrets: |_, params| {
             if inventory::may_hold_secret(shared_params::str_param(params, "text")) {
                 vec!["text"]

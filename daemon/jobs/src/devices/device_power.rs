@@ -1,4 +1,4 @@
-//! `device_power`: switches devices by their BMCs.
+//! `device_power`: powers devices on or off, or resets them, through their BMCs.
 
 use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};

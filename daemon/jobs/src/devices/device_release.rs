@@ -1,4 +1,4 @@
-//! `device_release`: ends holds.
+//! `device_release`: releases the holds (reservations) on devices.
 
 use super::result_summary::ResultSummary;
 use super::shared_params::{self, DEVICES};

@@ -1,4 +1,4 @@
-//! `device_run`: runs a site's program for devices.
+//! `device_run`: runs a site-defined program, such as a reimage script, for each selected device.
 
 use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};

@@ -19,7 +19,7 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::StatusQuery;
 use tiebeam_proto::RpcError;
 
-/// Default timeout in seconds for a probe without logins or programs.
+/// Default timeout in seconds for a device probe that needs neither an ssh login nor a program.
 const QUICK_TIMEOUT_S: i64 = 20;
 /// Maximum timeout in seconds for any probe, because clients wait only a minute for a response.
 const SLOW_TIMEOUT_S: i64 = 55;

@@ -84,8 +84,8 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
     Ok(tally.to_job_output())
 }
 
-/// Stores the pins and identity that were probed for one device. Returns false if nothing changed.
-/// A BMC or sshd that did not respond keeps its pin.
+/// Stores the TLS and ssh keys and the hardware identity that the probe found for one device.
+/// Returns false if nothing changed. A BMC or sshd that did not respond keeps its pinned key.
 fn store_keys_and_identity(
     run: &Run,
     registry: &DeviceRegistry,

@@ -1,4 +1,4 @@
-//! `device_undefine`: removes a profile, a program or a rule of advice.
+//! `device_undefine`: removes a device profile, a program or an advice rule.
 
 use super::device_define::{WHAT_PARAM, definition_section};
 use super::registry_edit::{self, EditSummary};

@@ -1,6 +1,6 @@
 //! The jobs of the group `devices`. Jobs that change the registry share `registry_edit`, jobs that
-//! probe machines share `probe_requests`, and jobs that change machines share `action`. `result_summary` formats
-//! results, and `access_rights` checks permits.
+//! probe machines share `probe_requests`, and jobs that change machines share `action`.
+//! `result_summary` formats results, and `access_rights` checks permits.
 
 pub(crate) mod access_rights;
 pub(crate) mod action;

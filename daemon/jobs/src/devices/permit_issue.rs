@@ -1,4 +1,4 @@
-//! `permit_issue`: allows a user or a group some actions on some devices.
+//! `permit_issue`: grants a user or group the right to run specific actions on specific devices.
 
 use super::action::action_params::ActionKind;
 use super::permit_list::permit_to_json;
@@ -19,7 +19,7 @@ use tiebeam_proto::time::Time;
 
 /// Maximum number of valid permits, because every call on devices scans them.
 const PERMITS_MAX: usize = 1000;
-/// Ten years.
+/// Maximum lifetime of a permit in seconds, which is ten years.
 const TTL_S_MAX: i64 = 315_360_000;
 
 pub(crate) static JOB: Job = Job {
@@ -98,7 +98,7 @@ fn parse_permit(state: &State, caller: Principal<'_>, params: &Params) -> Result
     Ok(permit)
 }
 
-/// The bytes that the lists of a permit take in State.
+/// The memory that a permit's `devices` and `may` lists occupy in the replicated state, in bytes.
 fn permit_bytes(permit: &Permit) -> usize {
     permit.devices.iter().chain(&permit.may).map(|text| size_of::<String>() + text.len()).sum()
 }

@@ -1,4 +1,4 @@
-//! `permit_list`: the permits that are valid.
+//! `permit_list`: lists the valid permits for device actions.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! `permit_revoke`: ends a permit.
+//! `permit_revoke`: revokes a permit for device actions.
 
 use super::permit_list::permit_to_json;
 use crate::{Job, JobError, Run};

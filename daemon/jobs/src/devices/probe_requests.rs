@@ -15,8 +15,8 @@ use tiebeam_devices::status_table::StatusQuery;
 /// Maximum number of devices in one request to a node. The size of a request body is limited.
 const TARGETS_MAX: usize = 1000;
 
-/// Returns the online nodes among `via`, with the master first. An empty `via` selects only the
-/// master.
+/// Returns the online nodes among `via`, with the master first. `via` selects the cluster nodes
+/// that can reach a device, and an empty `via` selects only the master.
 pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
     let (master, _) = run.cluster().master_and_term();
     if via.is_empty() {
@@ -30,12 +30,12 @@ pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, Ch
     Ok(nodes)
 }
 
-/// The failure for a device whose `via` nodes are all offline.
+/// The check failure for a device when all cluster nodes that can reach it are offline.
 fn no_node_online_failure() -> CheckFailure {
     CheckFailureKind::Failed.into_failure("no node of `via` is online")
 }
 
-/// Sends the survey to each `via` node in turn, until one of them can run it.
+/// Sends the probe request to each online node in `via` in turn, until one node can run it.
 pub(crate) async fn send_probe_request(
     run: &Run,
     via: &[String],
@@ -44,7 +44,7 @@ pub(crate) async fn send_probe_request(
     Ok(send_probe_returning_node(run, via, survey).await?.1)
 }
 
-/// Like `query`, but also returns the node that ran the survey.
+/// Like `send_probe_request`, but also returns the id of the node that ran the probe.
 pub(crate) async fn send_probe_returning_node(
     run: &Run,
     via: &[String],
@@ -70,7 +70,8 @@ fn group_by_proxy_nodes<'a>(
     groups
 }
 
-/// Builds a survey of these devices that carries only the programs and credentials it needs.
+/// Builds a probe request for these devices. The request carries only the programs and credentials
+/// that its checks need.
 pub(crate) fn build_probe_request(
     registry: &DeviceRegistry,
     devices: &[&Device],
@@ -149,7 +150,8 @@ pub(crate) async fn collect_status_reports(
     findings
 }
 
-/// The nodes to query about Slurm. Without `via`, any node that has Slurm's programs is suitable.
+/// Selectors for the cluster nodes that may query Slurm. If `via` is empty, all nodes are
+/// candidates, because any node with Slurm's commands can answer.
 pub(crate) fn slurm_query_selectors(via: &[String]) -> Vec<String> {
     if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
 }

@@ -17,10 +17,10 @@ use tiebeam_devices::registry::DeviceRegistry;
 pub(super) struct Discovery {
     pub summary: String,
     pub systems: Vec<DiscoveredSystem>,
-    /// The host list of the registered devices.
+    /// The names of the newly registered devices, as a compressed host list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub added: Option<String>,
-    /// The addresses by their result, and the reasons for failures.
+    /// The scanned addresses grouped by result, and the reasons for failures.
     #[serde(flatten)]
     pub addresses: Map<String, Value>,
 }

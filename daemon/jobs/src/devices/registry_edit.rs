@@ -1,5 +1,5 @@
-//! Applies edits to the device registry. An edit is tried at admission, so that an invalid call
-//! creates no job. The job applies it again and writes the difference.
+//! Applies edits to the device registry. An edit is tried on a copy at submission, so that an
+//! invalid call creates no job. The job function applies the edit again and writes the difference.
 
 use super::result_summary::ResultSummary;
 use super::shared_params;
@@ -16,8 +16,8 @@ use tiebeam_devices::inventory::DeviceLines;
 use tiebeam_devices::registry::{DeviceRegistry, RegistrySection};
 use tiebeam_proto::RpcError;
 
-/// Fields with the feature level that they require. An older master could not read an entry that
-/// has them.
+/// Device fields, each with the feature level that it requires. A master of an older version could
+/// not read a registry entry that has these fields.
 const NEWER_FIELDS: [(&str, u32); 5] = [
     ("/host", feature_level::FIRMWARE),
     ("/look_s", feature_level::FIRMWARE),
@@ -30,14 +30,14 @@ const NEWER_FIELDS: [(&str, u32); 5] = [
 pub(crate) struct EditSummary {
     /// The names of the entries that the edit affects.
     pub names: Vec<String>,
-    /// For the job's warnings.
+    /// Warnings to add to the job's result.
     pub warnings: Vec<String>,
     /// The line numbers of an imported file, for error messages.
     pub lines: DeviceLines,
 }
 
 impl EditSummary {
-    /// An edit of these entries.
+    /// Creates a summary of an edit that affects the named registry entries.
     pub fn from_names(names: impl IntoIterator<Item = impl Into<String>>) -> EditSummary {
         EditSummary { names: names.into_iter().map(Into::into).collect(), ..EditSummary::default() }
     }
@@ -46,8 +46,8 @@ impl EditSummary {
 /// A function that applies a job's parameters to a copy of the registry.
 pub(crate) type RegistryEdit = fn(&mut DeviceRegistry, &Params) -> Result<EditSummary, RpcError>;
 
-/// The base of these jobs' declarations. Each locks all device sections, because rules span them
-/// and an edit takes milliseconds.
+/// The declaration fields shared by the jobs that edit the device registry. Each job locks all
+/// device sections, because validation rules span the sections and an edit takes only milliseconds.
 pub(crate) const DECLARATION: Declaration = Declaration {
     locks: |_, _| config_sections::device_sections().map(Lock::write).collect(),
     since_level: feature_level::DEVICES,
@@ -65,8 +65,8 @@ fn edit_registry_copy(
     }
 }
 
-/// Edits one registered device without validating the whole registry. That is allowed if the edit
-/// changes no name, BMC or outlet, because only those have rules across devices.
+/// Edits one registered device without validating the whole registry. This shortcut is safe if the
+/// edit changes no name, BMC or outlet, because only those fields have rules that span devices.
 fn try_single_device_edit(
     state: &State,
     params: &Params,
@@ -111,7 +111,7 @@ fn apply_and_validate(
     Ok((registry, edited))
 }
 
-/// Refuses a call whose edit would break a rule.
+/// Refuses a call whose edit would make the device registry invalid.
 pub(crate) fn check_edit(
     state: &State,
     params: &Params,
@@ -171,7 +171,7 @@ pub(crate) async fn apply_and_write_edit(
     Ok(tally.to_job_output())
 }
 
-/// The entries of a section.
+/// The entries of the named registry section: advice, profiles, programs or devices.
 pub(crate) fn section_entries<'a>(
     registry: &'a mut DeviceRegistry,
     section: &str,
@@ -194,8 +194,9 @@ pub(crate) fn check_config_size_limit(devices: usize, fields: &Value) -> Result<
     Err(error.hint("put the fields that devices share into a profile"))
 }
 
-/// Whether changing `host` or `node` of a device that a job holds would make `device_return`
-/// restore the wrong host or node.
+/// Whether this change to a device's `host` or `node` field is unsafe while a job has a hold
+/// (reservation) on the device. `device_return` would then put the wrong vCenter host or cluster
+/// node back into service.
 pub(crate) fn conflicts_with_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
     let Some(hold) = Hold::for_device(&state.config, name).filter(|hold| hold.job.is_some()) else {
         return false;

@@ -50,7 +50,8 @@ impl ResultSummary {
         if counts.is_empty() { "nothing to do".to_owned() } else { counts.join(", ") }
     }
 
-    /// A host list for each result, and under `why` one for each reason.
+    /// Maps each result to a host list of its devices. The key `why` maps each failure reason to a
+    /// host list too.
     pub fn host_lists(&self) -> Map<String, Value> {
         let mut lists = Map::new();
         for (result, names) in &self.results {
@@ -63,7 +64,7 @@ impl ResultSummary {
         lists
     }
 
-    /// The job's output.
+    /// Builds the job's output from the host lists and a `summary` line with the counts.
     pub fn to_job_output(&self) -> Value {
         let mut output = self.host_lists();
         output.insert("summary".to_owned(), json!(self.format_counts()));

@@ -1,4 +1,5 @@
-//! Parameters that the device jobs share. Admission and the job parse them in the same way.
+//! Parameters that the device jobs share. The checks at submission and the job functions parse them
+//! in the same way.
 
 use super::access_rights;
 use serde_json::Value;
@@ -24,7 +25,7 @@ pub(crate) fn str_param<'a>(params: &'a Params, name: &str) -> &'a str {
     params.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A flag; false if it was not given.
+/// A boolean parameter, or false if it was not given.
 pub(crate) fn bool_param(params: &Params, name: &str) -> bool {
     params.get(name) == Some(&Value::Bool(true))
 }
@@ -39,7 +40,7 @@ pub(crate) fn string_list_param(params: &Params, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// The selectors of `devices`.
+/// The device selectors in the `devices` parameter. Defaults to `all`.
 pub(crate) fn device_selectors(params: &Params) -> Vec<String> {
     if params.contains_key("devices") {
         string_list_param(params, "devices")
@@ -58,7 +59,8 @@ pub(crate) fn selected_devices(
     names.iter().map(|name| registry.resolve_device(name)).collect()
 }
 
-/// Refuses a call whose `devices` names something unknown.
+/// Refuses a call whose `devices` parameter has a selector that is unknown among the devices that
+/// the caller may see.
 pub(crate) fn check_device_selectors(
     state: &State,
     caller: Principal<'_>,

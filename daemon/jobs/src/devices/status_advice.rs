@@ -1,4 +1,5 @@
-//! Adds the last action and the advice to the rows of `device_status`.
+//! Adds each device's last action, and the action that an advice rule recommends, to the rows of
+//! `device_status`.
 
 use super::access_rights::DeviceRights;
 use super::action::action_params::DeviceActionParams;
@@ -20,11 +21,12 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// Maximum age in seconds of cached probe results when matching an action to advice. The user has
-/// probably just read the table built from them.
+/// Maximum age in seconds of cached probe results when matching a device action to an advice rule.
+/// The user has probably just read the `device_status` table built from those results.
 const ADVICE_MAX_AGE_S: u64 = 30;
 
-/// The call that a rule advises for a device, if the rule names a job.
+/// The parameters of the job that an advice rule recommends for a device. Returns `None` if the
+/// rule names no job.
 pub(super) fn recommended_action_params(
     rule: &AdviceRule,
     device: &str,
@@ -44,12 +46,12 @@ pub(super) fn recommended_action_params(
     Ok(Some((DeviceActionParams::parse(&check_params(&job.declaration, &params)?)?, params)))
 }
 
-/// The checks that the rules' conditions refer to.
+/// The device health checks that the advice rules' conditions refer to.
 pub(super) fn checks_used_by_rules(rules: &[AdviceRule]) -> Vec<Check> {
     rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
 }
 
-/// The name of the rule that advises this call now.
+/// The name of the advice rule that currently recommends this action for the device, if any.
 pub(super) async fn find_recommending_rule(
     run: &Run,
     registry: &DeviceRegistry,
@@ -93,13 +95,14 @@ pub(super) struct StatusAdviser<'a> {
     caller: Principal<'a>,
     viewer: JobViewer,
     rights: DeviceRights<'a>,
-    /// Each rule with the number of times that it worked and the number of times that it was
-    /// followed.
+    /// Each advice rule, with the counts of successful and of all device actions that it
+    /// recommended.
     rules: Vec<(AdviceRule, (usize, usize))>,
 }
 
 impl<'a> StatusAdviser<'a> {
-    /// `visible` is the caller's registry: acts on the devices of others are not counted.
+    /// Creates an adviser for the job's caller. `visible` holds the devices that the caller may
+    /// see, and only actions on those devices count towards a rule's success rate.
     pub fn new(state: &'a State, run: &'a Run, visible: &DeviceRegistry) -> StatusAdviser<'a> {
         let caller = run.principal();
         let viewer = run.caller_as_viewer();
@@ -118,8 +121,8 @@ impl<'a> StatusAdviser<'a> {
         }
     }
 
-    /// Adds the last action and the advice to a row. With `lists_acts` it also adds all retained
-    /// actions.
+    /// Adds the device's last action and the matching advice to its status row. If `lists_acts` is
+    /// set, also adds all retained past actions.
     pub fn annotate_status_row(&self, device: &Device, row: &mut Value, lists_acts: bool) {
         let acts = self.state.past_device_actions(&device.target.name);
         if let Some(last) = acts.last() {

@@ -1,4 +1,4 @@
-//! A feed's entry in the configuration, and the declarations that the jobs on feeds share.
+//! The configuration of a notification feed, and the declarations that the feed jobs share.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -25,13 +25,14 @@ pub(crate) const DECLARATION: Declaration = Declaration {
     ..Declaration::MODIFY
 };
 
-/// The unencrypted fields of a feed's entry. `to` and `secret` are stored next to them, sealed.
+/// The unencrypted settings of a notification feed. The fields `to` and `secret` are stored
+/// encrypted in the same config entry.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Feed {
     #[serde(rename = "as")]
     pub form: FeedFormat,
-    /// The part of `to` that is not secret.
+    /// The non-secret part of the destination `to`, such as the host of a URL.
     pub receiver: String,
     pub what: FeedFilter,
     /// The receiver's CA certificate, PEM.
@@ -92,7 +93,7 @@ impl FeedFilter {
     }
 }
 
-/// All feeds.
+/// Parses all notification feeds from the configuration, by name.
 pub fn configured_feeds(state: &State) -> BTreeMap<String, Feed> {
     parse_config_entries(&state.config, &[SECTION])
 }

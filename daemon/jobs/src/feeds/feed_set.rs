@@ -84,7 +84,7 @@ fn are_mail_addresses(text: &str) -> bool {
     text.split(',').count() <= RECIPIENTS_MAX && text.split(',').map(str::trim).all(is_mail_address)
 }
 
-/// Validates `to` for the format, and returns the part that is not secret.
+/// Validates the destination `to` for the feed's format, and returns its non-secret part.
 fn parse_feed_destination(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
     match form {
         FeedFormat::Lines => {

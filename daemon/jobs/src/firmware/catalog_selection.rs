@@ -14,14 +14,14 @@ use tiebeam_devices::registry::DeviceRegistry;
 /// The vendor whose catalogs are supported.
 const VENDOR: &str = "Dell";
 
-/// Whether the device may be from `VENDOR`. A device with an unknown vendor counts too, so that it
-/// gets polled.
+/// Whether the device may be made by `VENDOR`. A device whose vendor is unknown also matches, so
+/// that its inventory is polled.
 fn may_match_vendor(device: &Device) -> bool {
     device.target.bmc.as_ref().is_some_and(|bmc| bmc.kind == BmcProtocol::Redfish)
         && device.target.is.maker.as_ref().is_none_or(|maker| maker.starts_with(VENDOR))
 }
 
-/// Builds the selection from the job's parameters and the registered machines.
+/// Builds the filter for catalog packages from the job's parameters and the registered machines.
 pub async fn build_package_selection(run: &Run) -> Result<CatalogSelection, JobError> {
     let all = run.bool_param("all", false);
     Ok(CatalogSelection {

@@ -1,4 +1,5 @@
-//! `device_claim`: an internal child job that writes a job's hold. `job_list` omits it.
+//! `device_claim`: an internal child job that places a hold (reservation) on a device for its
+//! parent job. `job_list` omits this job.
 
 use super::preconditions;
 use super::update_options::{self, DEVICE};
@@ -49,7 +50,8 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
     Ok(Value::Null)
 }
 
-/// Puts `hold` on a device. The new hold inherits the undo steps of an earlier hold.
+/// Places a hold (reservation) on a device. The new hold inherits the undo steps of any hold that
+/// it replaces.
 fn set_hold(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
     let at = path(&["devices", name]);
     let state = run.state();

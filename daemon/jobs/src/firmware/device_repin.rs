@@ -1,4 +1,4 @@
-//! `device_repin`: an internal child job that pins a BMC's new key. `job_list` omits it.
+//! `device_repin`: an internal child job that pins a BMC's new TLS key. `job_list` omits this job.
 
 use super::update_options::{self, DEVICE};
 use crate::devices::shared_params;

@@ -1,8 +1,9 @@
-//! `device_return`: returns a held machine to service. This is the only path back, whether the
-//! update succeeded, failed, was cancelled or crashed.
+//! `device_return`: returns a held (reserved) machine to service. Every firmware update ends with
+//! this job, whether the update succeeded, failed, was cancelled or crashed.
 //!
-//! The job does not take the device's act lock. It may have to wait for the machine's next update,
-//! whose child jobs would deadlock on that lock. The hold blocks other acts instead.
+//! The job does not take the device's action lock. The job may have to wait for the machine's next
+//! update, whose child jobs would deadlock on that lock. The hold blocks other device actions
+//! instead.
 
 use super::evacuation::{self, STALL_POLLS};
 use super::inventory::{self, FirmwareStatus};
@@ -83,7 +84,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
             ended => undone.extend(ended?.then_some(step)),
         }
     }
-    // Only this job changes a hold that a job owns, so the hold read above cannot be stale.
+    // No other job changes a job-owned hold (reservation), so `hold` cannot be stale here.
     let at = path(&["devices", machine.name(), "held"]);
     hold.over
         .as_ref()
@@ -163,14 +164,14 @@ async fn wait_until_idle(
     }
 }
 
-/// Whether the machine is a member whose daemon does not answer.
+/// Whether the machine is a cluster node whose daemon is not online.
 fn is_node_offline(machine: &DeviceHandle<'_>) -> bool {
     quorum_guard::affected_cluster_node(machine)
         .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
 }
 
-/// Runs one undo step of a hold. Returns false if the step is skipped because the machine has since
-/// been taken out of service for another reason.
+/// Reverts one step that took the machine out of service. Returns false if the step is skipped
+/// because the machine has since been taken out of service for another reason.
 async fn undo_evacuation_step(
     machine: &DeviceHandle<'_>,
     step: EvacuationStep,
@@ -198,8 +199,8 @@ async fn undo_evacuation_step(
     }
 }
 
-/// Waits until vCenter reaches the host again. With `must_serve`, also waits until the host has
-/// left maintenance mode.
+/// Waits until vCenter is connected to the host again. If `must_serve` is set, also waits until the
+/// host has left maintenance mode.
 async fn wait_for_vcenter_host(
     machine: &DeviceHandle<'_>,
     must_serve: bool,

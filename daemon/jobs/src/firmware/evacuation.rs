@@ -1,5 +1,5 @@
-//! Takes a machine out of service. The hold and its undo list are written before any request is
-//! sent, so every step can be undone after a crash.
+//! Takes a machine out of service for a firmware update. The hold (reservation) and its list of
+//! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
 use super::plan_format::PlanRow;
 use super::poll_timer::PollTimer;
@@ -25,7 +25,8 @@ use tiebeam_devices::vcenter::VcenterHost;
 /// Number of polls after which a wait that makes no progress is abandoned.
 pub const STALL_POLLS: u32 = 30;
 
-/// Puts a hold on the machine, and returns once its workloads have been moved away.
+/// Places a hold (reservation) on the machine, and returns once the machine's workloads have been
+/// moved away.
 pub async fn enter_maintenance(
     machine: &DeviceHandle<'_>,
     rows: &[PlanRow],
@@ -76,8 +77,8 @@ pub async fn enter_maintenance(
         .await
 }
 
-/// Fails if this job or its parent update was stopped. Only a machine whose flash has begun may
-/// continue without its parent.
+/// Fails if this job or its parent `firmware_update` job was stopped. A child job may outlive its
+/// parent only once flashing has begun.
 fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     match machine.run.world().latest_state().is_orphaned_child_job(&*machine.current_job()?) {
         true => Err(JobError::Cancelled("its update was stopped".to_owned())),
@@ -85,7 +86,8 @@ fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     }
 }
 
-/// Checks the preconditions and builds the hold, which lists the steps to undo later.
+/// Checks the preconditions and builds the device's hold (reservation), which lists the steps to
+/// undo after the update.
 async fn prepare_hold(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
     let run = machine.run;
     let wait = PollTimer::new(machine);
@@ -136,7 +138,8 @@ async fn prepare_hold(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hol
     Ok(Hold { by, why, job: Some(run.job_id()), undo, was, over: None })
 }
 
-/// vCenter's status of the machine; `None` if the device has no `host`.
+/// Asks vCenter for the status of the machine's ESXi host. Returns `None` if the device has no
+/// `host` field.
 pub async fn poll_vcenter_host(
     machine: &DeviceHandle<'_>,
 ) -> Result<Option<Result<VcenterHost, CheckFailure>>, JobError> {

@@ -42,21 +42,23 @@ pub(crate) static JOB: Job = Job {
             lookups::find_image(state, params).map(drop)
         },
         scope: Some(device_scope),
-        // Longer than any `limit_s`, so that the limit expires first, while the job can still poll.
+        // The deadline exceeds any `limit_s`, so that `limit_s` expires while the job can still
+        // poll the BMC.
         deadline_s: Some(2 * LIMIT_S.1),
         ..update_options::ACT
     },
     run: |run| Box::pin(flash::run_flash_job(run)),
 };
 
-/// Locks the device and its BMC, which other devices may share.
+/// Returns the locks on the device and on its BMC, which other devices may share.
 pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<Lock> {
     let Ok((_, device)) = update_options::resolve_device(state, params) else { return Vec::new() };
     let bmc = device.target.bmc.map(|bmc| Lock::write(format!("bmcs/{}", bmc.address)));
     [device_action::device_action_lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
 
-/// No permit covers a direct call. A child job inherits its parent's permits.
+/// Returns the device that the job affects, without any permits. A permit (delegated right) never
+/// covers a direct call of this job, but a child job inherits its parent's permits.
 fn device_scope(state: &State, _: Principal<'_>, params: &Params) -> DeviceScope {
     let takes_down =
         |_: &u32| lookups::find_image(state, params).is_ok_and(|image| image.restarts_host());

@@ -1,4 +1,5 @@
-//! `firmware_full_update`: takes one machine out of service, and updates its targets in order.
+//! `firmware_full_update`: takes one machine out of service, and updates its firmware targets in
+//! order.
 
 use super::evacuation;
 use super::plan_format::PlanRow;
@@ -48,7 +49,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(firmware_full_update(run)),
 };
 
-/// A target's result. It is recorded, because the history may drop the child job's record.
+/// The result of flashing one firmware target. The parent job stores this copy, because the history
+/// may prune the child job's record.
 #[derive(Default, Serialize, Deserialize)]
 struct TargetResult {
     result: RowResult,
@@ -56,7 +58,7 @@ struct TargetResult {
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
-    /// The permit to which the child job charged one use.
+    /// The id of the permit (delegated right) whose use count the child job consumed.
     #[serde(skip_serializing_if = "Option::is_none")]
     permit: Option<u64>,
 }
@@ -114,7 +116,8 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         });
     let mut results = Vec::new();
     let images = images_from_config(&run.state().config);
-    // A catalog's package writes every port or drive that it fits, so it is sent only once.
+    // A vendor package updates every matching port or drive at once, so a failed package is not
+    // sent again.
     let mut failed_packages = BTreeSet::new();
     for row in &rows {
         let text = format!("{}: {} of {} targets done", machine.name(), results.len(), rows.len());

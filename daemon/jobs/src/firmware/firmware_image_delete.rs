@@ -1,4 +1,4 @@
-//! `firmware_image_delete`: deletes an image.
+//! `firmware_image_delete`: deletes a stored firmware image.
 
 use super::{lookups, update_options};
 use crate::devices::shared_params;

@@ -1,7 +1,7 @@
-//! `firmware_image_load`: imports images.
+//! `firmware_image_load`: imports firmware images.
 //!
-//! The job holds no lock while it reads the files. If other images were added meanwhile, the
-//! function is rerun from its recorded values, so two loads of one package create only one image.
+//! The job holds no lock while it reads the files. If other images were added meanwhile, the job
+//! function is rerun with its memoized results, so two loads of one package create only one image.
 
 use super::{catalog_selection, image_replicas, lookups, update_options};
 use crate::devices::{probe_requests, shared_params};
@@ -137,7 +137,7 @@ fn build_import_request(state: &State, params: &Params) -> Result<ImportRequest,
 
 fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
     let Some(hex) = params.get("sha256").and_then(Value::as_str) else { return Ok(None) };
-    // A member of an older version would not check the file.
+    // A node that runs an older version would ignore the checksum.
     if state.feature_level < feature_level::MAKERS {
         return Err(RpcError::not_in_this_version("sha256"));
     }
@@ -187,8 +187,8 @@ async fn import_on_any_node(run: &Run, load: &ImportRequest) -> Result<ImportRes
     Err(JobError::Failed(format!("no node could read it. {}", failures.join("; "))))
 }
 
-/// Imports the files and replicates them to the other nodes. The BMCs are polled only for a
-/// catalog.
+/// Imports the files and replicates them to the other nodes. If the source is a vendor catalog,
+/// polls the BMCs to select the matching packages.
 async fn import_and_replicate(run: &Run) -> Result<ImportResult, JobError> {
     let mut load = build_import_request(&run.state(), run.params())?;
     let mut loaded = import_on_any_node(run, &load).await?;
@@ -235,7 +235,7 @@ fn find_duplicate_image<'a>(
             .filter(|(_, other)| has_file(other))
             .map(|(name, _)| name);
     }
-    // One package may describe one file for several targets.
+    // A package may list the same file once for each of several firmware targets.
     let same = stored.iter().filter(|(other_name, other)| {
         has_file(other) && (*other_name == name || !other.fits.differs_by_model_alone(&image.fits))
     });

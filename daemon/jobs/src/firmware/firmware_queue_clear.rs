@@ -62,8 +62,8 @@ async fn check_and_list_queue(
     let has_reason =
         machine.current_job()?.record.reason.as_ref().is_some_and(|why| !why.trim().is_empty());
     decline_if((force && !has_reason).then(|| "`force` needs a reason".to_owned()))?;
-    // A finished update still holds the device while the queue is stuck, so that hold must not
-    // block this job.
+    // A finished update keeps its hold (reservation) on the device while the BMC's queue is stuck.
+    // Such a hold must not block this job.
     let state = machine.run.world().latest_state();
     if Hold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
         decline_if(super::preconditions::hold_refusal_reason(

@@ -18,7 +18,7 @@ use tiebeam_devices::hostlist;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::time::Time;
 
-/// Ten years.
+/// Maximum lifetime of a firmware snapshot: ten years.
 const EXPIRY_S_MAX: i64 = 315_360_000;
 
 pub(crate) static JOB: Job = Job {

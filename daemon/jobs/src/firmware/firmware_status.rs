@@ -1,4 +1,5 @@
-//! `firmware_status`: lists installed versions, and marks outdated ones.
+//! `firmware_status`: lists the installed firmware versions and compares them with the newest
+//! images.
 
 use super::inventory;
 use super::plan_format::{self, ANY_TARGET};

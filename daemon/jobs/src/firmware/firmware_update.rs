@@ -20,10 +20,10 @@ use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// The parameters for applying a plan. All other parameters are for creating one.
+/// The parameters for applying an update plan. All other parameters are for creating a plan.
 const APPLY_PARAMS: [&str; 7] =
     ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
-/// The parameters that no permit covers.
+/// The parameters that a caller who only has a permit (delegated right) may not use.
 const ADMIN_PARAMS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
 
 pub(crate) static JOB: Job = Job {
@@ -142,8 +142,9 @@ fn has_no_admin_params(params: &Params) -> bool {
     ADMIN_PARAMS.iter().all(|name| params.get(*name).is_none_or(|value| value == false))
 }
 
-/// Returns the permits that may cover the call. State does not contain a plan's devices, and
-/// planning consumes no permit, so the job checks the permits again when it runs.
+/// Returns the permits (delegated rights) that may cover the call. The job checks the permits again
+/// when it runs, because the replicated state does not list a plan's devices, and planning consumes
+/// no permit.
 fn permit_scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = DeviceRights::for_caller(state, caller, &registry);
@@ -164,7 +165,8 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
             None => update_planner::build_plan(&run).await?,
         }));
     }
-    // Memoize the outcome. The `tell` program runs only once, so a rerun must not end differently.
+    // Memoize the outcome. The notification program (`tell`) runs only once, so a rerun of the job
+    // function must reach the same outcome.
     let ended = async {
         Ok(match apply_plan(&run).await {
             Ok(report) => (Outcome::Ok, report.summary.clone(), json!(report)),

@@ -1,4 +1,4 @@
-//! Finds the nodes that store an image's file, and those among them that serve BMCs.
+//! Finds the nodes that store an image's file, and the subset that serves images to BMCs.
 
 use crate::{JobError, Run};
 use futures_util::future::join_all;
@@ -9,7 +9,8 @@ use tiebeam_devices::firmware::image_store_protocol::ImageRequest;
 
 /// The error message when no node can serve images to BMCs.
 pub const NO_LISTENER: &str = "no node that is online has the setting images.listen";
-/// Maximum number of half-second waits for nodes. A new master has not heard from any node yet.
+/// Maximum number of half-second waits for nodes to come online. A newly elected master has not
+/// heard from any node yet.
 const ROUNDS: u32 = 10;
 
 /// Sends a request to a member's image store.

@@ -1,4 +1,5 @@
-//! Reads firmware inventories: of one machine during its update, and of a fleet for a table.
+//! Polls firmware inventories from BMCs: for one machine during its update, or for many machines at
+//! once.
 
 use crate::devices::action::device_handle::DeviceHandle;
 use crate::devices::{probe_requests, shared_params};
@@ -40,7 +41,8 @@ impl FirmwareStatus {
         self.system.power.as_deref() == Some(state)
     }
 
-    /// The reason why the machine is busy: its BMC has an open task, or its self-test runs.
+    /// The reason why the machine is busy: its BMC has an unfinished task, or the power-on
+    /// self-test is running.
     pub fn busy_reason(&self) -> Option<String> {
         self.firmware.busy_reason().or(self
             .system
@@ -73,7 +75,8 @@ impl FirmwareStatus {
     }
 }
 
-/// Whether retrying is pointless. A retry would also risk sending a password to the wrong host.
+/// Whether a failed BMC poll is permanent. Retrying such a poll is pointless, and could send a
+/// password to the wrong host.
 pub fn is_permanent_failure(failure: &CheckFailure) -> bool {
     match failure.fault {
         // A BMC that restarts closes its port.

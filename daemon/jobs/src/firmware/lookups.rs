@@ -41,7 +41,7 @@ pub fn firmware_snapshots(state: &State) -> BTreeMap<String, Value> {
     parse_config_entries(&state.config, &["firmware", "snapshots"])
 }
 
-/// The snapshot that a parameter names.
+/// Looks up the firmware snapshot that the parameter `field` names.
 pub fn find_snapshot(state: &State, params: &Params, field: &str) -> Result<Value, RpcError> {
     find_entry(
         &firmware_snapshots(state),
@@ -51,7 +51,8 @@ pub fn find_snapshot(state: &State, params: &Params, field: &str) -> Result<Valu
     .cloned()
 }
 
-/// The folded rows of a snapshot. They are stored by target, because one list is limited to 64 KiB.
+/// Iterates over the rows of a firmware snapshot. The rows are stored by firmware target, because a
+/// single list is limited to 64 KiB.
 pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
     snapshot["targets"]
         .as_object()
@@ -97,7 +98,8 @@ pub fn check_image_unused(run: &Run, image: &str) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Declines a change to an image that a snapshot needs for its rollback, unless `force` is given.
+/// Declines a change to an image that a firmware snapshot needs for a rollback, unless `force` is
+/// given.
 pub fn check_unused_by_snapshots(run: &Run, image: &str) -> Result<(), JobError> {
     let mut all =
         firmware_snapshots(&run.state()).into_iter().filter(|_| !run.bool_param("force", false));

@@ -1,11 +1,12 @@
-//! The jobs on firmware.
+//! The firmware jobs.
 //!
-//! `firmware_update` builds a `update_planner` from the `inventory` and the `preconditions`, and `rollout`
-//! applies it. Each machine gets a `firmware_full_update`, which enters `evacuation` and runs one
-//! `firmware_flash` for each target. The module `flash` implements the steps of a flash. Only
-//! `device_return` returns a machine to service.
+//! `firmware_update` builds an update plan from the BMC inventories and the preconditions, and the
+//! module `rollout` applies that plan. Each machine gets a `firmware_full_update` child job, which
+//! takes the machine out of service and runs one `firmware_flash` job for each firmware target. The
+//! module `flash` implements the steps of that job. Only `device_return` returns a machine to
+//! service.
 //!
-//! The keys of recorded values, commands and child jobs are persisted, so they must not change.
+//! The keys of memoized values, commands and child jobs are persisted, so they must not change.
 
 mod catalog_selection;
 pub mod device_claim;

@@ -1,5 +1,5 @@
-//! Rows of plans and results. Machines with identical rows share one row in the output. A later job
-//! reads a plan from the history, so the fields must stay compatible.
+//! The rows of firmware update plans and results. Machines with identical rows share one row in the
+//! output. A later job reads a plan from the history, so the fields must stay compatible.
 
 use crate::JobError;
 use crate::firmware::target_result::RowResult;
@@ -11,12 +11,14 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::firmware::image::Component;
 use tiebeam_devices::hostlist;
 
-/// A plan, a status or a snapshot must fit into one record.
+/// Maximum JSON size of an update plan, a status table or a firmware snapshot. Each must fit into
+/// one history record.
 const BYTES_MAX: usize = 256_000;
 /// The target name of a row that applies to the entire machine.
 pub const ANY_TARGET: &str = "*";
 
-/// One image on one target. Rows sort in the order in which a machine is updated.
+/// A row of an update plan: one image for one firmware target. Rows sort in the order in which a
+/// machine's targets are updated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlanRow {
@@ -33,7 +35,7 @@ pub struct PlanRow {
     pub image: Option<String>,
     /// The reason for the result, or a note.
     pub why: Option<String>,
-    /// Whether the target also belongs to the other devices behind the BMC.
+    /// Whether the firmware target is shared with the other devices behind the same BMC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
     /// Whether a node uploads the file, because the BMC cannot download it.
@@ -69,7 +71,7 @@ pub fn merge_identical_rows<'a, T: Ord + Serialize>(
     alike.into_iter().map(with_devices).collect()
 }
 
-/// The devices of a folded row.
+/// Expands the host list in a merged row's `devices` field into device names.
 pub fn row_device_names(row: &Value) -> Vec<String> {
     hostlist::expand(row["devices"].as_str().unwrap_or_default()).unwrap_or_default()
 }
@@ -82,7 +84,7 @@ pub struct UpdateReport {
     pub summary: String,
     /// The number of rows with each result.
     pub counts: BTreeMap<String, usize>,
-    /// The rows, as [`merge_identical_rows`] returns them.
+    /// The plan rows. Devices with identical rows share one entry.
     pub rows: Vec<Value>,
     /// The id of the job that made the plan.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,13 +92,14 @@ pub struct UpdateReport {
     /// The firmware snapshot that the plan restores.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// The command that applies the plan.
+    /// The shell command that the user runs to apply the plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// The parameters for the child jobs, in a memoized plan.
+    /// The parameters for the child jobs. Set only in the plan that a running update memoizes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub params: Option<Params>,
-    /// The reason for each machine that is not back in service, in a result.
+    /// For each machine that is not back in service, the reason why. Set only after a plan has been
+    /// applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<BTreeMap<String, String>>,
 }
@@ -119,7 +122,7 @@ impl UpdateReport {
         }
     }
 
-    /// Expands the folded rows into rows for each device.
+    /// Expands the merged rows into a list of rows for each device.
     pub fn rows_by_device(&self) -> PlanRows {
         let mut rows = PlanRows::new();
         for folded in &self.rows {

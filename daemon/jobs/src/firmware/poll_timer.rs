@@ -3,8 +3,8 @@
 use crate::JobError;
 use crate::devices::action::device_handle::DeviceHandle;
 
-/// A timer that is not persisted. A new master restarts it, which only lengthens the wait. Hard
-/// deadlines are recorded instead.
+/// An in-memory timer for polling loops. After a failover the new master restarts the timer, which
+/// only lengthens the wait. Hard deadlines are persisted separately.
 #[derive(Clone, Copy)]
 pub struct PollTimer<'a> {
     machine: &'a DeviceHandle<'a>,

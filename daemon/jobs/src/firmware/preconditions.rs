@@ -27,15 +27,15 @@ pub fn bmc_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option<St
         .or(health_refusal_reason(polled, params))
 }
 
-/// The hardware fault that forbids an update or a restart.
+/// Describes the hardware fault that forbids an update or a restart, if there is one.
 pub fn health_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option<String> {
     let defect =
         polled.firmware.defect.as_ref().filter(|_| !shared_params::bool_param(params, "unhealthy"));
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
 }
 
-/// Describes the hold that blocks this user's update. The hold of a finished job does not block it,
-/// because the update takes that hold over.
+/// Describes the hold (reservation) that blocks this user's update, if any. A finished job's hold
+/// does not block the update, because the update takes that hold over.
 pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<String> {
     let hold = Hold::for_device(&state.config, device)?;
     let is_live =
@@ -44,9 +44,10 @@ pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<St
     Some(format!("{device} is {other}"))
 }
 
-/// Whether a flash on the device recently ended as indeterminate and may still be running. Polling
-/// cannot detect a write without a task, or a shutdown that has just begun. The window is one poll
-/// shorter than the wait in `device_return`, so that this wait outlasts it.
+/// Whether a flash job on the device recently ended as indeterminate, so that the BMC may still be
+/// writing. Polling cannot detect a write without a BMC task, or a shutdown that has just begun.
+/// The time window is one poll shorter than the timeout in `device_return`, so that job does not
+/// time out first.
 pub fn may_still_be_flashing(machine: &DeviceHandle<'_>, device: &str) -> bool {
     let world = machine.run.world();
     let lasts_us =
@@ -58,8 +59,8 @@ pub fn may_still_be_flashing(machine: &DeviceHandle<'_>, device: &str) -> bool {
     })
 }
 
-/// Blocks further blades while their shared BMC may still be writing. The reason names no other
-/// blade.
+/// Returns a reason to decline a blade while its shared BMC may still be writing an image. The
+/// reason does not reveal the names of other blades.
 pub fn shared_bmc_refusal_reason(machine: &DeviceHandle<'_>) -> Option<String> {
     let state = machine.run.world().latest_state();
     let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
@@ -83,7 +84,8 @@ pub fn parse_required_checks(
     query.transpose().map_err(|error| error.field("require"))
 }
 
-/// The unmet conditions of `require`, by device.
+/// Runs the checks that the parameter `require` lists, and returns a reason for each device that
+/// fails them.
 pub async fn unmet_requirements(
     run: &Run,
     registry: &DeviceRegistry,
@@ -111,7 +113,7 @@ pub async fn unmet_requirements(
     Ok(unmet.collect())
 }
 
-/// Declines one machine that does not meet `require`.
+/// Declines the job if the machine fails a check that the parameter `require` lists.
 pub async fn check_requirements_met(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let unmet =
         unmet_requirements(machine.run, machine.registry, std::slice::from_ref(machine.device))

@@ -1,4 +1,5 @@
-//! Applies a plan: one child job for each machine, in a sliding window, with cluster members last.
+//! Applies a firmware update plan with one child job for each machine, in a sliding window. Cluster
+//! nodes are updated last.
 
 use super::plan_format::{self, PlanRow, PlanRows, UpdateReport};
 use super::shared_bmc;
@@ -25,10 +26,11 @@ use tiebeam_proto::Outcome;
 const CHILD_JOB: &str = "firmware_full_update";
 /// Maximum number of machines or jobs that one message lists.
 const NAMED_MAX: usize = 3;
-/// Interval for polling State, in milliseconds.
+/// Interval for polling the replicated state, in milliseconds.
 const TICK_MS: u64 = 250;
 
-/// A machine's result. It is recorded, because the history may drop the child job's record.
+/// The result of one machine's update. The parent job stores this copy, because the history may
+/// prune the child job's record.
 #[derive(Default, Serialize, Deserialize)]
 struct MachineResult {
     /// `None` while the child job runs.
@@ -53,7 +55,7 @@ struct Rollout<'a> {
     params: Params,
     registry: &'a DeviceRegistry,
     devices: BTreeMap<String, Device>,
-    /// For each blade, the other blade whose rows update the BMC of both.
+    /// For each blade, the neighboring blade that updates their shared BMC.
     bmc_updaters: BTreeMap<String, String>,
     count: usize,
     term: u64,
@@ -61,7 +63,8 @@ struct Rollout<'a> {
 
 type MachineResults = BTreeMap<String, MachineResult>;
 
-/// The caller's permits for an update of all these devices; `None` if the caller needs none.
+/// The ids of the caller's permits (delegated rights) that cover an update of all these devices.
+/// Returns `None` if the caller needs no permit.
 pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
     let state =
         Some(run.world().latest_state()).filter(|state| !state.is_permit_issuer(run.caller()))?;
@@ -93,7 +96,7 @@ pub async fn wait_for_orphaned_jobs(run: &Run) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Applies the recorded plan.
+/// Applies a firmware update plan to all its machines.
 pub async fn run_rollout(run: &Run, plan: &UpdateReport) -> Result<UpdateReport, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let rows = plan.rows_by_device();
@@ -145,7 +148,8 @@ impl Rollout<'_> {
             |what: &str, name: &str| world.recorded_value(&format!("{what} {name}")).is_some();
         let mut live = FuturesUnordered::new();
         let mut new = Vec::new();
-        // Children that an earlier master started come first, so that their failures count at once.
+        // Resume the child jobs that a previous master started first, so that their failures count
+        // toward the failure limit immediately.
         for name in names.iter().rev() {
             match (is_recorded("begun", name), is_recorded("end", name)) {
                 (_, true) => outcomes.extend([self.update_machine(name).await?]),
@@ -228,7 +232,8 @@ impl Rollout<'_> {
         let shares_bmc =
             |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
         let rows = Vec::from_iter(self.rows[name].iter().filter(|row| row.is_ready()));
-        // To update a shared component, a permit must cover all blades that share it.
+        // A shared component may be updated only if one permit (delegated right) covers all blades
+        // that share the component.
         let is_shared = rows.iter().any(|row| row.shared);
         let neighbours =
             Vec::from_iter(self.devices.keys().filter(|other| is_shared && shares_bmc(other)));
@@ -250,8 +255,8 @@ impl Rollout<'_> {
         }
     }
 
-    /// Updates one machine, then waits until it is back in service or the reason why it is still
-    /// held is known.
+    /// Updates one machine. Then waits until the machine is back in service, or until an error
+    /// explains why it is still held (reserved).
     async fn update_machine(&self, name: &String) -> Result<(String, MachineResult), JobError> {
         let end = async {
             self.run.world().record_value(&format!("begun {name}"), Value::Null).await?;
@@ -278,7 +283,7 @@ impl Rollout<'_> {
         Ok((name.clone(), self.run.memoize(&format!("end {name}"), end).await?))
     }
 
-    /// Slurm's status of a machine, if it has one.
+    /// Queries Slurm for the machine's node status. Returns `None` if the status is unavailable.
     async fn query_slurm_node(&self, name: &str) -> Option<slurm_drain::SlurmNode> {
         let machine =
             DeviceHandle::new(self.run, self.registry, &ACT_PARAMS, self.devices.get(name)?);
@@ -364,7 +369,7 @@ impl Rollout<'_> {
             ..UpdateReport::from_rows(&self.rows)
         };
         let are_all = |allowed: &[RowResult]| results.iter().all(|one| allowed.contains(one));
-        // An unresponsive BMC does not make the job declined if the rest of the fleet is up to
+        // Do not decline the job because of an unresponsive BMC if the rest of the fleet is up to
         // date.
         let has = |result: RowResult| output.counts.contains_key(result.as_str());
         let is_refused = |row: &PlanRow| {

@@ -1,4 +1,5 @@
-//! Blades are devices that share one BMC. A plan assigns the update of that BMC to one of them.
+//! Handles blades, which are devices that share one BMC. An update plan assigns the shared BMC's
+//! update to a single blade.
 
 use super::plan_format::{PlanRow, PlanRows};
 use std::collections::BTreeMap;
@@ -10,12 +11,12 @@ pub fn bmc_address(devices: &BTreeMap<String, Device>, name: &str) -> Option<Str
     Some(devices.get(name)?.target.bmc.as_ref()?.address.to_string())
 }
 
-/// Whether a row updates the BMC of several devices.
+/// Whether this row of an update plan updates a BMC that several devices share.
 pub fn updates_shared_bmc(row: &PlanRow) -> bool {
     row.is_ready() && row.shared && row.component == Component::Bmc
 }
 
-/// Maps each blade to the other blade whose plan rows update their shared BMC.
+/// Maps each blade to the neighboring blade that is planned to update their shared BMC.
 pub fn bmc_updater_by_blade(
     devices: &BTreeMap<String, Device>,
     rows: &PlanRows,

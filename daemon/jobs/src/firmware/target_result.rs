@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Rows sort by their result, so the variants are in alphabetical order.
+/// The result of one firmware target. Plan rows are sorted by this value, so the variants are in
+/// alphabetical order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "&'static str")]
 pub enum RowResult {
@@ -16,7 +17,7 @@ pub enum RowResult {
     Declined,
     /// The write or its confirmation failed.
     Failed,
-    /// No stored image fits.
+    /// No stored image matches the firmware target.
     NoImage,
     /// The update never started.
     NotRun,

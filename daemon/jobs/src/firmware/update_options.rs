@@ -16,7 +16,8 @@ use tiebeam_proto::RpcError;
 
 /// The default and the maximum time for flashing one image to one target, in seconds.
 pub const LIMIT_S: (u64, u64) = (5400, 14_400);
-/// The deadline in seconds of an update, and of one machine's update including its drain.
+/// One week in seconds. This is the deadline of a fleet update, and also of one machine's update
+/// including its drain.
 pub const WEEK_S: u64 = 7 * 86_400;
 
 /// The parameter that names one device.
@@ -76,7 +77,7 @@ const INHERITED: [Param; 9] = [
     ),
 ];
 
-/// Appends the inherited parameters to a job's own.
+/// Appends the `INHERITED` parameters to a job's own parameter list.
 pub const fn with_inherited_params<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
     let mut all = [DEVICE; ALL];
     let (first, rest) = all.split_at_mut(own.len());
@@ -96,8 +97,8 @@ pub const ACT: Declaration = Declaration {
     ..Declaration::ACT
 };
 
-/// The act parameters of all firmware jobs. Each job counts as a restart, so that no node acts on
-/// its own machine.
+/// The device action parameters of all firmware jobs. Each job is treated as a restart, so that a
+/// node never sends the requests for its own machine.
 pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     job: "firmware_flash",
     verb_name: String::new(),
@@ -105,7 +106,8 @@ pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     is_forced: false,
 };
 
-/// The parameters for a child job: the inherited ones, and `own`.
+/// Builds a child job's parameters from the inheritable entries of `params` and all entries of
+/// `own`.
 pub fn child_job_params(params: &Params, own: serde_json::Value) -> Params {
     let mut params = params.clone();
     params.retain(|name, _| INHERITED.iter().any(|param| param.name == name));
@@ -138,9 +140,9 @@ pub fn resolve_device(
     Ok((registry, device))
 }
 
-/// The locks of a job that takes `device` and its `neighbours` out of service or returns them.
-/// Blades are serialised by a lock on their BMC, which `on_bmc` builds. That lock does not reveal
-/// the names of other blades to a permit holder.
+/// The locks of a job that takes `device` and its `neighbours` out of service, or returns them to
+/// service. Jobs on blades are serialised by a lock on the shared BMC, which the function `on_bmc`
+/// creates. Locking the BMC avoids revealing other blades' names to a caller with limited rights.
 pub fn maintenance_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock) -> Vec<Lock> {
     let (own, bmc) = resolve_device(state, params)
         .ok()

@@ -1,4 +1,5 @@
-//! Builds an update plan from one poll, with a row for each target of each device.
+//! Builds a firmware update plan from one poll of the BMCs, with a row for each firmware target of
+//! each device.
 
 use super::inventory::{self, FirmwareStatus};
 use super::plan_format::{self, ANY_TARGET, PlanRow, PlanRows, UpdateReport};
@@ -22,7 +23,7 @@ const FLASH_ESTIMATE_S: u64 = 1080;
 /// Maximum clock skew of a BMC. With more skew, it may reject the signature of a new image.
 const CLOCK_SKEW_MAX_S: u64 = 300;
 
-/// The versions of a snapshot by device and target.
+/// The versions in a firmware snapshot, by device and firmware target.
 type SnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
 
 /// Polls the devices and returns the plan as job output.
@@ -42,8 +43,8 @@ pub async fn build_plan(run: &Run) -> Result<UpdateReport, JobError> {
     let unmet = preconditions::unmet_requirements(run, &registry, &devices).await?;
     let mut all = PlanRows::new();
     let mut shared = BTreeSet::new();
-    // The first blade gets the rows that blades share. Sort cluster nodes to the end, because they
-    // are updated last and would delay those rows.
+    // A component that blades share is assigned to the first blade. Sort cluster nodes to the end,
+    // because they are updated last and would delay the shared component's update.
     let mut ordered = Vec::from_iter(devices.iter().zip(&statuses));
     ordered.sort_by_key(|(device, _)| device.entry.node.is_some());
     for (Device { target, .. }, polled) in ordered {
@@ -236,8 +237,8 @@ fn warn_missing_restart(
     }
 }
 
-/// Warns about machines with logged-in users. This does not decline them, because a plan is often
-/// created hours before it is applied.
+/// Warns about machines with logged-in users. Such machines are not declined, because a plan is
+/// often created hours before it is applied.
 async fn warn_of_active_users(
     run: &Run,
     registry: &DeviceRegistry,

@@ -1,6 +1,7 @@
 //! `vcenter_sync`: matches a vCenter's hosts to devices.
 //!
-//! Like `device_trust`, the job holds no lock. It is rerun if an entry that it writes has changed.
+//! Like `device_trust`, the job holds no lock. The job function is rerun if a config entry that it
+//! writes has changed meanwhile.
 
 use super::update_options;
 use crate::devices::result_summary::ResultSummary;

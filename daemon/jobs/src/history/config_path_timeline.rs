@@ -1,4 +1,5 @@
-//! `what_happened` about a path: the authors of its value and of the previous one.
+//! Builds the `what_happened` report for a config path: the jobs that wrote its current and its
+//! previous value.
 
 use super::reader::{ChangeQuery, FoundRecord, RecordQuery, ScanCoverage};
 use super::timeline_request::{TimelineReport, TimelineRequest};
@@ -18,9 +19,9 @@ const DIFFERS_AT: &str = "; it differs at ";
 struct PathChanges<'a> {
     question: &'a TimelineRequest<'a>,
     path: Path,
-    /// The last job that changed the path, with its first change there.
+    /// The last job that changed the path. Only that job's first change under the path is retained.
     last: Option<Seen>,
-    /// The job that wrote the value which that change replaced.
+    /// The job that wrote the value which the job in `last` replaced.
     previous: Option<Seen>,
     listed: Vec<(u64, Seen)>,
     /// Number of changes in the period that exceed the row limit.
@@ -81,8 +82,8 @@ impl<'a> PathChanges<'a> {
         Ok((changes, coverage))
     }
 
-    /// Whether the jobs that wrote the value and the previous value have been found. A newly
-    /// created value has no previous one.
+    /// Whether the scan has found the jobs that wrote the current and the previous value. A newly
+    /// created value has no previous value.
     fn has_found_authors(&self) -> bool {
         let is_new = self.last.as_ref().is_some_and(|last| last.change[0].old.is_none());
         is_new || self.previous.is_some()

@@ -1,4 +1,5 @@
-//! `what_happened` about a job: its outcome, and the changes since the same call last succeeded.
+//! Builds the `what_happened` report for a job: its outcome, and the config changes since the same
+//! call last succeeded.
 
 use super::node_timeline::offline_event_before;
 use super::period_scan::{PeriodScan, RowInclusion};
@@ -91,7 +92,7 @@ fn describe_daemon_starts(
     starts.filter_map(sentence).collect()
 }
 
-/// Describes what a live job waits for: its start time, or commands on nodes.
+/// Describes what an unfinished job is waiting for: its start time, or commands on nodes.
 fn describe_wait_reasons(
     question: &TimelineRequest<'_>,
     job: &Seen,

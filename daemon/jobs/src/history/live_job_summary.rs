@@ -1,5 +1,5 @@
-//! Describes unfinished jobs for `what_happened`. They have no history record yet, so they are read
-//! from State.
+//! Describes unfinished jobs for `what_happened`. Such jobs have no history record yet, so they are
+//! read from the replicated state.
 
 use super::timeline_request::TimelineRequest;
 use super::timeline_subject::HistorySubject;

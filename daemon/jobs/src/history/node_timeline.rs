@@ -1,4 +1,5 @@
-//! `what_happened` about a node: its last outage, its problems, and the commands that failed there.
+//! Builds the `what_happened` report for a node: its last outage, its problems, and the commands
+//! that failed on it.
 
 use super::period_scan::{PeriodScan, RowInclusion};
 use super::reader::{RecordQuery, ScanCoverage};
@@ -63,7 +64,8 @@ pub(super) fn offline_event_before(
 ) -> Result<Option<Placed>, JobError> {
     let query = RecordQuery { until: time, events: PRESENCE_EVENTS, ..RecordQuery::default() };
     let is_earlier = |record: &Seen| time.is_none_or(|time| record.at() < time);
-    // Sort by time, not by chain order, because a node reports its stop only after its next start.
+    // Sort by time instead of history order, because a node records its stop only after its next
+    // start.
     let recent =
         question.newest_records(query, 3, |seen| seen.node == Some(node) && is_earlier(seen))?;
     let last = recent.into_iter().max_by_key(|(_, seen)| seen.at());

@@ -1,7 +1,7 @@
-//! Reads a period of the history for `what_happened`.
+//! Scans a time range of the history for `what_happened`.
 //!
 //! Events stay in memory, because outages are reconstructed from them. Of all other records, only
-//! the newest stay in memory, without their parameters and changes. Older ones are only counted.
+//! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
 use super::reader::{FoundRecord, RecordQuery, ScanCoverage};
 use super::timeline_request::{TimelineReport, TimelineRequest};
@@ -17,7 +17,8 @@ const EVENTS_MAX: usize = 10_000;
 /// Maximum number of other records in memory. Similar logins are merged into one row, so one row
 /// may need many records.
 const RETAINED_MAX: usize = 5_000;
-/// Extra rows collected beyond the limit, because chain order differs slightly from time order.
+/// Extra rows collected beyond the limit, because the order of the history differs slightly from
+/// time order.
 const SPARE_ROWS: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ impl RowInclusion {
 pub(super) struct PeriodScan {
     /// The events and the newest other records, in the order in which they happened.
     pub placed: Vec<Placed>,
-    /// The rows and counts, without sentences.
+    /// The timeline rows and totals. The summary sentences are not filled in yet.
     pub answer: TimelineReport,
 }
 
@@ -60,7 +61,8 @@ struct PeriodCollector<'a> {
 }
 
 impl PeriodScan {
-    /// Scans a period. `listing` is called for each record that the caller may see, newest first.
+    /// Scans a period of the history. The callback `listing` decides for each record that the
+    /// caller may see, newest first, whether it gets a row.
     pub fn scan_history(
         question: &TimelineRequest<'_>,
         since: Time,

@@ -12,19 +12,19 @@ use tiebeam_proto::timeline::Seen;
 /// Callback for each record of a scan. Returning `Break` ends the scan.
 pub type RecordVisitor<'a> = &'a mut dyn FnMut(FoundRecord<'_>) -> ControlFlow<()>;
 
-/// The part of a job that reads the history.
+/// A closure that scans the history on behalf of a job, and returns the job's output.
 pub type HistoryReadFn = Box<dyn FnOnce(&dyn HistoryReader) -> Result<Value, JobError> + Send>;
 
-/// A record of a scan.
+/// A history record that a scan passes to its visitor.
 #[derive(Clone, Copy, Debug)]
 pub struct FoundRecord<'a> {
-    /// The record's index in the chain. A change that is not archived yet has an index above the
-    /// chain's head.
+    /// The record's index in the history's hash chain. A config change that is not archived yet has
+    /// an index above the chain's head.
     pub index: u64,
     /// The record as canonical JSON.
     pub canonical: &'a [u8],
-    /// The amount by which the master's clock was ahead at that time, derived from later steps of
-    /// that clock.
+    /// The number of microseconds by which the master's clock was ahead when the record was
+    /// written. This is derived from later corrections of that clock.
     pub off_us: i64,
 }
 
@@ -32,34 +32,35 @@ pub struct FoundRecord<'a> {
 /// time again.
 #[derive(Clone, Debug, Default)]
 pub struct RecordQuery {
-    /// The start of the period, in corrected time.
+    /// The start of the period, after correcting for errors of the master's clock.
     pub since: Option<Time>,
     /// The end of the period.
     pub until: Option<Time>,
-    /// Only events of these types. If empty, all records except successful reads.
+    /// Selects only events of these types. An empty list selects all records except successful
+    /// reads.
     pub events: &'static [&'static str],
     /// Only jobs of this name.
     pub name: Option<&'static str>,
     /// Only jobs that involve this node.
     pub node: Option<u32>,
-    /// Only this viewer's own jobs.
+    /// Selects only the jobs that this user owns.
     pub owner: Option<JobViewer>,
 }
 
-/// A scan of the jobs that changed something at, above or below a path.
+/// A query for the jobs that changed the configuration at, above or below a path.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeQuery {
     /// The configuration path whose changes are returned.
     pub path: Path,
-    /// The newest revision to scan.
+    /// The newest config revision to scan.
     pub last_revision: Option<u64>,
-    /// The oldest revision to scan.
+    /// The oldest config revision to scan.
     pub first_revision: u64,
     /// The scan ends at the first change before this time.
     pub since: Option<Time>,
     /// Changes after this time are skipped.
     pub until: Option<Time>,
-    /// Only this viewer's own jobs.
+    /// Selects only the jobs that this user owns.
     pub owner: Option<JobViewer>,
 }
 
@@ -68,11 +69,11 @@ pub struct ChangeQuery {
 pub enum ScanCoverage {
     /// The scan covered the entire requested range.
     Complete,
-    /// The scan reached its limit.
+    /// The scan stopped at the maximum number of records.
     Limit {
         /// The time of the last record that was scanned.
         time: Time,
-        /// The revision that this record created, if any.
+        /// The config revision that the last scanned record created, if any.
         revision: Option<u64>,
     },
     /// Retention has deleted the records before this time.
@@ -103,20 +104,21 @@ impl ScanCoverage {
 
 /// Scans the history of this node. The calls block.
 pub trait HistoryReader {
-    /// The records of a period, in the reverse order of the chain.
+    /// Visits the records of a period, from the most recently appended to the oldest.
     fn scan_records(
         &self,
         query: &RecordQuery,
         visit: RecordVisitor<'_>,
     ) -> Result<ScanCoverage, JobError>;
 
-    /// The records of changes, the highest revision first.
+    /// Visits the records of config changes, starting with the highest revision.
     fn scan_config_changes(
         &self,
         query: &ChangeQuery,
         visit: RecordVisitor<'_>,
     ) -> Result<ScanCoverage, JobError>;
 
-    /// The events that report a step of the master's clock, with their indexes, newest first.
+    /// The events that report a jump of the master's wall clock, with their history indexes, newest
+    /// first.
     fn clock_step_events(&self) -> Result<&[(u64, Seen)], JobError>;
 }

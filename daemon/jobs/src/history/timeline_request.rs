@@ -24,8 +24,8 @@ pub(super) struct TimelineRequest<'a> {
     pub names: Names,
     /// The parameter `since`, if given.
     pub since: Option<Time>,
-    /// The parameter `until`, if given. Without it the period is open-ended, because another node's
-    /// clock may be ahead.
+    /// The parameter `until`, if given. If it is absent, the period has no upper bound, because
+    /// another node's clock may be ahead.
     pub until: Option<Time>,
     /// The end of the period: `until`, or the current time.
     pub to: Time,
@@ -65,7 +65,7 @@ impl<'a> TimelineRequest<'a> {
         self.since.unwrap_or(Time(self.to.0 - DEFAULT_PERIOD_US))
     }
 
-    /// Returns the caller if they may see only their own jobs.
+    /// Returns the caller as a filter on job owners, or `None` if the caller may see all jobs.
     pub fn owner_filter(&self) -> Option<JobViewer> {
         (!self.viewer.sees_all).then(|| self.viewer.clone())
     }
@@ -88,8 +88,8 @@ impl<'a> TimelineRequest<'a> {
             &RecordQuery { owner: self.owner_filter(), ..query },
             &mut |found| {
                 let record = Seen::read(found.canonical);
-                // Filter by event type again, because an index in an old format does not store the
-                // types.
+                // Filter by event type again, because a history index in an older format does not
+                // store event types.
                 let has_type =
                     event_types.is_empty() || event_types.iter().any(|word| record.is(word));
                 if has_type && self.can_see(&record) && predicate(&record) {
@@ -107,8 +107,8 @@ impl<'a> TimelineRequest<'a> {
 }
 
 impl TimelineReport {
-    /// Summarises the totals in one sentence. It claims that nothing happened only if the entire
-    /// period was scanned.
+    /// Summarises the totals in one sentence. The sentence claims that nothing happened only if the
+    /// entire period was scanned.
     pub fn summary_sentence(&self, has_live_jobs: bool) -> String {
         let quiet = match self.coverage {
             ScanCoverage::Complete if !self.tally.is_empty() => NO_CHANGE,

@@ -1,5 +1,5 @@
-//! `what_happened` about a user: their jobs, logins and cancellations, and changes to their
-//! account.
+//! Builds the `what_happened` report for a user: their jobs, logins and cancellations, and changes
+//! to their account.
 
 use super::period_scan::{PeriodScan, RowInclusion};
 use super::timeline_request::{TimelineReport, TimelineRequest};

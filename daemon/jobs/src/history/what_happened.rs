@@ -108,7 +108,8 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
         let counts = answer.summary_sentence(!live.is_empty());
         answer.sentences = vec![format!("You see only your own jobs. {counts}")];
     }
-    // For a device, list a running act first, because it matters more than the last finished one.
+    // For a device, list a running action first, because it matters more than the last finished
+    // action.
     let live_comes_first = matches!(about, HistorySubject::Device(_)) && !is_partial;
     let at = if live_comes_first { 0 } else { answer.sentences.len() };
     answer.sentences.splice(at..at, live);
@@ -116,7 +117,7 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
 
     let surplus = answer.rows.len().saturating_sub(question.limit);
     answer.rows.drain(..surplus);
-    // A change that has not been stamped yet has no record index.
+    // A config change that is not in the history's hash chain yet has no record index.
     for row in answer.rows.iter_mut().filter(|row| row.record > question.state.chain.index) {
         row.record = 0;
     }

@@ -1,4 +1,5 @@
-//! `clock_accept`: accepts the master's wall clock although it is suspect.
+//! `clock_accept`: marks the master's wall clock as correct, although it has jumped or disagrees
+//! with the other voters.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

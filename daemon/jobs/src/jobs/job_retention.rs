@@ -1,4 +1,4 @@
-//! `job_retention`: sets the size of the history.
+//! `job_retention`: sets the retention limits of the history.
 
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};

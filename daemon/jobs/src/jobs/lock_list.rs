@@ -1,4 +1,4 @@
-//! `lock_list`: shows who holds or waits for which locks.
+//! `lock_list`: lists the jobs that hold or wait for locks.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! `lock_release`: releases locks that a job left in doubt.
+//! `lock_release`: releases the locks that a job still holds after ending as indeterminate.
 
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};

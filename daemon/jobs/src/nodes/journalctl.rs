@@ -11,13 +11,13 @@ use serde_json::Value;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_proto::{RpcError, time::Time};
 
-/// Maximum number of lines collected from one node. The record stores only the first and the last
-/// ones.
+/// Maximum number of lines collected from one node. The history record stores only the first and
+/// the last lines of a long output.
 const LINES_MAX: u32 = 5_000;
 /// Default length of the collected period, in seconds.
 const INTERVAL_S: u64 = 3600;
 
-/// Parses a time in RFC 3339 or ConfD format into seconds since 1970.
+/// Parses a time in RFC 3339 format, or in ConfD's `YYYY-MM-DD HH:MM:SS` format, into Unix seconds.
 pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     let time = Time::parse(text).or_else(|| {
         let (date, clock) = text.split_once(' ')?;
@@ -84,7 +84,7 @@ pub(crate) fn build_argv(run: &Run) -> Vec<String> {
         (None, Some(stop)) => format!("@{}", stop.saturating_sub_unsigned(back)),
         (None, None) => format!("-{back}s"),
     };
-    // Not --quiet: it would hide that there is no journal.
+    // Do not pass `--quiet`, because it suppresses the message that no journal exists.
     let flags = ["journalctl", "--no-pager", "--reverse", "--output=short-iso"];
     let mut argv: Vec<String> = flags.map(str::to_owned).to_vec();
     argv.push(format!("--lines={LINES_MAX}"));

@@ -104,7 +104,8 @@ pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
     node_batches::check_batch_params(params)
 }
 
-/// Locks the service on each selected node, so that only one operation runs on it at a time.
+/// Returns a lock on the service for each selected node, so that only one operation runs on a
+/// service at a time.
 pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<Lock> {
     let service =
         params.get("service").and_then(Value::as_str).and_then(parse_unit_name).unwrap_or_default();
@@ -138,8 +139,8 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
     run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }
 
-/// Declines a deferred job whose selector matches a node that it has not locked. Its locks were
-/// computed at submission, and labels may have changed since.
+/// Declines a deferred job if its selector matches a node that the job has not locked. The locks
+/// were computed at submission, and node labels may have changed since.
 fn check_nodes_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
     let state = run.world().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
@@ -242,7 +243,8 @@ pub(crate) async fn service_state_on_node(run: &Run, node: u32, service: &str) -
     if is_unknown_unit(&state.output) { unknown_service_failure(state, service) } else { state }
 }
 
-/// Queries systemd for the service on a node. `key_prefix` starts the command's key within the job.
+/// Queries systemd for the service's state on a node. `key_prefix` is the prefix of the key that
+/// identifies this command within the job.
 async fn query_unit_state(run: &Run, key_prefix: &str, node: u32, service: &str) -> NodeResult {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
@@ -315,8 +317,8 @@ impl<'a> UnitRow<'a> {
         four[0].contains('.').then_some(UnitRow { line, words: four, fifth })
     }
 
-    /// Whether a systemd job is pending for the unit. Its name then fills a column that is blank
-    /// for other units.
+    /// Whether a systemd job is pending for the unit. The job's type then fills a column that is
+    /// blank for other units.
     fn has_pending_job(&self) -> bool {
         let rest = self.fifth.and_then(|fifth| self.line.get(fifth..)).unwrap_or_default();
         SYSTEMD_JOB_TYPES

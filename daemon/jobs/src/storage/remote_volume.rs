@@ -17,7 +17,7 @@ use tiebeam_proto::{Kind, RpcError};
 const SECTION: &str = "remote_volumes";
 const NAME: &str = "remote_volume_name";
 const ID: &str = "remote_volume_id";
-/// The first id that ConfD gives to a remote volume.
+/// The lowest id of a remote volume. The value is the same as in ConfD, for compatibility.
 const FIRST_ID: u32 = 10_000;
 
 const MODIFY: Declaration =

@@ -1,7 +1,7 @@
 //! Jobs about users and groups, and the lookups and password handling that they share.
 //!
 //! Password hashes are not stored in the configuration. Each new password increments
-//! `users/<name>/credential`, so that it creates a revision and invalidates the user's tokens.
+//! `users/<name>/credential`, which creates a config revision and invalidates the user's tokens.
 
 pub mod group_create;
 pub mod group_delete;
@@ -29,7 +29,7 @@ use tiebeam_proto::RpcError;
 /// Maximum password length in bytes, so that a caller cannot make the daemon hash megabytes.
 const PASSWORD_BYTES_MAX: usize = 512;
 
-/// The largest user or group id. The operating system reads the next value as "no change".
+/// The largest user or group id. System calls such as `chown` treat `u32::MAX` as "no change".
 pub(crate) const ID_MAX: i64 = u32::MAX as i64 - 1;
 
 /// The path of a user's entry.
@@ -43,7 +43,7 @@ pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<Lock> {
     vec![Lock::write(format!("users/{name}"))]
 }
 
-/// The entries of a section, by name.
+/// The entries of a top-level config section, such as `users`, by name.
 pub(crate) fn config_section_entries(state: &State, section: &str) -> Map<String, Value> {
     match state.config.redacted_value(&path(&[section])) {
         Some(Value::Object(entries)) => entries,
@@ -118,7 +118,8 @@ pub(crate) fn users_in_group(state: &State, group: &str) -> Vec<String> {
     users.into_iter().map(|(name, _)| name).filter(|u| state.is_in_any_group(u, &[group])).collect()
 }
 
-/// A user's entry as callers see it.
+/// Converts a user's config entry for output: adds `name` and `has_password`, and removes the
+/// credential counter.
 pub(crate) fn public_user_entry(state: &State, name: &str, mut entry: Value) -> Value {
     if let Some(object) = entry.as_object_mut() {
         let credential = state.credentials.get(name);
@@ -132,10 +133,11 @@ pub(crate) fn public_user_entry(state: &State, name: &str, mut entry: Value) -> 
 
 /// The error for a caller other than root who tries to change root.
 const ROOT_GUARD_ERROR: &str = "only root itself may change the user root";
-/// The jobs that [`guard_root`] guards, for `right_check`.
+/// The jobs that call [`guard_root`]. `right_check` uses this list to predict their refusal.
 const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
 
-/// Only root may change the user root. Otherwise any member of exaadm could become root.
+/// Declines the job if another user tries to change root. Otherwise any administrator (group
+/// `exaadm`) could become root.
 pub(crate) fn guard_root(run: &Run, user: &str) -> Result<(), JobError> {
     if user == "root" && run.caller() != "root" {
         return Err(JobError::Declined(ROOT_GUARD_ERROR.to_owned()));
@@ -177,8 +179,8 @@ fn is_locked_hash(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
-/// Like [`check_password_length`], but also rejects the values that mean "no password" elsewhere.
-/// Otherwise an attempt to lock a user out would set a one-character password.
+/// Checks a new password's length, and rejects the values that mean "no password" in `user_create`.
+/// Otherwise an attempt to lock a user out with `*` would set a one-character password.
 pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     check_password_length(params, "password")?;
     let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);

@@ -59,7 +59,8 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     let none = Map::new();
     let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
     let guarded = users::root_guard_error(&state, user, name, params);
-    // Normalise the parameters as admission does, because permits are matched against that form.
+    // Normalise the parameters in the same way as for a real call, because permits (delegated
+    // rights) are matched against the normalised form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
     let principal = Principal { user, ..run.principal() };
     let needs = crate::rights_with_permit_scope(&state, principal, &job.declaration, &admitted);

@@ -67,7 +67,7 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
     Ok(Value::Null)
 }
 
-/// Hex SHA-256 of the secret's bytes, as `World::derive` gives it.
+/// The hex SHA-256 of a secret, in the same form as the stored hash of a one-time secret.
 fn hex_sha256(secret: &str) -> String {
     Sha256::digest(secret).iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -15,8 +15,8 @@ use tiebeam_devices::firmware::bmc_task::TaskPhase;
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tiebeam_proto::time::Time;
 
-/// Reads the firmware inventory of the system at `path`. The vendor's profile adds details to
-/// `described`.
+/// Reads the firmware inventory of the system at `path`. Also adds vendor-specific details to the
+/// system description `described`.
 pub async fn read_inventory(
     client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),

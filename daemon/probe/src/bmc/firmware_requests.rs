@@ -29,7 +29,7 @@ pub fn action_not_offered_error() -> CheckFailure {
     CheckFailureKind::Refused.into_failure("the BMC offers no such action")
 }
 
-/// Sends one request. An error means that nothing was sent.
+/// Sends one firmware update request to the BMC. An error means that nothing was sent.
 pub async fn send_update_request(
     client: &mut RedfishClient<'_>,
     system: &Value,
@@ -77,12 +77,13 @@ pub async fn send_update_request(
             retry_after_s: header_value(&answer, "retry-after")
                 .and_then(|text| text.trim().parse().ok()),
         },
-        // The request may have arrived.
+        // Do not return an error, because the request may have reached the BMC.
         Err(failure) => UpdateResponse { said: failure.why, ..UpdateResponse::default() },
     })
 }
 
-/// The parameters that name an image's target, in the vendor's format.
+/// Builds the request parameters that select the firmware component to update, in the vendor's
+/// format.
 pub async fn update_target_parameters(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,

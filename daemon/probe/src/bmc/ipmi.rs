@@ -1,7 +1,8 @@
 //! IPMI through the program `ipmitool`.
 //!
-//! `ipmitool` prints the same message for a wrong password and for a dead BMC, and takes 20 s for
-//! the latter. So an unauthenticated request checks first that the BMC responds.
+//! `ipmitool` prints the same message for a wrong password and for a dead BMC, and takes 20 s to
+//! give up on a dead BMC. This module therefore first checks with an unauthenticated request that
+//! the BMC responds.
 
 use super::{BmcContext, BmcOperation, BmcReport};
 use crate::concurrency_limits::with_socket_permit;

@@ -33,14 +33,15 @@ impl LoginHistory {
     }
 }
 
-/// The history of each login, by the credential's revision and the BMC's key.
+/// Throttles logins to one BMC. Tracks accepted and denied logins for each pair of credential
+/// revision and BMC key.
 #[derive(Default)]
 pub struct LoginPacer {
     histories: BTreeMap<(u64, String), LoginHistory>,
     /// Fingerprint of the last accepted credential. It recognises a credential that was stored
     /// again unchanged, which has a new revision.
     accepted: Option<Fingerprint>,
-    /// Whether the first login that this process tries is known to have worked before.
+    /// Whether the first credential that this process tries is known to have worked before.
     pub is_first_proven: bool,
     /// The delay after which the last denied login should be retried once within the same
     /// operation.
@@ -102,8 +103,8 @@ impl LoginPacer {
         failure
     }
 
-    /// Takes the retry delay, if the last denial was probably spurious and should be hidden from
-    /// callers.
+    /// Takes the delay before a transparent retry. A delay is set only if the last login denial was
+    /// probably spurious.
     pub fn take_retry_delay(&mut self) -> Option<Duration> {
         self.retry_after.take()
     }

@@ -32,7 +32,8 @@ const PAUSE_BEFORE_ON: Duration = Duration::from_secs(3);
 /// Default response timeout in seconds. `bmc.answer_s` overrides it.
 const ANSWER_S: u16 = 10;
 
-/// The state of each BMC. Its inner lock serializes the sessions with that BMC.
+/// The login state of each BMC, by address. Each entry's async mutex serializes the sessions with
+/// that BMC.
 static BMC_STATES: Mutex<BTreeMap<SocketAddr, Arc<tokio::sync::Mutex<BmcLoginState>>>> =
     Mutex::new(BTreeMap::new());
 
@@ -52,7 +53,7 @@ pub enum BmcOperation<'a> {
     ReadStatus,
     /// Reads the status, and always the machine's identity.
     Identify,
-    /// Reads the identity too, and accepts a key that is not pinned.
+    /// Reads the status and the machine's identity, and accepts a BMC key that is not pinned.
     Trust,
     /// Lists all systems, and accepts a key that is not pinned.
     Discover,
@@ -67,15 +68,17 @@ pub enum BmcOperation<'a> {
 
 #[derive(Clone, Debug, Default)]
 pub struct BmcReport {
-    /// The key, system path and cipher suite that reached the system, for `device_trust`.
+    /// The TLS key, Redfish system path and IPMI cipher suite with which the system was reached.
+    /// `device_trust` stores these values.
     pub pins: Pins,
     /// The device's system, or all systems for a discovery.
     pub systems: Vec<BmcSystem>,
-    /// The request that was sent, and the response. Only a later poll shows its effect.
+    /// A description of the power request that was sent and of the BMC's response. Only a later
+    /// poll shows whether the request took effect.
     pub sent: String,
-    /// For [`BmcOperation::Inventory`].
+    /// The firmware inventory. Set only by [`BmcOperation::Inventory`].
     pub firmware: Option<Inventory>,
-    /// For [`BmcOperation::Update`].
+    /// The BMC's response to an update request. Set only by [`BmcOperation::Update`].
     pub receipt: UpdateResponse,
 }
 
@@ -153,8 +156,8 @@ pub async fn run_operation(
     {
         return Err(failure.clone());
     }
-    // The credential has worked before if `device_trust` stored these pins, or if this is an act,
-    // because a job polls the BMC before it acts.
+    // The credential has worked before if `device_trust` stored these pins. The same is true for a
+    // power or update request, because a job polls the BMC before sending one.
     memory.logins.is_first_proven = target.pins.system.is_some()
         || target.pins.cipher.is_some()
         || matches!(operation, BmcOperation::Switch { .. } | BmcOperation::Update(_));

@@ -17,7 +17,7 @@ use tiebeam_devices::firmware::bmc_task::TaskPhase;
 use tiebeam_devices::firmware::vendor_profiles::{self, RedfishResources};
 use tiebeam_devices::probe_protocol::BmcSystem;
 
-/// The one path that is the same on every BMC.
+/// The Redfish service root, which is the only path that is the same on every BMC.
 pub const ROOT: &str = "/redfish/v1/";
 /// Maximum number of members of a collection. A server full of disks has 100 firmware items.
 const MEMBERS_MAX: usize = 256;
@@ -232,7 +232,8 @@ fn parse_system(path: &str, resource: &Value) -> BmcSystem {
     }
 }
 
-/// Some BMCs leave the system's own health out of its rollup.
+/// Returns the worse of `Health` and `HealthRollup`, because some BMCs leave the system's own
+/// health out of the rollup.
 fn worst_health(status: &Value) -> Option<String> {
     let severity = |word: &String| ["OK", "Warning"].iter().position(|w| w == word).unwrap_or(2);
     ["Health", "HealthRollup"]
@@ -290,7 +291,8 @@ async fn send_power_request(
     let fitting: &[&str] = match to {
         PowerRequest::On => &["On", "ForceOn"],
         PowerRequest::Off => &["ForceOff"],
-        // HPE Cray EX lists `Off` in addition to `ForceOff`, and means a graceful shutdown by it.
+        // HPE Cray EX lists `Off` in addition to `ForceOff`, and uses `Off` for a graceful
+        // shutdown.
         PowerRequest::SoftOff => &["GracefulShutdown", "Off"],
         PowerRequest::Reset => &["ForceRestart"],
     };
@@ -305,7 +307,7 @@ async fn send_power_request(
         .await
     {
         Ok(answer) => answer,
-        // The request may have arrived.
+        // Do not return an error, because the request may have reached the BMC.
         Err(failure) => return Ok(format!("{kind}: {failure}")),
     };
     let message = format!("{kind}: {}", client.describe_response(&answer));

@@ -1,5 +1,5 @@
-//! The HTTPS client for one BMC. It talks only to the trusted key, limits the size of responses,
-//! and opens a session if needed.
+//! The HTTPS client for one BMC. The client accepts only the BMC's trusted TLS key, limits the size
+//! of responses, and opens a Redfish session if needed.
 
 use super::redfish::ROOT;
 use super::{BmcContext, BmcOperation, tls};
@@ -20,10 +20,10 @@ use std::time::Duration;
 use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind, sanitized_string};
 use tiebeam_devices::device_config::BmcConnection;
 
-/// Maximum size of a response. The largest system resource of the recorded BMCs is a fiftieth of
-/// this.
+/// Maximum size of a response. The largest system resource in recordings of real BMCs is about 2%
+/// of this limit.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// BMCs redirect to add or drop a slash.
+/// Maximum number of redirects. BMCs redirect to add or drop a trailing slash.
 const REDIRECTS_MAX: usize = 3;
 /// Minimum timeout of a POST. Real BMCs need this long for a power request.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -198,8 +198,8 @@ impl PinnedConnection {
 }
 
 impl Drop for RedfishClient<'_> {
-    /// Deletes the session even if the survey has timed out, because BMCs allow only a few
-    /// sessions.
+    /// Deletes the Redfish session even if the probe request has timed out, because BMCs allow only
+    /// a few sessions.
     fn drop(&mut self) {
         let link = &mut self.link;
         if link.session.is_some() {
@@ -240,7 +240,7 @@ impl<'a> RedfishClient<'a> {
         Ok(RedfishClient { conversation, link })
     }
 
-    /// The pin of the BMC's key.
+    /// The pin (hash) of the BMC's TLS public key.
     pub fn key_pin(&self) -> String {
         self.link.key.clone()
     }
@@ -314,9 +314,9 @@ impl<'a> RedfishClient<'a> {
         }
     }
 
-    /// Posts an action. Call `get` first, which logs in. The request is repeated only if the
-    /// response says that it was not executed and how to retry. `etag` is the ETag of the action's
-    /// resource.
+    /// Posts a Redfish action. Call `get` first, which logs in. The request is repeated only if the
+    /// response says that the action was not executed and how to retry. `etag` is the ETag of the
+    /// action's resource.
     pub async fn post(
         &mut self,
         path: &str,
@@ -348,8 +348,8 @@ impl<'a> RedfishClient<'a> {
         self.link.timeout = self.link.timeout.max(limit);
     }
 
-    /// Reconnects if the BMC has closed the connection. A failure here is known to have sent
-    /// nothing.
+    /// Reconnects if the BMC has closed the connection. If this call fails, the caller knows that
+    /// no request was sent.
     pub async fn reconnect(&mut self) -> Result<(), CheckFailure> {
         self.link.open = Some(self.link.connected_sender().await?);
         Ok(())

@@ -29,8 +29,8 @@ pub async fn read_task(
     Ok(None)
 }
 
-/// Parses a task. If it has handed over to a Redfish job, returns that job's state under the task's
-/// path.
+/// Parses a Redfish task. If the task has continued as a Redfish job, returns that job's state
+/// under the task's path.
 async fn parse_task_or_job(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,

@@ -75,8 +75,8 @@ impl ServerCertVerifier for KeyProofVerifier {
 }
 
 /// Verifies a handshake signature for a certificate that rustls cannot parse, such as an X.509 v1
-/// one. That is enough, because a pin covers only the key. For any other certificate, returns
-/// `error`.
+/// certificate. Checking the signature is enough, because pinning covers only the public key. For
+/// any other certificate, returns `error`.
 fn verify_with_raw_key(
     message: &[u8],
     leaf: &CertificateDer<'_>,

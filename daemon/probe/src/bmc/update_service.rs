@@ -70,7 +70,7 @@ impl<'a> UpdateService<'a> {
         vendor_profiles::detect_profile(self.resources())
     }
 
-    /// The action that makes the BMC fetch an image.
+    /// The Redfish SimpleUpdate action, which makes the BMC download an image.
     pub fn simple_update_action(&self) -> &Value {
         &self.service["Actions"]["#UpdateService.SimpleUpdate"]
     }

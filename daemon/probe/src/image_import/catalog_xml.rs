@@ -8,9 +8,10 @@ use std::path::Path;
 use tiebeam_devices::firmware::dell_catalog::XmlElement;
 use tiebeam_devices::firmware::image_store_protocol::FILE_BYTES_MAX;
 
-/// Dell's components are nested six deep.
+/// Maximum nesting depth of XML elements. The components in Dell's catalog are nested six deep.
 const DEPTH_MAX: usize = 32;
-/// Maximum size of one child of the root. Dell's largest is less than a tenth of this.
+/// Maximum size of one child of the root element. The largest in Dell's catalog is less than a
+/// tenth of this limit.
 const CHILD_BYTES_MAX: u64 = 8 << 20;
 
 /// Opens a file as UTF-8 text. The file may be gzip-compressed, and may be UTF-16 with a byte order

@@ -25,7 +25,8 @@ pub fn is_catalog_name(name: &str) -> bool {
     !name.starts_with('.') && name.trim_end_matches(".gz").ends_with("catalog.xml")
 }
 
-/// Whether a file that the caller has named is meant as a catalog.
+/// Whether the name ends in `.xml` or `.xml.gz`. If the caller names such a file, it is treated as
+/// a catalog.
 pub fn has_xml_extension(name: &str) -> bool {
     name.to_lowercase().trim_end_matches(".gz").ends_with(".xml")
 }
@@ -38,7 +39,8 @@ pub struct DellCatalog<'a> {
     pub name: &'a str,
     /// The catalog's file on this machine.
     pub path: &'a Path,
-    /// The name by which a later load finds the catalog again.
+    /// The catalog's location, which is stored with each image so that a later import can find the
+    /// catalog again.
     pub origin: &'a str,
 }
 
@@ -115,8 +117,8 @@ impl DellCatalog<'_> {
         Ok(())
     }
 
-    /// Adds a standalone file if the catalog lists its checksum or its name. Returns whether it
-    /// does.
+    /// Imports a standalone file if the catalog lists its checksum or its name. Returns whether the
+    /// file is listed.
     pub fn import_file_if_listed(
         &self,
         file: &ImageFile,

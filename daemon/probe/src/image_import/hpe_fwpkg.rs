@@ -22,8 +22,8 @@ fn read_json(file: &ImageFile) -> Result<Value, String> {
     serde_json::from_str(&text).map_err(|why| format!("{} is no JSON: {why}", file.name))
 }
 
-/// Imports a package. Newer packages are not zip files and come with a sidecar description. A
-/// sidecar takes precedence over the description inside.
+/// Imports an HPE package. Newer packages are not zip files, and come with a JSON description in a
+/// sidecar file. A sidecar takes precedence over the description inside the package.
 pub async fn import_fwpkg(
     source: &ImageSource,
     name: &str,
@@ -33,7 +33,8 @@ pub async fn import_fwpkg(
     let zip = ImageSource::open_zip(Path::new(&file.sha256));
     let description = match (source.fetch_file(&sidecar_name(name)).await, &zip) {
         (Ok(sidecar), _) if hpe_fwpkg::is_fwpkg_description(&read_json(&sidecar)?) => sidecar,
-        // The sidecar is not in HPE's format, so it is the site's own description.
+        // The sidecar is not in HPE's format, so treat it as an image description written by the
+        // operator.
         (Ok(sidecar), _) => return import_described_files(source, name, &sidecar, loaded).await,
         (Err(_), Some((zip, names))) => {
             let inner = names.iter().find(|name| name.eq_ignore_ascii_case(INNER_DESCRIPTION));

@@ -23,7 +23,8 @@ const PAGES_MAX: usize = 1000;
 pub enum ImageSource {
     /// The directory `images.folder`, with symlinks resolved.
     Folder(PathBuf),
-    /// A source without files. It replaces a web server that is not trusted.
+    /// A source without files. It stands in for a plain HTTP server, from which files without a
+    /// known checksum must not be fetched.
     Empty,
     /// A web server. File names are URLs.
     Web(Client),
@@ -85,7 +86,8 @@ impl ImageSource {
         Some((ImageSource::Zip(RefCell::new(archive)), names))
     }
 
-    /// Spools one file.
+    /// Copies one file from the source into the working directory, where it is named by its
+    /// SHA-256.
     pub async fn fetch_file(&self, name: &str) -> Result<ImageFile, String> {
         let failed = |error: std::io::Error| format!("{name}: {error}");
         let mut answer = match self {

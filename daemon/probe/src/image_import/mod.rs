@@ -1,7 +1,8 @@
-//! The probe process that imports images. Untrusted archives are unpacked here, outside the daemon.
+//! The probe process that imports firmware images. Untrusted archives are unpacked here, outside
+//! the daemon.
 //!
-//! Every file is spooled into the working directory and named by its SHA-256. A name from a
-//! `image_source` or a `unpack_archive` is never used as a path on this machine.
+//! Every file is copied into the working directory and named by its SHA-256. A file name from a
+//! download source or an archive is never used as a path on this machine.
 
 mod catalog_xml;
 mod dell_catalog_import;
@@ -200,7 +201,7 @@ async fn import_dell_package(
     for name in &catalogs {
         let web = name.contains("://").then(|| ImageSource::for_web_server(name).ok()).flatten();
         let source = web.as_ref().unwrap_or(source);
-        // A catalog may have been removed since its load.
+        // Skip a catalog that has been removed since it was imported.
         let spooled = match fetch_file_or_repository(&ImportRequest::default(), source, name).await
         {
             Ok(OpenedFile::File(spooled)) => spooled,

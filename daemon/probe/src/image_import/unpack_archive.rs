@@ -7,7 +7,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_store_protocol::FILE_BYTES_MAX;
 
-/// The error message for a file that contains no description.
+/// The error message for a file that is not a package with a JSON image description.
 pub const NO_DESCRIPTION: &str = "it is no package with a description; give `image` and `fields`";
 /// Maximum number of files in a package. Vendors pack only one to three images.
 const ENTRIES_MAX: usize = 1000;
@@ -16,7 +16,7 @@ const UNPACKED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
 /// The size of the fixed lead at the start of an rpm.
 const LEAD_BYTES: i64 = 96;
 
-/// Each file by its name in the package, or why that file is refused.
+/// Maps each file name in a package to the unpacked file, or to the reason why the file is refused.
 pub type PackageEntries = BTreeMap<String, Result<ImageFile, String>>;
 
 /// Rejects a name that escapes its directory.
@@ -27,7 +27,7 @@ pub fn check_relative_path(name: &str) -> Result<(), String> {
     }
 }
 
-/// Spools every file of a package.
+/// Extracts every file of a zip or rpm package into the working directory.
 pub fn unpack_package(package: &ImageFile) -> Result<PackageEntries, String> {
     let unreadable = |error: io::Error| format!("it cannot be unpacked: {error}");
     let mut reader = BufReader::new(std::fs::File::open(&package.sha256).map_err(unreadable)?);

@@ -23,7 +23,7 @@ const IS_MOUNTED: &str = concat!(
 /// The exit status of a program that `timeout` killed.
 const KILLED: &str = "137";
 
-/// The cells that one ssh login collected, or the reason why the login failed.
+/// The check results that one ssh login collected, or the reason why the login failed.
 pub type SshFacts = Result<BTreeMap<Check, Cell>, CheckFailure>;
 
 /// The shell command whose output is the value of `check`.
@@ -52,8 +52,8 @@ fn shell_command_for_check(target: &ProbeTarget, check: &Check) -> Option<String
     })
 }
 
-/// Runs all of these checks in one ssh login. They run concurrently, so a hanging mount fails only
-/// its own cell.
+/// Runs all `checks` in one ssh login. They run concurrently, so a hanging mount fails only its own
+/// check.
 pub async fn collect_facts(
     target: &ProbeTarget,
     logins: &DeviceCredentials,

@@ -19,7 +19,7 @@ const SSH_FAILED: i32 = 255;
 /// Every script prints this line first. It proves that the login succeeded, whatever the script
 /// does afterwards.
 const GREETING: &str = "tiebeam-logged-in\n";
-/// The host alias in a temporary known-hosts file that contains one pin.
+/// The host alias in a temporary known-hosts file that contains one pinned host key.
 const ALIAS: &str = "device";
 
 /// This key exchange costs the client a sixth of the processor time of OpenSSH's default.
@@ -29,8 +29,8 @@ const CONFIG_CACHE_TTL: Duration = Duration::from_secs(600);
 
 static EXCHANGES: ResultCache<Option<String>> = ResultCache::new();
 
-/// Options that a site cannot override. A shared connection would bypass the pin, and forwarding
-/// would give a device access to this node.
+/// ssh options that a site cannot override. A shared connection would bypass the pinned host key,
+/// and forwarding would give a device access to this node.
 const OPTIONS: [&str; 10] = [
     "BatchMode=yes",
     "ClearAllForwardings=yes",
@@ -208,7 +208,7 @@ pub async fn run_script(
     }
 }
 
-/// Fetches the host key without logging in. A key that differs from the pin is an error.
+/// Fetches the host key without logging in. A key that differs from the pinned key is an error.
 pub async fn fetch_host_key(target: &ProbeTarget) -> Result<String, CheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = ScratchFile::new(&pinned.unwrap_or_default())?;

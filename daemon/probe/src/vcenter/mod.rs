@@ -65,8 +65,8 @@ pub async fn set_maintenance_mode(
     done
 }
 
-/// Retrieves `properties` of each object of type `kind` that is listed in the property `list` of
-/// the object `start`.
+/// Retrieves `properties` from a list of vCenter objects of type `kind`. `start` is the object that
+/// holds the list, and `list` is the name of the list property.
 async fn retrieve_properties(
     session: &mut VcenterSession,
     (start, list): ((&str, &str), &str),

@@ -1,4 +1,4 @@
-//! A client session for vCenter's SOAP API, which checks the server's key against the pin.
+//! A client session for vCenter's SOAP API. The server's TLS key must match the pinned key.
 
 use crate::bmc::{self, tls};
 use crate::credential_lookup;
@@ -17,8 +17,8 @@ use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// Timeout for one response.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum size of a response. The response for 2,500 hosts, vCenter's own limit, is a tenth of
-/// this.
+/// Maximum size of a response. A response for 2,500 hosts, the most that vCenter supports, is a
+/// tenth of this size.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// A fragment of an XML response.
@@ -66,7 +66,7 @@ pub struct VcenterSession {
     cookie: Option<String>,
     /// The `ServiceContent` XML, which holds the ids of vCenter's managers.
     service_content: String,
-    /// The pin of vCenter's key.
+    /// The fingerprint of the TLS key that vCenter presented, in the format of a pinned key.
     pub key: String,
 }
 

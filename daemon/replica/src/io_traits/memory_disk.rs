@@ -15,17 +15,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Size of a sector, the unit that a disk writes atomically.
 pub const SECTOR_BYTES: usize = 512;
 
-/// SplitMix64: small, good enough for schedules, the same on every platform.
+/// The SplitMix64 generator. It is small, good enough for simulated schedules, and gives the same
+/// numbers on every platform.
 #[derive(Debug, Clone)]
 pub struct SeededRng(u64);
 
 impl SeededRng {
-    /// A source whose numbers depend on `seed` only.
+    /// Creates a generator whose output depends only on `seed`.
     pub fn new(seed: u64) -> Self {
         SeededRng(seed)
     }
 
-    /// A number below `bound`, which must not be zero.
+    /// Returns a random number below `bound`, which must not be zero.
     pub fn random_below(&mut self, bound: u64) -> u64 {
         self.next_u64() % bound
     }
@@ -76,7 +77,7 @@ pub struct DiskCallCounts {
 struct MemFile {
     bytes: Vec<u8>,
     synced_len: usize,
-    /// Length of the prefix that is unchanged since the last [`MemDisk::find_in_changed_data`].
+    /// Length of the prefix that is unchanged since the last call of `find_in_changed_data`.
     searched_len: usize,
     /// Durable content of every sector that was written since it was last synced.
     undo: BTreeMap<usize, [u8; SECTOR_BYTES]>,
@@ -209,7 +210,8 @@ struct MemDiskState {
     crashed: Option<String>,
 }
 
-/// A disk in memory. Clones share the disk; [`MemDisk::deep_copy`] copies it.
+/// An in-memory disk for tests. Clones share the same disk, and `deep_copy` makes an independent
+/// one.
 #[derive(Debug, Clone, Default)]
 pub struct MemDisk {
     state: Arc<Mutex<MemDiskState>>,
@@ -330,8 +332,8 @@ impl MemDisk {
         machine.names.iter().find(|(_, inode)| is_match(inode)).map(|(path, _)| path.clone())
     }
 
-    /// Like [`MemDisk::find_file_by_content`], but searches only data that changed since the previous `find_in_changed_data`.
-    /// The search in each file starts `overlap` bytes before its first changed byte.
+    /// Like `find_file_by_content`, but searches only data that changed since the previous call of
+    /// this method. The search in each file starts `overlap` bytes before its first changed byte.
     pub fn find_in_changed_data(
         &self,
         overlap: usize,

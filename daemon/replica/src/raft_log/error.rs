@@ -9,7 +9,7 @@ use crate::log_types::LogPosition;
 pub enum CorruptionReason {
     /// A record that had been durable is invalid.
     RecordInvalid,
-    /// Neither head sector can be read.
+    /// Neither of the segment's two header sectors can be read.
     HeadsUnreadable,
     /// The segment is intact, but a later version wrote it in an unknown format.
     Format,
@@ -27,7 +27,7 @@ pub struct LogCorruption {
     /// Offset of the first byte that may be corrupt.
     pub offset: u64,
     pub reason: CorruptionReason,
-    /// The log is intact up to here.
+    /// The position up to which the log is intact.
     pub intact_to: LogPosition,
 }
 
@@ -57,7 +57,7 @@ pub enum FindingKind {
     HeadUnreadable,
     /// A snapshot is unreadable. An older one may still be usable.
     SnapshotUnreadable,
-    /// Acknowledged bytes are lost: the node must not vote.
+    /// Acknowledged data is lost, so the node must not vote.
     Damage,
 }
 
@@ -86,7 +86,7 @@ pub enum LogError {
     /// A batch could not be written. The log is poisoned.
     #[error("a group could not be written to {path}")]
     Append {
-        /// The segment.
+        /// Path of the segment file.
         path: String,
         #[source]
         source: DiskError,
@@ -94,7 +94,7 @@ pub enum LogError {
     /// A batch could not be synced. The log is poisoned.
     #[error("{path} could not be synced")]
     Persist {
-        /// The segment.
+        /// Path of the segment file.
         path: String,
         #[source]
         source: DiskError,
@@ -102,7 +102,7 @@ pub enum LogError {
     /// An earlier write or sync failed; nothing more is written until the process ends.
     #[error("the log is poisoned by an earlier failure")]
     Poisoned,
-    /// A prefix could not be dropped. Nothing is lost.
+    /// Compaction could not drop old segments. No data is lost.
     #[error("old segments could not be dropped")]
     Compact(#[source] DiskError),
     /// The next segment could not be prepared. Nothing is lost.

@@ -8,7 +8,7 @@ use super::segment_format::{RecordKind, SegmentLink, decode_hard_state};
 use crate::log_types::{Entry, HardState, LogPosition};
 use bytes::Bytes;
 
-/// The log being rebuilt.
+/// The entries and hard state that are rebuilt from the records on disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReplayedLog {
     /// Position before the first entry.
@@ -75,8 +75,8 @@ impl ReplayedLog {
 
     fn apply_entry(&mut self, entry: Entry) -> bool {
         if entry.index <= self.floor.index {
-            // This entry overwrites entries whose segment was compacted, so a snapshot covers it
-            // too. The log begins after it.
+            // This entry overwrites entries whose segment was compacted, so a snapshot covers this
+            // entry too. The log then begins after this entry.
             self.floor = entry.position();
             self.entries.clear();
             return entry.index > 0;

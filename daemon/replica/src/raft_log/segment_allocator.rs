@@ -20,7 +20,7 @@ static ZEROS: [u8; 16 << 10] = [0; _];
 /// Maximum number of spare files. Further ones are removed.
 const SPARES_MAX: usize = 2;
 
-/// A segment that has heads and no records.
+/// A segment file whose headers are written, but which has no records yet.
 #[derive(Debug)]
 pub(crate) struct PreparedSegment {
     pub file: FileId,
@@ -45,8 +45,8 @@ pub(crate) struct SegmentAllocator {
     segment_bytes: u64,
     spares: Vec<String>,
     filling: Option<PartialSegment>,
-    /// Prepared segments, in sequence order. At startup there may be two: a preallocated one, and
-    /// its predecessor whose link record was torn.
+    /// Prepared segments, in sequence order. At startup there may be two: a preallocated segment,
+    /// and its predecessor if a crash tore the predecessor's first (link) record.
     ready: VecDeque<PreparedSegment>,
     next_sequence: u64,
 }

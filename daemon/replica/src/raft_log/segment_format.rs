@@ -19,7 +19,7 @@ use crate::log_types::{EntryKind, HardState};
 /// Offsets of the two head sectors. They are in different 4 KiB blocks, so one bad block corrupts
 /// only one of them.
 pub(crate) const HEAD_OFFSETS: [u64; 2] = [0, 4096];
-/// Size of a head. It is one sector, which a disk writes atomically.
+/// Size of a segment header. It is one sector, which a disk writes atomically.
 pub(crate) const HEAD_BYTES: usize = 512;
 /// Offset of the first record.
 pub(crate) const RECORDS_START: u64 = 8192;
@@ -39,7 +39,8 @@ pub(crate) struct SegmentHead {
     pub generation: u64,
     /// Number of the segment, which is in its name too.
     pub sequence: u64,
-    /// Incremented at each write of a head. The head with the higher stamp is the newer one.
+    /// A counter that is incremented at each write of the header. Of the two header copies, the
+    /// copy with the higher stamp is newer.
     pub stamp: u64,
     /// Offset up to which the records were durable when the head was written.
     pub durable_to: u64,
@@ -195,14 +196,14 @@ impl RecordEncoder<'_> {
     }
 }
 
-/// Payload of a [`RecordKind::SegmentLink`].
+/// Payload of a `RecordKind::Link` record, which ties a segment to the end of the previous segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentLink {
     /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
-    /// A random number. Without it, rewriting a torn link with the same content would make the
-    /// records after it valid again.
+    /// A random number. Without it, rewriting a torn link record with the same content would make
+    /// the discarded records that follow valid again.
     pub nonce: u64,
     /// The hard state at the start of the segment, so that recovery does not need the older
     /// segments.
@@ -253,14 +254,14 @@ pub(crate) fn decode_hard_state(payload: &[u8]) -> Option<HardState> {
     })
 }
 
-/// Reads a number at `at`; the caller has checked the length.
+/// Reads a little-endian `u32` at offset `at`. The caller must have checked the length.
 pub(crate) fn read_u32(bytes: &[u8], at: usize) -> u32 {
     let mut number = [0; 4];
     number.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(number)
 }
 
-/// Reads a number at `at`; the caller has checked the length.
+/// Reads a little-endian `u64` at offset `at`. The caller must have checked the length.
 pub(crate) fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let mut number = [0; 8];
     number.copy_from_slice(&bytes[at..at + 8]);

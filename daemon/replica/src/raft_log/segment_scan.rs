@@ -27,7 +27,7 @@ pub(crate) struct ScannedSegment {
     pub path: String,
     pub file_len: u64,
     pub head: SegmentHead,
-    /// The head sector, of two, that holds `head`.
+    /// Index (0 or 1) of the header sector from which `head` was read.
     pub head_slot: usize,
     /// The end offset of the last valid record. `chain` is that record's checksum.
     pub end: u64,

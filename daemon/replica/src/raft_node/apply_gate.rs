@@ -7,9 +7,11 @@ use crate::membership::decode_raw_change;
 use raft::eraftpb;
 
 /// Returns the highest index that the entries themselves prove to be committed. A conf change is
-/// proposed only after the previous one is applied, so the second to last is committed. A torn
-/// write may persist both changes but lose the commit index. The node could then campaign with the
-/// old membership and be elected alongside the current leader.
+/// proposed only after the previous conf change is applied, so the second to last conf change is
+/// committed.
+///
+/// A torn write may persist both changes but lose the commit index. Without this inference, the
+/// node could campaign with the old membership and be elected alongside the current leader.
 pub(super) fn inferred_commit_index(entries: &[Entry]) -> u64 {
     let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Conf);
     changes.nth(1).map_or(0, |entry| entry.index)

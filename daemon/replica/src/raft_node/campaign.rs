@@ -7,7 +7,7 @@ use raft::StateRole;
 impl Node {
     /// Ticks raft with an election timeout derived from this node's seed. Raft would draw the
     /// timeout from a thread-local RNG, which a simulation cannot reproduce. Each election gets a
-    /// new timeout, because with fixed ones two nodes that collide once would collide forever.
+    /// new timeout, because two nodes with the same fixed timeout would split the vote forever.
     pub(super) fn tick_raft(&mut self) {
         let ticks = self.settings.election_timeout_ticks(self.elections);
         self.raw.raft.set_randomized_election_timeout(ticks);

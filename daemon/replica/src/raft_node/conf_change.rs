@@ -1,5 +1,5 @@
-//! Membership changes. They are proposed one at a time, and take effect once State has accepted
-//! them.
+//! Membership changes. They are proposed one at a time, and take effect once the state machine has
+//! accepted them.
 
 use super::{Node, Output, RaftRefusalReason};
 use crate::membership::{Membership, RaftMemberChange};
@@ -14,8 +14,8 @@ impl Node {
         change: RaftMemberChange,
         context: Bytes,
     ) {
-        // Raft silently turns a second pending conf change into an empty entry, so it is refused
-        // here. A new leader must first commit in its term.
+        // Raft silently turns a second pending conf change into an empty entry, so refuse the
+        // change here. A new leader must also commit an entry in its own term first.
         if self.is_leader()
             && (self.raw.raft.has_pending_conf() || !self.raw.raft.commit_to_current_term())
         {

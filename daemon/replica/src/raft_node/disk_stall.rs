@@ -8,7 +8,7 @@
 use super::{Node, Output};
 
 impl Node {
-    /// Whether this node may lead now.
+    /// Whether this node may be leader: it is electable and its disk is not stalled.
     pub(super) fn can_lead(&self) -> bool {
         self.electable && !self.is_stalled
     }

@@ -1,6 +1,7 @@
 //! The inputs and outputs of a raft node.
 //!
-//! The shell turns external events into [`Input`]s, and carries out the [`Output`]s in order.
+//! The caller (driver) turns external events into [`Input`]s, and carries out the [`Output`]s in
+//! order.
 
 use crate::log_types::{Entry, LogPosition, WriteBatch};
 use crate::membership::{ChangeError, Membership, RaftMemberChange};
@@ -15,33 +16,34 @@ pub enum Input {
     Tick,
     /// A message of a peer whose identity the driver has verified.
     Message {
-        /// Raft id of the member that sent it.
+        /// Raft id of the sender.
         from: u64,
         /// The bytes from the sender's [`OutgoingRaftMessage::encode`].
         bytes: Bytes,
     },
     /// Propose an entry. Answered by [`Output::Proposed`] or [`Output::Refused`].
     Propose {
-        /// The driver's number for this call.
+        /// An id that the caller chooses, to match the response to this request.
         ticket: u64,
         /// The entry's payload, not empty.
         payload: Bytes,
     },
     /// Propose a change of membership. Answered like [`Input::Propose`].
     ProposeConf {
-        /// The driver's number for this call.
+        /// An id that the caller chooses, to match the response to this request.
         ticket: u64,
         change: RaftMemberChange,
-        /// The member's record, applied together with the change.
+        /// The application's data about the member, which is applied together with the change.
         context: Bytes,
     },
     /// Ask for an index that makes a read linearizable. Answered by [`Output::ReadReady`] or
     /// [`Output::ReadFailed`], or refused.
     Read {
-        /// The driver's number for this call.
+        /// An id that the caller chooses, to match the response to this request.
         ticket: u64,
     },
-    /// The batch `group` and all earlier ones are written, and synced if they required it.
+    /// The write batch with the number `group` and all earlier batches are written, and synced if
+    /// they required a sync.
     Persisted {
         /// Number of the newest persisted batch.
         group: u64,
@@ -64,7 +66,8 @@ pub enum Input {
         position: LogPosition,
         /// The membership at that position.
         membership: Membership,
-        /// The manifest in raft's message, from which the receiver fetches the chunks.
+        /// The list of the snapshot's chunks. Raft's snapshot message carries only this list, and
+        /// the receiver fetches the chunks separately.
         manifest: Bytes,
     },
     /// Drops the in-memory entries up to `index`, which must not exceed the oldest retained
@@ -79,27 +82,28 @@ pub enum Input {
     ///
     /// [`Node::peers_lacking_commit`]: crate::Node::peers_lacking_commit
     SendCommit {
-        /// Raft id.
+        /// Raft id of the member that receives the commit index.
         to: u64,
     },
     /// A message to `peer` could not be sent.
     Unreachable {
-        /// Raft id.
+        /// Raft id of the unreachable peer.
         peer: u64,
     },
     /// Reports whether the snapshot announced by [`OutgoingRaftMessage::offered_snapshot_index`] was delivered. The
     /// peer gets no more entries until this is reported.
     SnapshotSent {
-        /// Raft id.
+        /// Raft id of the peer that the snapshot was sent to.
         peer: u64,
         /// Whether the peer received the snapshot.
         delivered: bool,
     },
-    /// Sets whether this node may become leader. A node that lacks acknowledged history must not.
+    /// Sets whether this node may become leader. A node that lacks acknowledged history records
+    /// must not become leader.
     Electable(bool),
     /// Sets this node's leader priority above the default. The node denies its vote to a candidate
-    /// with a lower priority and no more entries, so it wins whenever its vote is needed. The
-    /// priority has no effect while the node is not electable.
+    /// with a lower priority, unless the candidate has more entries. This node therefore wins
+    /// whenever its vote is needed. The priority has no effect while the node is not electable.
     Priority(u32),
 }
 
@@ -109,19 +113,19 @@ pub enum Output {
     /// Pass the batch to the log writer, in order. Then send [`Input::Persisted`] or
     /// [`Input::PersistFailed`].
     Persist(WriteBatch),
-    /// Send these messages now. The node has already delayed those that depend on a write until it
-    /// was persisted.
+    /// Send these messages immediately. The node has already held back each message that depends on
+    /// a log write until that write was persisted.
     Send(Vec<OutgoingRaftMessage>),
-    /// The proposal was appended to this leader's log at `position`. It has taken effect if the
-    /// entry that is applied at that index has the same term. Otherwise it never will.
+    /// The proposal was appended to this leader's log at `position`. The proposal takes effect only
+    /// if the entry that is later applied at that index has the same term.
     Proposed {
-        /// The ticket of the proposal.
+        /// The caller's id of the proposal.
         ticket: u64,
         position: LogPosition,
     },
     /// The request was rejected and will never take effect.
     Refused {
-        /// The ticket of the request.
+        /// The caller's id of the rejected request.
         ticket: u64,
         reason: RaftRefusalReason,
     },
@@ -129,14 +133,14 @@ pub enum Output {
     Committed(Vec<Entry>),
     /// The read may be answered once `index` is applied on this node.
     ReadReady {
-        /// The ticket of the read.
+        /// The caller's id of the read request.
         ticket: u64,
         /// The read index.
         index: u64,
     },
     /// No quorum confirmed the read in time.
     ReadFailed {
-        /// The ticket of the read.
+        /// The caller's id of the read request.
         ticket: u64,
     },
     /// Whether the log's disk is stalled. If so, this node's proposals may not be in any other log.
@@ -164,9 +168,10 @@ pub enum Output {
         /// The manifest from the leader's [`Input::SnapshotTaken`].
         manifest: Bytes,
     },
-    /// Take a snapshot. `peer` needs one that covers at least `index`, and none exists.
+    /// Take a snapshot. `peer` needs a snapshot that covers at least `index`, and no such snapshot
+    /// exists.
     SnapshotWanted {
-        /// Raft id.
+        /// Raft id of the peer that needs the snapshot.
         peer: u64,
         /// The minimum index of the snapshot.
         index: u64,
@@ -271,7 +276,7 @@ impl OutgoingRaftMessage {
 /// A peer as the leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerReport {
-    /// Raft id.
+    /// The peer's raft id.
     pub id: u64,
     /// The highest index that the peer has acknowledged.
     pub matched: u64,
@@ -281,7 +286,7 @@ pub struct PeerReport {
     pub in_snapshot: bool,
 }
 
-/// A node's view of itself, for metrics and status calls.
+/// A raft node's current status, for metrics and status calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     /// This node's raft id.
@@ -298,7 +303,7 @@ pub struct Status {
     pub persisted: u64,
     /// Position before the first entry in memory.
     pub floor: LogPosition,
-    /// Last entry.
+    /// Position of the last log entry.
     pub last: LogPosition,
     /// The peers; empty unless this node leads.
     pub peers: Vec<PeerReport>,

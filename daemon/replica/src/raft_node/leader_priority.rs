@@ -27,8 +27,8 @@ impl Node {
         self.raw.raft.set_priority(i64::from(priority));
     }
 
-    /// Passes a message to raft, and ignores the priority for vote requests that are exempt from
-    /// it.
+    /// Passes a message to raft. This node's leader priority is ignored for a vote request that
+    /// belongs to a leadership transfer, or whose log ends in a later term.
     pub(super) fn step_raft(&mut self, message: Message) -> raft::Result<()> {
         let kind = message.get_msg_type();
         let is_vote_request =

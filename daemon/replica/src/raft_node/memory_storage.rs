@@ -11,7 +11,8 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-/// The newest entries and the newest snapshot's description.
+/// Raft's in-memory storage, with the entries since the last compaction and the newest snapshot's
+/// metadata.
 #[derive(Debug)]
 pub(super) struct MemStorage {
     floor: LogPosition,

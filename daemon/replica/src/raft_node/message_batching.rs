@@ -13,8 +13,8 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 impl Node {
-    /// Whether the shell should submit proposals. False on a leader whose previous round is not
-    /// committed yet.
+    /// Whether the caller should submit proposals. Returns false on a leader whose previous
+    /// proposals are not committed yet.
     pub fn accepts_proposals(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         !self.is_leader() || log.committed >= self.last_proposed.min(log.last_index())

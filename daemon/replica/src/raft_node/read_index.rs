@@ -22,7 +22,7 @@ struct PendingRead {
     since_tick: u64,
 }
 
-/// The reads that wait for an index.
+/// The linearizable reads that wait for raft's read index.
 #[derive(Debug)]
 pub(super) struct PendingReads {
     /// A random number per process run, so that responses to requests from before a restart are
@@ -74,8 +74,8 @@ impl PendingReads {
         Some(context)
     }
 
-    /// Completes the round that raft answered and returns its tickets. Returns none if the round
-    /// has been retried in the meantime.
+    /// Completes the read index round that raft answered, and returns the ids (tickets) of its
+    /// reads. The list is empty if the round has been retried in the meantime.
     pub(super) fn complete_round(&mut self, context: &[u8]) -> Vec<u64> {
         let (Some(nonce), Some(number)) = (context.get(..8), context.get(8..16)) else {
             return Vec::new();

@@ -9,13 +9,14 @@ pub struct NodeSettings {
     pub raft_id: u64,
     /// Minimum number of ticks without a leader before an election.
     pub election_tick: usize,
-    /// Extra ticks before this node's first election, which should differ between nodes. For later
-    /// elections they are derived from `run_nonce`.
+    /// Extra ticks before this node's first election. The value should differ between nodes. For
+    /// later elections, the extra ticks are derived from `run_nonce`.
     pub election_extra: usize,
     /// Ticks between heartbeats.
     pub heartbeat_tick: usize,
     /// Ticks after which a pending log write counts as a disk stall. The default equals the
-    /// election timeout, so a stalled disk causes no longer an outage than a dead node.
+    /// election timeout, so the outage from a stalled disk is as short as the outage from a dead
+    /// node.
     pub stall_ticks: u64,
     /// A random number per process run. It makes the node ignore read responses from an earlier
     /// run, and seeds the election timeouts.

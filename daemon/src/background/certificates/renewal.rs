@@ -30,7 +30,8 @@ use tiebeam_proto::time::Time;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before a failed renewal is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The delay and the number of the first, fast retries. After a start there may be no master yet.
+/// The delay and the number of the first, fast retries. Right after startup, the cluster may have
+/// no master yet.
 const FAST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FAST_RETRIES: u32 = 30;
 /// Number of polls between logged warnings, which amounts to one day.
@@ -59,7 +60,7 @@ pub enum RenewalError {
     /// This node does not have the CA key.
     #[error("this node does not have the CA key yet")]
     NoAuthority,
-    /// State has no member with the requester's key.
+    /// No cluster member has the requester's key.
     #[error("the request was not made with the node's own key")]
     NotAMember,
     /// The wall clock is suspect, so the validity dates could be wrong.
@@ -196,11 +197,13 @@ fn check_ca_not_before(authority: &CertSummary, now: Time) -> Result<(), Renewal
     }
 }
 
-/// Issues a certificate for a member, which covers the requested hosts and its configured address.
-/// Only the master signs, so this is the only place that checks the member's key against State.
+/// Issues a certificate for a member, which covers the requested hosts and the member's configured
+/// address. Only the master signs, so this is the only place that checks the member's key against
+/// the replicated state.
 ///
 /// # Errors
-/// [`RenewalError`]: this node cannot sign, or the key is not the one that State knows.
+/// [`RenewalError`]: this node cannot sign, or the key differs from the member's key in the
+/// replicated state.
 pub fn issue_member_certificate(
     engine: &Engine,
     raft_id: u64,

@@ -1,7 +1,7 @@
-//! Describes the certificates in use, validates a new one, and switches to it.
+//! Describes the TLS certificates in use, validates a new certificate, and switches to it.
 //!
-//! State determines which certificate clients see. This module starts to serve it as soon as the
-//! change is applied locally, without dropping connections.
+//! The replicated state determines which certificate clients see. This module starts to serve a new
+//! certificate as soon as the change is applied locally, without dropping connections.
 
 use crate::engine::Engine;
 use crate::local::ca;
@@ -38,7 +38,8 @@ pub enum CertificatesError {
     Malformed(#[source] CertError),
 }
 
-/// The certificate for clients, from State and the data directory.
+/// The TLS certificate that is presented to clients, loaded from the replicated state and the data
+/// directory.
 pub struct ServedCertificate {
     /// The chain, PEM.
     pub chain: String,
@@ -50,7 +51,8 @@ pub struct ServedCertificate {
     pub mode: ClientCertMode,
 }
 
-/// The certificate to serve under `state`.
+/// Selects the certificate to present to clients: the site certificate in the configuration, or
+/// otherwise the node's own certificate.
 ///
 /// # Errors
 /// A file or the stored key cannot be read.
@@ -174,13 +176,14 @@ pub fn reload_certificates(engine: &Engine) {
     }
 }
 
-/// The revision of the section `ssl`.
+/// The config revision at which the `ssl` section last changed.
 fn ssl_revision(state: &State) -> Option<u64> {
     state.config.revision_at(&path(&["ssl"]))
 }
 
-/// Serves the certificates of the latest State, and returns the revision of its `ssl` section.
-/// Called at startup, because [`build_tls_config`] used the snapshot, which may be older than the log.
+/// Starts serving the certificates of the latest replicated state, and returns the config revision
+/// of its `ssl` section. Called at startup, because the initial TLS configuration came from the
+/// snapshot, which may be older than the log.
 ///
 /// # Errors
 /// See [`CertificatesError`].
@@ -267,8 +270,8 @@ pub fn validate_certificate(
     Ok(CheckedCertificate { facts: certificate_to_json(&summary), warnings, chain })
 }
 
-/// The warning for a certificate that comes without its issuer's. Clients have the cluster's CA
-/// certificate, so a certificate of that CA needs none.
+/// The warning for a certificate that comes without its issuer's certificate. A certificate issued
+/// by the cluster's CA gets no warning, because clients already have that CA's certificate.
 fn missing_issuer_warning(engine: &Engine, chain: &str, authority: Option<&str>) -> Option<String> {
     let certificates = certificate::summaries_from_pem(chain).ok()?;
     let [leaf] = &certificates[..] else { return None };

@@ -4,7 +4,8 @@ use crate::local::settings::{Settings, split_host_port};
 use std::net::IpAddr;
 use tiebeam_core::State;
 
-/// Describes each address in the configuration that contradicts the `settings` of `node`.
+/// Describes each node address in the cluster configuration that contradicts this node's local
+/// settings file.
 pub fn address_problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
     let configured = |node: u32| {
         state.config.get_by_segments(&["nodes", &node.to_string()])?.string_field("address")

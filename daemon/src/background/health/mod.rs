@@ -1,4 +1,4 @@
-//! The health of this node: its facts and problems, for methods and job functions.
+//! This node's status data (facts) and health problems, for API methods and job functions.
 
 mod address_mismatch;
 pub mod prometheus_metrics;
@@ -19,10 +19,11 @@ use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
 use tiebeamd_store::history::SecondChainBounds;
 
-/// Time after which compaction that waits for a majority's histories is reported as a problem.
+/// Time after which blocked log compaction is reported as a problem. Compaction is blocked until a
+/// majority of voters has stored the history records.
 const COMPACTION_WARN_AFTER: Duration = Duration::from_secs(120);
 
-/// When this machine booted, RFC 3339.
+/// The boot time of this machine in RFC 3339 format.
 pub fn boot_time() -> Option<String> {
     let text = std::fs::read_to_string("/proc/stat").ok()?;
     let seconds = text.lines().find_map(|line| line.strip_prefix("btime "))?;
@@ -30,8 +31,8 @@ pub fn boot_time() -> Option<String> {
     Some(Time(seconds.checked_mul(1_000_000)?).to_rfc3339())
 }
 
-/// A node's facts. For another node these are the last ones polled, or empty if it does not
-/// respond.
+/// A node's status as JSON: version, load, disk, history and problems. For another node, returns
+/// the last polled status, or an empty object if that node does not respond.
 pub fn node_facts(engine: &Engine, node: u32) -> Value {
     if node != engine.identity.node_id {
         return engine.members_facts.load().get(&node).cloned().unwrap_or_else(|| json!({}));
@@ -92,7 +93,7 @@ fn removed_from_cluster_problem(engine: &Engine) -> Option<String> {
 
 /// A health problem that needs an operator's attention.
 pub struct Problem {
-    /// The problem's stable identity. Its text may change while it lasts.
+    /// A stable identifier of the problem. The problem's text may change while the problem lasts.
     pub key: &'static str,
     /// A human-readable description of the fault and its remedy.
     pub text: String,
@@ -253,21 +254,23 @@ pub fn describe_history_gap(from: u64, to: u64, only_voter: bool) -> String {
     }
 }
 
-/// Verifies the retained history: every block, every chain link, and that its head matches State.
+/// Verifies the retained history: every block, every link of the hash chain, and that the chain's
+/// head matches the replicated state.
 ///
 /// # Errors
 /// The history cannot be read at all.
 pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     let chain = engine.applied.state().chain;
-    // Sync the history up to State's head, so that the last link of the second chain can be
-    // checked.
+    // Sync the history up to the newest record in the replicated state, so that the last link of
+    // the second hash chain (over record digests) can be checked.
     let _ = engine.history_thread.sync_to(chain.index);
     let mut report = engine.history.verify(expected_digest_chain(&chain)).map_err(|error| {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");
         JobError::failed("the history cannot be read; the daemon's log has the reason")
     })?;
     report.require_range(chain.floor_index, report.to);
-    // Read State again, because more records of reads may have been pruned during the verification.
+    // Read the state again, because more records of read-only jobs may have been pruned during the
+    // verification.
     let reads_below = engine.applied.state().chain.reads_below;
     report.check_pruning(engine.history.folder(), reads_below);
     let mut problems: Vec<Value> = report
@@ -301,14 +304,15 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     }))
 }
 
-/// The expected head of the second chain, from State.
+/// The expected bounds and head of the second hash chain, which hashes record digests, according to
+/// the replicated state.
 pub fn expected_digest_chain(chain: &HistoryChain) -> SecondChainBounds {
     let ProofChain { first, begin, head } = chain.proof;
     SecondChainBounds { first, begin, last: chain.index, head }
 }
 
-/// Whether the record at the floor links to the hash that State saved when older records were
-/// pruned.
+/// Whether the record at the retention floor links to the hash that the replicated state saved when
+/// older records were pruned.
 fn is_oldest_record_chained(engine: &Engine, chain: &HistoryChain) -> bool {
     let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1

@@ -1,8 +1,9 @@
 //! Collects the support archive of `debug_collect`, on one node and across all nodes.
 //!
-//! The archive contains no secrets. The settings have none, the log omits parameters, and records
-//! and the published configuration hold commitments instead of secrets. Keys, State and the command
-//! journal are not included. Each peer sends its files over the peer channel.
+//! The archive contains no secrets. The node settings have none, and the daemon's log omits job
+//! parameters. Records and the published configuration hold cryptographic commitments instead of
+//! secrets. Keys, the replicated state and the command journal are not included. Each peer sends
+//! its files over the peer channel.
 
 use crate::background::cluster_yaml;
 use crate::background::health;
@@ -227,8 +228,8 @@ fn write_tar_zst(
     Ok(file.metadata()?.len())
 }
 
-/// Deletes all but the newest archives, and ignores errors. `newest` always counts as the newest,
-/// even if the clock was ahead when others were written.
+/// Deletes all but the newest archives, and ignores errors. The file at the path `newest` is always
+/// retained, even if a wrong clock gave other archives later timestamps.
 fn prune_archives(folder: &Path, newest: &Path) {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries

@@ -1,8 +1,8 @@
 //! Fetches the records that this node's history lacks, newest first, while the node serves.
 //!
-//! The history determines the next range to fetch ([`HistoryHandle::wanted`]), so the loop needs no
-//! special handling for a restart, a new snapshot or a new floor. If a member fails, lacks the
-//! records or sends invalid ones, that is logged once and the next member is tried, with
+//! The history itself determines the next missing range to fetch, so the loop needs no special
+//! handling for a restart, a new snapshot or a new retention floor. If a member fails, lacks the
+//! records or sends invalid records, the failure is logged once and the next member is tried, with
 //! exponential backoff.
 //!
 //! The loop works at most half of the time and at a bounded rate, so that both nodes can keep
@@ -37,7 +37,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failure of this node's own disk.
 const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
 
-/// Requests one batch of the records that end at `to`.
+/// A request for one batch of missing history records. The batch ends at index `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackfillRequest {
     /// Index of the oldest wanted record.
@@ -112,7 +112,8 @@ impl BackfillPacer {
         (pause, self.logged.insert(member.unwrap_or(0)))
     }
 
-    /// Nothing is missing, so failures for the next gap are logged anew.
+    /// Resets the backoff when the history has no gap, so that failures for the next gap are logged
+    /// again. Returns the poll interval.
     fn on_idle(&mut self) -> Duration {
         *self = BackfillPacer { turn: self.turn, ..BackfillPacer::default() };
         POLL_INTERVAL

@@ -1,10 +1,10 @@
 //! Rotates the cluster key after a member is removed. The master creates the key, the members fetch
 //! it, and it is activated once every online member has it.
 //!
-//! State records that a rotation is due, then the key's number and fingerprint, and then its
-//! activation. The key itself is sent only over the peer channel. A member that was offline fetches
-//! it on its return, and fetches an earlier key when it needs one for decryption. Encryption itself
-//! is in [`crate::local::keys`].
+//! The replicated state records that a rotation is due, then the key's number and fingerprint, and
+//! then its activation. The key itself is sent only over the peer channel. A member that was
+//! offline fetches the key on its return, and fetches an earlier key when decryption needs it.
+//! Encryption itself is in [`crate::local::keys`].
 
 use crate::cluster::Cluster;
 use crate::cluster::peer_rpc::{self, RemoteError};
@@ -18,15 +18,15 @@ use tiebeam_core::State;
 use tiebeam_core::raft_proposal::{Body, KeyStep};
 use tiebeam_core::replicated_state::SharedKey;
 
-/// If the master cannot get the pending key for this long, the key counts as lost with its creator
-/// and is replaced.
+/// If the master cannot fetch the pending cluster key for this long, it assumes that the key was
+/// lost with the node that created it, and creates a new key.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// Delay before retrying an earlier key that no member supplied. The key may be permanently lost.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// A login waits this long for a new cluster key. That is longer than it takes to detect a dead
-/// member.
+/// Maximum time that a login waits for a key rotation to finish. It exceeds the time needed to
+/// detect a dead member.
 const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
 /// Waits until no rotation is pending, because the rotation would invalidate a token signed with
@@ -45,13 +45,13 @@ pub async fn wait_for_rotation(engine: &Engine) {
     let _late = tokio::time::timeout(LOGIN_WAIT, wait).await;
 }
 
-/// Whether this node lacks the cluster key that State refers to.
+/// Whether this node lacks the newest cluster key that the replicated state announces.
 pub fn lacks_newest_key(engine: &Engine) -> bool {
     let state = engine.applied.state();
     state.shared_key.number > 0 && engine.keys.key_number_if_present(&state.shared_key) == 0
 }
 
-/// Fetches the cluster key that State refers to.
+/// Fetches the newest cluster key that the replicated state announces.
 pub async fn fetch_newest_key(engine: Arc<Engine>) {
     let shared_key = engine.applied.state().shared_key.clone();
     fetch_and_store_key(&engine, &shared_key).await;
@@ -62,7 +62,7 @@ pub fn lacks_earlier_key(engine: &Engine) -> bool {
     engine.keys.cluster.missing_key_number() > 0
 }
 
-/// Fetches the earlier key that was missed.
+/// Fetches an earlier cluster key that a decryption needed and this node lacks.
 pub async fn fetch_earlier_key(engine: Arc<Engine>) {
     let number = engine.keys.cluster.missing_key_number();
     let fetched = request_keys(&engine, number).await;
@@ -145,8 +145,8 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();
     let shared_key = &state.shared_key;
-    // Activate first. A newly created key replaces the pending one, which State may have just
-    // activated.
+    // Activate the pending key first. The replicated state may have just activated that key, and
+    // creating a new key would overwrite it.
     activate_key(engine, shared_key);
     let has_key = shared_key.number == 0
         || shared_key.used

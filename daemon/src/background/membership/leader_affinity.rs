@@ -13,16 +13,18 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
 
-/// Number of election timeouts for which a voter must be continuously ready.
+/// Number of election timeouts for which a voter must be continuously able to lead before
+/// leadership is transferred to it.
 const STEADY_TIMEOUTS: u32 = 20;
 
-/// The time since which each preferred voter has been continuously ready, by raft id.
+/// The time since which each preferred voter has been continuously able to take over leadership, by
+/// raft id.
 #[derive(Default)]
 struct ReadinessTracker(BTreeMap<u64, Instant>);
 
 impl ReadinessTracker {
-    /// Updates the tracker with the voters that are `ready`, best first. Returns the first one that
-    /// has been ready for at least `steady`.
+    /// Updates the tracker with `ready`, the voters that can take over leadership, best first.
+    /// Returns the first voter that has been ready for at least the duration `steady`.
     fn track_and_pick_stable(
         &mut self,
         ready: &[u64],
@@ -38,7 +40,8 @@ impl ReadinessTracker {
     }
 }
 
-/// The voters that could take over now and have a higher affinity than this node, best first.
+/// The voters that could take over leadership now and have a higher leader priority (affinity) than
+/// this node, best first.
 fn preferred_voters(cluster: &Cluster, state: &State) -> Vec<u64> {
     let own = master_succession::master_affinity(state, cluster.node_id());
     let mut ranked = master_succession::ranked_successors(cluster, state);

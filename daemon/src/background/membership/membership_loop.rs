@@ -35,9 +35,10 @@ use tokio::task::JoinHandle;
 
 /// The loop also polls, because a lost message or an unresponsive member causes no event.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval for polling members' facts.
+/// The interval for polling the other members' status data (facts).
 const FACTS_EVERY: Duration = Duration::from_secs(5);
-/// Election timeouts without a master after which a node may lead even without its hot index.
+/// Number of election timeouts without a master after which a node may lead even without its index
+/// of recent history records (hot index).
 const MASTERLESS_TIMEOUTS: u32 = 5;
 /// Election timeouts between two attempts to transfer leadership.
 const TRANSFER_TIMEOUTS: u32 = 10;
@@ -117,7 +118,8 @@ pub async fn track_apply_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>)
     }
 }
 
-/// Waits until this node has applied everything that was committed when it started.
+/// Waits until this node has applied everything that was committed when it started, and then marks
+/// the node as caught up.
 pub async fn wait_until_caught_up(engine: Arc<Engine>) {
     while !engine.cluster.is_caught_up() {
         if let Ok(index) = engine.proposer.read_index().await {
@@ -133,7 +135,8 @@ pub async fn wait_until_caught_up(engine: Arc<Engine>) {
     }
 }
 
-/// A slow membership task, which runs beside the loop.
+/// A slow membership task, such as fetching a key. It runs in its own tokio task, so that it does
+/// not block the membership loop.
 struct MembershipTask {
     /// Whether there is something to do.
     is_due: fn(&Engine) -> bool,
@@ -208,7 +211,8 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<ToRaft>) {
 }
 
 impl MembershipReconciler {
-    /// Does the steps that need no waiting.
+    /// Runs the non-blocking membership work: key activation, the report to the master, leadership
+    /// checks and peer connections.
     fn reconcile(&mut self) {
         let engine = &*self.engine;
         let state = engine.applied.state();
@@ -242,15 +246,17 @@ fn raft_priority(state: &State, node: u32) -> u32 {
     u32::try_from(master_affinity(state, node).saturating_sub(1)).unwrap_or(0)
 }
 
-/// Whether a node may lead. A gap in its history forbids that, unless it is the only voter. Health
-/// and verification still report the gap then.
+/// Whether a node may become leader. A gap in its history disqualifies the node, unless it is the
+/// only voter. Health checks and history verification still report the gap of a sole voter.
 fn is_electable(state: &State, node: u32, is_complete: bool) -> bool {
     (is_complete || is_only_voter(state, node)) && affinity_allows_leading(state, node)
 }
 
-/// Finds a successor when a voter refuses this master. That voter was offline when this node
-/// joined, so it does not know it, but it may know an older member. `None` if no voter refuses, or
-/// no member is older. Accepting every certificate of the cluster instead would admit removed
+/// Finds a successor for this master when a voter refuses its connections. Such a voter was offline
+/// when this node joined and does not know this node, but may know a member that joined earlier.
+/// Returns `None` if no voter refuses, or if no such earlier member is available.
+///
+/// Voters cannot simply accept every certificate of the cluster, because that would admit removed
 /// members.
 fn earlier_joined_successor(
     state: &State,
@@ -267,8 +273,9 @@ fn earlier_joined_successor(
     answering.iter().find(is_candidate).copied().filter(|_| is_refused)
 }
 
-/// The member to transfer leadership to: an older one if a voter refuses this node, or the next
-/// best if this node may not lead or has a full disk. The successor must be able to lead.
+/// The member to transfer leadership to. If a voter refuses this node's connections, that is a
+/// member that joined earlier. If this node may not lead or has a full disk, it is the best-ranked
+/// successor. The successor must be able to lead.
 fn leadership_transfer_target(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
     let mut next = ranked_successors(&engine.cluster, state);
     next.retain(|one| is_eligible_leader(&engine.cluster, state, *one));
@@ -303,9 +310,9 @@ impl LeaderEligibility {
     /// necessary.
     ///
     /// A node with a gap in its history or with affinity 0 must not lead. A higher affinity is
-    /// preferred in elections. A node that a voter does not know leads only if no older member can.
-    /// A node without its hot index cannot look up the newest jobs, so it leads only if there would
-    /// otherwise be no master.
+    /// preferred in elections. A node that some voter does not know yet leads only if no earlier
+    /// member can. A node without its index of recent records (hot index) cannot look up the newest
+    /// jobs, so it leads only if there would otherwise be no master.
     fn update_and_maybe_transfer(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
         let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
         if engine.role.borrow().leader.is_some() {
@@ -326,8 +333,8 @@ impl LeaderEligibility {
             // The send fails only if the node is stopping.
             let _ = raft.send(ToRaft::Electable(able));
         }
-        // A transfer blocks all changes, so a successor that does not take over is not asked
-        // continually.
+        // Rate-limit the attempts, because a leadership transfer blocks all proposals and the
+        // successor may fail to take over.
         if engine.cluster.is_master()
             && self.last_transfer.is_none_or(|at| at.elapsed() > timeout * TRANSFER_TIMEOUTS)
             && let Some(next) =
@@ -456,7 +463,8 @@ fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberRepor
     wanted && !member.voter && !member.joining && is_lag_within_limit(state, report)
 }
 
-/// Polls the other members' facts. Every node runs this.
+/// Periodically fetches the status data (facts) and clock readings of the other members. Every node
+/// runs this loop.
 pub async fn poll_member_facts(engine: Arc<Engine>) {
     loop {
         let mut facts = BTreeMap::new();
@@ -498,7 +506,7 @@ async fn wait_for_next_poll(engine: &Engine) {
     }
 }
 
-/// Requests a member's facts.
+/// Requests a member's status data (facts), such as its version, load and disk space.
 pub(crate) async fn request_facts(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
     let body = cluster
         .request_peer(

@@ -1,8 +1,8 @@
 //! The background loops for membership: reports, promotion, snapshots, backfill and key rotation.
 //!
-//! `membership_loop` decides which of them is due. `snapshot_install` fetches an offered snapshot,
-//! `history_backfill` the history behind it, and `key_rotation` a new cluster key. `leader_affinity` moves
-//! leadership to the preferred voter.
+//! The membership loop decides which task is due. The other modules download a snapshot that the
+//! leader offered, fetch the history records that the snapshot skipped, rotate the cluster key, and
+//! move leadership to the preferred voter.
 
 pub mod history_backfill;
 pub mod key_rotation;

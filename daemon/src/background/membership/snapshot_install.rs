@@ -108,7 +108,8 @@ pub async fn fetch_snapshots(
                 tracing::warn!(index = position.index, why, "the snapshot is not here yet");
                 let timeout = cluster.election_timeout();
                 match error {
-                    // Keep the offer, because another snapshot could not be written either.
+                    // Keep the leader's snapshot offer, because the local write error would affect
+                    // any other snapshot too.
                     InstallError::Write(..) => DISK_ERROR_DELAY,
                     InstallError::Remote(_)
                         if !stall.record_failure(position, Instant::now(), timeout) =>
@@ -165,7 +166,7 @@ async fn download_snapshot(
     let mut at = file.seek(SeekFrom::End(0)).map_err(write_failed)?;
     loop {
         if cluster.snapshot_offers.current() != Some(position) {
-            // A newer offer makes this one useless.
+            // The leader has offered a newer snapshot, so delete the partial download.
             let _ = std::fs::remove_file(&partial);
             return Err(InstallError::Superseded);
         }

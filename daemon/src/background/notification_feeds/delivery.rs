@@ -1,4 +1,5 @@
-//! Delivers one message to a feed's receiver. Errors never include the URL, which may be a secret.
+//! Delivers one notification to a feed's destination. Errors never include the URL, which may be a
+//! secret.
 
 use super::notification::FeedMessage;
 use crate::engine::Engine;
@@ -34,7 +35,7 @@ pub struct FeedDestination {
 }
 
 impl FeedDestination {
-    /// Builds the receiver of the feed `name` from the current configuration.
+    /// Builds the destination of the feed `name` from the current configuration.
     pub fn from_config(engine: &Engine, name: &str) -> Result<FeedDestination, String> {
         let state = engine.applied.state();
         let feed = configured_feeds(&state).remove(name).ok_or("there is no such feed any more")?;
@@ -63,7 +64,7 @@ impl FeedDestination {
         })
     }
 
-    /// Whether the feed's configuration is unchanged since this receiver was built.
+    /// Whether the feed's configuration is unchanged since this destination was built.
     pub fn is_config_unchanged(&self, state: &State, name: &str) -> bool {
         self.revision == feed_config_revision(state, name)
     }

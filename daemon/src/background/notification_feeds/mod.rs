@@ -1,5 +1,5 @@
-//! Feeds. The master reads the history from each feed's cursor, formats matching records with
-//! `notification`, and delivers them with `delivery`.
+//! Notification feeds (subscriptions). The master reads the history from each feed's cursor,
+//! formats the matching records as notifications, and delivers them to the feed's destination.
 
 mod delivery;
 mod notification;
@@ -27,7 +27,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(3600);
 /// Number of records per read of the history.
 const PAGE: u64 = 500;
 
-/// The sender task and the cursor of one feed on this master.
+/// The sender task and the history cursor of one notification feed on this master.
 #[derive(Default)]
 struct FeedSender {
     /// Index of the last record sent. It survives a change of the feed's configuration, so that no
@@ -72,7 +72,8 @@ pub async fn run_feeds(engine: Arc<Engine>) {
             for fed in
                 all.filter(|fed| fed.cursor > state.feed_cursor(&fed.feed)).collect::<Vec<_>>()
             {
-                // If this proposal is lost, the next master only redelivers more messages.
+                // Ignore errors. If this cursor update is lost, the next master merely sends some
+                // notifications again.
                 let _ = engine.proposer.propose(Body::Fed(fed)).await;
             }
         }
@@ -120,13 +121,14 @@ async fn deliver_next_records(
         Some(receiver) => receiver,
         None => receiver.insert(FeedDestination::from_config(engine, name)?),
     };
-    // Get the gaps before the read. The read skips gaps, and one could be filled right after it.
+    // Get the history's gaps before reading it. The read skips gaps, and a gap that is filled right
+    // after the read would go unnoticed.
     let gaps = engine.history.gaps(engine.applied.state().chain.floor_index.max(1));
     let read = tokio::task::spawn_blocking(move || history.records_in_range(from, to))
         .await
         .map_err(|error| error.to_string())?;
     let mut records = read.map_err(|error| report::chain(&error))?;
-    // Get the floor after the read, so that pruning during the read is noticed.
+    // Get the retention floor after the read, so that pruning during the read is noticed.
     let floor = engine.applied.state().chain.floor_index;
     let pruned = (from < floor).then(|| (from, floor - 1));
     let gap = pruned.or(gaps.into_iter().find(|(_, last)| *last >= from));
@@ -163,7 +165,7 @@ async fn deliver_next_records(
     Ok(())
 }
 
-/// Sends the message of `feed_test`.
+/// Sends a test notification to the feed `name`, for the job `feed_test`.
 ///
 /// # Errors
 /// The reason why the delivery failed.

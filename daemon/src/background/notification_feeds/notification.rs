@@ -1,4 +1,5 @@
-//! Formats a record for a feed, as JSON for programs and in a fixed text format for people.
+//! Formats a history record as a notification for a feed (subscription), as JSON for programs and
+//! as plain text for people.
 
 use crate::engine::Engine;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use tiebeam_proto::record::JobRecord;
 /// A notification that is sent to a feed's receiver.
 #[derive(Serialize)]
 pub struct FeedMessage {
-    /// Stays the same when the message is redelivered.
+    /// The message id, which stays the same when the message is redelivered.
     pub id: String,
     #[serde(rename = "type")]
     kind: String,
@@ -87,7 +88,8 @@ impl FeedMessage {
         FeedMessage::new(engine, (to.to_string(), "gap"), json!({"from": from, "to": to}), &title)
     }
 
-    /// The message of `feed_test`. Standard Webhooks allows no dot in an id.
+    /// Builds the test notification that the job `feed_test` sends. Dots in the job id are
+    /// replaced, because the Standard Webhooks specification allows no dot in a message id.
     pub fn for_feed_test(engine: &Engine, feed: &str, job: &str) -> FeedMessage {
         let id = format!("test-{}", job.replace('.', "-"));
         FeedMessage::new(
@@ -98,17 +100,18 @@ impl FeedMessage {
         )
     }
 
-    /// The link to the console.
+    /// The URL of the related page in the web console.
     pub fn console_url(&self) -> &str {
         self.data["url"].as_str().unwrap_or_default()
     }
 
-    /// The text for people, without the link.
+    /// The human-readable text of the notification, without the console URL.
     pub fn plain_text(&self) -> String {
         self.text_with_quoted_details(|detail| detail)
     }
 
-    /// The text for people, with `quote` applied to each detail that a user or a program wrote.
+    /// The human-readable text of the notification, with `quote` applied to each detail that a user
+    /// or a program wrote.
     pub fn text_with_quoted_details(&self, quote: impl Fn(String) -> String) -> String {
         let details = [("", "error"), ("", "text"), ("Reason: ", "reason")].into_iter();
         let details = details.filter_map(|(label, key)| {

@@ -1,4 +1,5 @@
-//! Replaces lost copies of this node's blobs, and deletes blobs that no record references.
+//! Replaces lost copies of the command outputs (blobs) on this node, and deletes blobs that no
+//! history record references.
 //!
 //! All blobs are reviewed periodically, when members join or leave, and when a command ends with
 //! too few copies. A blob that no member accepts is retried with exponential backoff. The holder
@@ -29,7 +30,7 @@ const REVIEW_EVERY: Duration = Duration::from_secs(600);
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The retry schedule of under-replicated blobs, by digest. The node that detected a missing copy
-/// retries, even if it is not the first holder.
+/// retries, even if another holder of the blob has a lower raft id.
 #[derive(Debug, Default)]
 struct RepairSchedule(BTreeMap<String, RepairBackoff>);
 
@@ -179,7 +180,8 @@ async fn create_missing_copies(
         }
         stored
     };
-    // Do not ask another member in place of a slow one, which may still finish its copy.
+    // Do not replace a slow member with another member, because the slow member may still finish
+    // its copy.
     let timeouts = ReplicationTimeouts { slow: until, until: until + POLL_INTERVAL };
     let copies = place_replicas(&members, missing.wanted, timeouts, request).await;
     if !copies.is_empty() {
@@ -196,9 +198,9 @@ struct MissingCopies {
     candidates: Vec<u64>,
 }
 
-/// Determines the copies of a blob that this node must create. An unresponsive member is assumed to
-/// have a copy, and a removed one is not. Only the first holder creates copies, or a node that
-/// detected a missing one.
+/// Determines how many copies of a blob this node must create, and on which members. An
+/// unresponsive member is assumed to have a copy, and a removed member is not. Copies are created
+/// only by the holder with the lowest raft id, or by a node that detected a missing copy.
 fn plan_missing_copies(
     (own, found): (u64, bool),
     digest: &str,

@@ -1,9 +1,9 @@
 //! Copies a command's output to two more nodes, before the command counts as ended.
 //!
-//! The holder asks a member to store a blob, and the member then fetches and verifies it. A node
-//! therefore never accepts bytes that it did not request. An unreachable member does not delay the
-//! end of the command. The record lists the actual holders, and `repair` creates the missing copies
-//! later.
+//! The node that has the output asks a member to store the blob, and that member then fetches and
+//! verifies the blob. A node therefore never accepts bytes that it did not request. An unreachable
+//! member does not delay the end of the command. The job record lists the nodes that have a copy,
+//! and `repair` creates the missing copies later.
 
 use crate::cluster::Cluster;
 use crate::cluster::peer_rpc::{self, RemoteError};
@@ -27,8 +27,8 @@ use tokio::time::Instant;
 pub(super) const HOLDERS: usize = 3;
 /// Maximum time by which replication delays the end of a command.
 const REPLICATION_WAIT: Duration = Duration::from_secs(8);
-/// The shorter replication timeout for a job that is being stopped. Together with the command's own
-/// stop time it must stay below the job's grace period.
+/// The shorter replication timeout for a job that is being stopped. This timeout plus the time that
+/// the command takes to stop must stay below the job's grace period.
 const REPLICATION_WAIT_STOPPING: Duration = Duration::from_millis(500);
 /// Time after which additional members are asked, alongside those that have not responded.
 const SLOW_AFTER: Duration = Duration::from_secs(4);
@@ -175,13 +175,13 @@ fn compact_blob_refs(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<()
     if all.job_ids().len() <= NAMED_MAX {
         return Ok(());
     }
-    // State's chain covers everything archived, even if this node's history lags.
+    // The hash chain in State covers all archived jobs, even if this node's history lags.
     let state = engine.applied.state();
     engine.host.blobs().compact_refs(digest, |job| is_job_archived(&state, job), state.chain.index)
 }
 
-/// Fetches a blob from the member that asked this node to store it. The fetch continues after that
-/// member's timeout, so that its retry succeeds.
+/// Fetches a blob from the member that asked this node to store a copy. The fetch continues after
+/// that member has timed out, so that the member's retry succeeds.
 ///
 /// # Errors
 /// The blob could not be fetched or stored.
@@ -237,8 +237,8 @@ async fn download_blob(
     finished.unwrap_or(Err(BlobError::InvalidDigest)).map_err(BlobFetchError::Blob)
 }
 
-/// Returns a command's complete output. It comes from the record if it is not truncated there, and
-/// otherwise from any member whose copy matches the digest.
+/// Returns a command's complete output. The output comes from the job record unless it is truncated
+/// there, and otherwise from any member whose copy matches the digest.
 ///
 /// # Errors
 /// No reachable member has the output, or it is too long for one response.
@@ -348,7 +348,8 @@ async fn read_blob(
     Ok(is_intact.then_some(content))
 }
 
-/// Deletes this node's copy if it is corrupt. A holder of a good copy replaces it.
+/// Deletes this node's copy of a blob if the copy is corrupt. A node with an intact copy replaces
+/// it.
 pub(super) async fn delete_blob_if_corrupt(engine: &Engine, digest: &str) {
     let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
     let removed = tokio::task::spawn_blocking(move || blobs.remove_if_corrupt(&digest)).await;
@@ -357,8 +358,8 @@ pub(super) async fn delete_blob_if_corrupt(engine: &Engine, digest: &str) {
     }
 }
 
-/// Whether the job has left this node's State. A job that State has not seen yet is still in the
-/// future, so the result is false.
+/// Whether the job has been removed from this node's replicated State. Returns false for a job
+/// whose submission this node has not applied yet.
 pub fn is_job_archived(state: &State, job: &str) -> bool {
     let Some((_, sequence)) = parse_job_id(job) else { return true };
     let is_known = sequence <= state.last_job;

@@ -143,7 +143,7 @@ async fn accept_handshake(
     Ok(AcceptedPeer { stream, link, purpose: theirs.purpose })
 }
 
-/// Serves an accepted connection until its slot is closed.
+/// Serves an accepted connection until it ends or its connection slot is revoked.
 async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
     let AcceptedPeer { mut stream, link, purpose } = entered;
     let slot = link.acquire_connection_slot(purpose);

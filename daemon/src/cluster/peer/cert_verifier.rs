@@ -41,7 +41,7 @@ pub enum PeerRefusal {
     /// The key differs from the one that the node joined with.
     #[error("node {node} has another key than the one it joined with")]
     WrongKey { node: u32 },
-    /// Another member than the one that was dialled.
+    /// A different member answered than the member that was dialled.
     #[error("node {found} answers where node {wanted} was dialled")]
     WrongNode {
         /// The node that was dialled.
@@ -77,7 +77,8 @@ impl std::fmt::Debug for PeerCertVerifier {
 }
 
 impl PeerCertVerifier {
-    /// Creates a verifier that accepts only `wanted`, or any member if that is `None`.
+    /// Creates a verifier that accepts only the member with the raft id `wanted`, or any member if
+    /// `wanted` is `None`.
     pub fn new(
         shared: &PeersInner,
         material: Arc<PeerTlsMaterial>,
@@ -87,7 +88,8 @@ impl PeerCertVerifier {
         Arc::new(PeerCertVerifier { material, directory, wanted, verdict: OnceLock::new() })
     }
 
-    /// The result of the check; `None` if the handshake did not get that far.
+    /// The result of the certificate verification, or `None` if the handshake failed before that
+    /// step.
     pub fn verdict(&self) -> Option<Result<VerifiedPeer, Arc<PeerRefusal>>> {
         self.verdict.get().cloned()
     }
@@ -146,7 +148,8 @@ impl PeerCertVerifier {
         })
     }
 
-    /// Only node certificates allow server authentication, so this refuses a user's.
+    /// Verifies that the cluster's CA signed the certificate for server authentication. Only node
+    /// certificates allow that usage, so a user's certificate is refused.
     fn check_chain(
         &self,
         leaf: &CertificateDer<'_>,
@@ -157,7 +160,7 @@ impl PeerCertVerifier {
     }
 }
 
-/// The raft id of a node; `None` for an incarnation that does not fit.
+/// Builds the raft id of a node. Returns `None` if the incarnation does not fit into 16 bits.
 fn raft_id(node: u32, incarnation: u32) -> Option<u64> {
     u16::try_from(incarnation).ok().map(|incarnation| RaftId::new(node, incarnation).0)
 }

@@ -1,7 +1,8 @@
 //! The state of one peer: its address, outbox, last contact and connection slots.
 //!
-//! A link lives as long as the member is in the directory. Cancelling `gone` stops all its tasks
-//! and connections. The link does no I/O itself, and is used by `stream`, `requests` and `accept`.
+//! A link lives as long as the member is in the peer directory. Cancelling `gone` stops all of the
+//! link's tasks and connections. The link does no I/O itself, and is used by `frame_stream`,
+//! `request_transport` and `accept`.
 
 use super::dns_resolver::Resolver;
 use super::outbox::Outbox;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The maximum number of former addresses to try after the one from the directory.
+/// The maximum number of former addresses to try after the peer's current address.
 const FORMER_MAX: usize = 3;
 /// The limit of incoming request connections per member. The member's frame stream does not count.
 const REQUESTS_MAX: usize = 3;
@@ -32,8 +33,8 @@ pub struct Link {
     pub redial: Notify,
     /// The HTTP/2 connection for requests to the peer.
     pub client: tokio::sync::Mutex<Client>,
-    /// Held by the reader of the peer's stream, so that a new stream starts only after the former
-    /// has ended.
+    /// Locked by the task that reads the peer's frame stream, so that a new stream is read only
+    /// after the previous stream has ended.
     pub reading: tokio::sync::Mutex<()>,
     pub resolver: Resolver,
     key_hash: String,
@@ -90,7 +91,7 @@ impl Link {
         }
     }
 
-    /// Whether this is the link of that member with that key.
+    /// Whether this link has the raft id and key hash of `member`.
     pub fn matches_member(&self, member: &PeerAddress) -> bool {
         self.id.raft_id == member.raft_id && is_same_key(&self.key_hash, &member.key_hash)
     }
@@ -103,7 +104,8 @@ impl Link {
         }
     }
 
-    /// The addresses to dial: the configured one, then the last that worked.
+    /// The addresses to dial: the configured address first, then the addresses that worked most
+    /// recently.
     pub fn dial_addresses(&self) -> Vec<String> {
         let current = self.address.load_full();
         let worked = self.good_addresses.lock().unwrap_or_else(PoisonError::into_inner);
@@ -143,7 +145,7 @@ impl Link {
         Some(self.created + Duration::from_micros(micros))
     }
 
-    /// Records that the peer announced its stop, or with `false` that it is back.
+    /// Records that the peer announced its shutdown (`true`) or has reconnected (`false`).
     pub fn set_shutdown_announced(&self, left: bool) {
         self.left.store(left, Ordering::Release);
     }
@@ -164,7 +166,7 @@ impl Link {
         u16::try_from(format).ok()
     }
 
-    /// Marks the peer as unreachable. Returns false if that was already reported.
+    /// Marks the peer as unreachable. Returns false if this outage was already reported.
     pub fn mark_unreachable(&self) -> bool {
         !self.outage_reported.swap(true, Ordering::AcqRel)
     }

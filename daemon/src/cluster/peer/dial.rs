@@ -1,7 +1,8 @@
 //! Connects to a member: TCP, mutual TLS, then the greeting.
 //!
-//! Each step has a timeout. The address from the directory is tried first, then the last ones that
-//! worked. `stream` and `requests` each dial and own their connections.
+//! Each step has a timeout. The member's address from the peer directory is tried first, then the
+//! addresses that worked most recently. Frame streams and HTTP/2 requests each dial and own their
+//! connections.
 
 use super::PeersInner;
 use super::cert_verifier::PeerCertVerifier;

@@ -189,13 +189,13 @@ where
     Ok(())
 }
 
-/// Reads the frames of a member and hands them over in order, until the stream ends.
+/// Reads a member's frames and passes them to the `PeerService` in order, until the stream ends.
 pub async fn frame_read_loop<S>(shared: &PeersInner, link: &Link, mut stream: S) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let _reading = link.reading.lock().await;
-    // The stop notice of the peer's previous process does not apply to this one.
+    // The peer has reconnected, so the shutdown notice of its previous process is obsolete.
     link.set_shutdown_announced(false);
     let mut ticks = keepalive_timer();
     let mut silent = 0;

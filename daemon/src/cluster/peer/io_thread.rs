@@ -33,9 +33,9 @@ pub fn spawn_stream_thread(stop: CancellationToken) -> io::Result<Handle> {
 pub enum MovableSocket {
     /// A socket that works only on the runtime on which it was registered.
     Bound(TcpStream),
-    /// A socket that is detached from any runtime. It must be bound before use.
+    /// A socket that is detached from any runtime. It must be attached to a runtime before use.
     Moving(std::net::TcpStream),
-    /// Binding failed.
+    /// The socket was lost because moving it between runtimes failed.
     Lost,
 }
 

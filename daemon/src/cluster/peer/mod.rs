@@ -1,13 +1,13 @@
 //! The node-to-node channel for raft frames and requests. It shares the clients' port (ALPN
 //! `tiebeam-peer/1`).
 //!
-//! Both sides authenticate as members in the TLS handshake (`cert_verifier`, `tls`). The dialer's first
-//! byte then selects the connection's purpose (`wire_format`). `R` is a one-way stream of frames, which
-//! raft uses (`frame_stream`, `outbox`). `H` is HTTP/2 for requests and responses (`request_transport`). Every
-//! node dials both kinds to every other member (`dial`), so each pair has two streams, ordered
-//! independently. `accept` serves incoming connections, `connection_state` holds the state of one peer, and
-//! `log_throttle` keeps repeated refusals from flooding the log. Streams run on a dedicated thread
-//! (`io_thread`), and everything else on the daemon's runtime.
+//! Both sides authenticate as members in the TLS handshake (`cert_verifier`, `tls`). The dialer's
+//! first byte then selects the connection's purpose (`wire_format`). `R` is a one-way stream of
+//! frames, which raft uses (`frame_stream`, `outbox`). `H` is HTTP/2 for requests and responses
+//! (`request_transport`). Every node dials both kinds to every other member (`dial`), so each pair
+//! has two streams, ordered independently. `accept` serves incoming connections, `connection_state`
+//! holds the state of one peer, and `log_throttle` keeps repeated refusals from flooding the log.
+//! Streams run on a dedicated thread (`io_thread`), and everything else on the daemon's runtime.
 //!
 //! This module learns the membership only from its `PeerDirectory`, and treats payloads as opaque
 //! bytes. It reads neither State nor files, and never panics on a peer's input. The daemon starts
@@ -56,7 +56,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Refused connections of one source are logged once in this interval.
 const REFUSAL_EVERY: Duration = Duration::from_secs(10);
-/// Wrong dates in a member's certificate are logged once in this interval.
+/// A member's expired or not yet valid certificate is logged once in this interval.
 const DATES_EVERY: Duration = Duration::from_secs(3600);
 
 /// The identity and address needed to dial and authenticate another member.
@@ -85,8 +85,8 @@ impl PeerId {
     }
 }
 
-/// The current members, as this node knows them. Handshakes and [`Peers::refresh_links`] call it, so it
-/// must not block. A peer that it does not list is refused.
+/// Provides the current members, as this node knows them. Handshakes and [`Peers::refresh`] call
+/// these methods, so they must not block. A peer that is not listed is refused.
 pub trait PeerDirectory: Send + Sync + 'static {
     /// The cluster's id.
     fn cluster_id(&self) -> String;
@@ -199,8 +199,8 @@ impl Peers {
         self.enqueue(to, kind, frame, Outbox::put)
     }
 
-    /// Like [`Peers::send`], but if another frame was announced, this one waits to be written with
-    /// it.
+    /// Like [`Peers::send`], but if another frame was announced as upcoming, this frame is delayed
+    /// so that both are written together.
     pub fn send_batched(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
         self.enqueue(to, kind, frame, Outbox::put_batched)
     }
@@ -301,7 +301,8 @@ impl Peers {
         self.0.links.load().get(&peer)?.wire_format()
     }
 
-    /// The acceptor to which the front passes connections with the ALPN `tiebeam-peer/1`.
+    /// Returns the acceptor to which the shared listener passes connections with the ALPN
+    /// `tiebeam-peer/1`.
     pub fn acceptor(&self) -> Arc<Acceptor> {
         Arc::new(Acceptor::new(Arc::clone(&self.0)))
     }

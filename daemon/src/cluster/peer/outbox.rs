@@ -41,7 +41,7 @@ struct FrameQueue {
     full: bool,
     /// Whether another frame is expected soon.
     announced: bool,
-    /// Whether the writer was woken for the frames that wait.
+    /// Whether the writer task has been woken for the queued frames.
     woken: bool,
     frames: Vec<Frame>,
     /// The bytes of queued frames, and of those that the writer has taken and not yet written.

@@ -26,8 +26,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// The interval and the timeout of HTTP/2 pings.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(3);
-/// Requests that one member may have open here: all calls that may wait on a node, and as many
-/// others. Further requests would queue at the member, and delay its reports of commands' results.
+/// The limit of concurrent requests from one member: twice the number of calls that may wait on a
+/// node. Requests beyond the limit queue at the member, where they would delay its reports of
+/// command results.
 const REQUESTS_MAX: u32 = 2 * WAITING_PER_NODE_MAX as u32;
 /// HTTP/2 flow-control windows. A stream's window holds one snapshot chunk, and the connection's
 /// holds several.
@@ -132,7 +133,7 @@ fn add_scheme_and_host(uri: &mut Uri) {
 }
 
 /// Discards the cached connection if `used` is closed or not ready. If another request has
-/// reconnected meanwhile, that costs one more dial.
+/// reconnected meanwhile, the new connection is discarded too, which only costs one more dial.
 async fn discard_connection(link: &Link, used: &SendRequest<Full<Bytes>>) {
     let mut client = link.client.lock().await;
     if used.is_closed() || !used.is_ready() {

@@ -48,7 +48,7 @@ impl PeerTls {
     /// Takes the node's certificate and key and the CA's certificate, all PEM.
     ///
     /// # Errors
-    /// [`PeerTlsError`] if one cannot be used or certificate and key do not belong together.
+    /// [`PeerTlsError`] if a PEM input cannot be used, or the certificate and the key do not match.
     pub fn new(
         certificate: &str,
         key: &Secret<String>,

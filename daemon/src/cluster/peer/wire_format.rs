@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// This version's format number for frames and requests. A member with another number is accepted,
 /// so that a cluster can be upgraded node by node. Code that extends the format must check
-/// [`super::Peers::format`] first.
+/// [`super::Peers::wire_format`] first.
 pub const FORMAT: u16 = 1;
 /// The version of the greeting and header layout. A peer with another version is refused.
 pub const VERSION: u8 = 1;
@@ -31,7 +31,7 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum ConnectionPurpose {
     /// Frames from the dialer to the acceptor.
     Stream,
-    /// HTTP/2, the dialer being the client.
+    /// HTTP/2 requests, with the dialer as the client.
     Requests,
 }
 
@@ -63,7 +63,7 @@ pub enum GreetingError {
 }
 
 impl Greeting {
-    /// Its length in bytes.
+    /// The length of an encoded greeting, in bytes.
     pub const BYTES: usize = 4;
 
     /// Encodes the greeting.

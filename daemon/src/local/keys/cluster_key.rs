@@ -1,9 +1,10 @@
 //! The cluster key, which all members share, and the three keys derived from it.
 //!
 //! `cluster.key` holds numbered keys of 32 random bytes. A rotation adds a line, and older keys
-//! remain so that their values can be opened. HKDF-SHA256 derives from each key `seal` (secret
-//! values at rest), `commit` (salts of the commitments in records) and `token` (bearer tokens,
-//! one-time secrets). This module does no I/O and never panics.
+//! remain so that values encrypted with them can be decrypted. HKDF-SHA256 derives three subkeys
+//! from each key: `seal` (secret values at rest), `commit` (salts of the hash commitments in
+//! records) and `token` (bearer tokens, one-time secrets). This module does no I/O and never
+//! panics.
 //!
 //! A sealed value is `sealed1.<key number>.<base64url of salt ‖ ciphertext ‖ tag>`. Each value has
 //! a 32-byte random salt, and thus its own AES-256-GCM key. The nonce can be zero, because no key
@@ -23,7 +24,7 @@ use tiebeam_proto::canonical;
 const HEADER: &str = "tiebeam cluster key 1";
 /// Bytes of a key, of a salt and of a SHA-256 digest.
 const KEY_BYTES: usize = 32;
-/// The length of the truncated HMAC that `digest` returns, in bytes.
+/// The length of the truncated HMAC that `keyed_digest` returns, in bytes.
 const DIGEST_BYTES: usize = 16;
 /// The maximum number of cluster keys. Rotations are rare, because they follow a node's removal.
 const KEYS_MAX: usize = 1000;
@@ -32,7 +33,7 @@ const TOO_MANY: KeyError =
 /// The size limit of a plaintext. It fits all parameters of a call, whose body is at most 1 MiB.
 pub const SEALED_BYTES_MAX: usize = 2 << 20;
 
-/// One cluster key and what is derived from it.
+/// One cluster key and the subkeys derived from it.
 struct ClusterKey {
     root: Secret<[u8; KEY_BYTES]>,
     seal: hkdf::Prk,
@@ -77,7 +78,8 @@ impl ClusterKeys {
         ClusterKeys::generate_numbered(1)
     }
 
-    /// These keys and a new one for new values. A removed node still has the old key.
+    /// Returns these keys plus a new key, which encrypts all new values. Rotation is needed because
+    /// a removed node still has the old key.
     ///
     /// # Errors
     /// The system gives no random bytes, or there are too many keys.
@@ -110,8 +112,8 @@ impl ClusterKeys {
         self.0.store(newer.0.load_full());
     }
 
-    /// The key with this number and all earlier keys, for a member that lacks it. The member may
-    /// have missed several rotations.
+    /// Returns the key with this number and all earlier keys, for a member that lacks that key. The
+    /// earlier keys are included because the member may have missed several rotations.
     pub fn keys_up_to(&self, number: u32) -> Option<ClusterKeys> {
         let ring = self.0.load();
         ring.keys.get(&number)?;
@@ -232,11 +234,11 @@ impl ClusterKeys {
         Ok(opened)
     }
 
-    /// The salt of a commitment: HMAC(`commit`, job id ‖ 0 ‖ path). Disclosing it lets others
-    /// verify that one value.
+    /// The salt of the hash commitment that replaces a secret in a record: HMAC(`commit`, job id ‖
+    /// 0 ‖ path). Disclosing the salt lets others verify only that secret.
     ///
     /// # Errors
-    /// None in practice: the newest key is always here.
+    /// Cannot fail in practice, because the key set always contains its newest key.
     pub fn commitment_salt(&self, job_id: &str, path: &str) -> Result<[u8; KEY_BYTES], KeyError> {
         let ring = self.0.load();
         let mut salt = hmac::Context::with_key(&ring.key(ring.newest)?.commit);
@@ -246,7 +248,8 @@ impl ClusterKeys {
         digest_to_array(salt.sign().as_ref())
     }
 
-    /// The stand-in for a secret in records: `sha256:<hex>` of salt ‖ canonical JSON.
+    /// The hash commitment that replaces a secret in records: `sha256:<hex>` of salt ‖ canonical
+    /// JSON.
     ///
     /// # Errors
     /// As [`ClusterKeys::commitment_salt`].
@@ -260,9 +263,9 @@ impl ClusterKeys {
         Ok(prefixed_sha256_hex(&[&salt, value]))
     }
 
-    /// A keyed hex digest for comparing secret strings in State. It is keyed because a plain hash
-    /// would allow guessing passwords. It uses the oldest key, so that a rotation does not change
-    /// it.
+    /// Computes a keyed hex digest for comparing secret strings in State. The digest is keyed
+    /// because a plain hash would allow guessing passwords. The oldest cluster key is used, so that
+    /// a rotation does not change the digest.
     pub fn keyed_digest(&self, plain: &[u8]) -> String {
         let ring = self.0.load();
         let oldest = ring.keys.first_key_value().map(|(_, key)| &key.commit);
@@ -277,7 +280,8 @@ impl ClusterKeys {
         bytes.map(|bytes| canonical::hex(bytes)).unwrap_or_default()
     }
 
-    /// A nonce for [`ClusterKeys::derive_one_time_secret`]: `<key number>.<random>`. It is no secret.
+    /// Generates a nonce for [`ClusterKeys::derive_one_time_secret`]: `<key number>.<random>`. The
+    /// nonce is not secret.
     ///
     /// # Errors
     /// The system gives no random bytes.

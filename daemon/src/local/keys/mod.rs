@@ -242,8 +242,8 @@ impl NodeKeys {
         self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the cluster key that State names, if this node has a key with that
-    /// fingerprint, otherwise 0.
+    /// Returns the number of the cluster key `named` if this node has a key with the same number
+    /// and fingerprint, otherwise 0.
     pub fn key_number_if_present(&self, named: &SharedKey) -> u32 {
         let has_key = |keys: &ClusterKeys| {
             keys.fingerprint(named.number).is_some_and(|print| print == named.print)
@@ -273,10 +273,11 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Activates the key that State names, if this node has it pending. Returns whether it did.
+    /// Activates the pending cluster key if it matches `named`, the key that State declares
+    /// current. Returns whether the key was activated.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The key file cannot be written.
     pub fn activate_next_key(&self, data: &Path, named: &SharedKey) -> Result<bool, KeyError> {
         let _guard = self.lock_files();
         let next = self.next.load_full();

@@ -9,7 +9,7 @@
 pub enum SettingKind {
     /// A string.
     Text,
-    /// A string, where an empty one means "not set".
+    /// An optional string. The empty string means "not set".
     Optional,
     /// `true` or `false`, nothing else.
     Bool,

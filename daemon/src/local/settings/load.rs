@@ -180,10 +180,10 @@ fn read_settings_file(path: &Path, mut file: File) -> Result<String, SettingsErr
     Ok(text)
 }
 
-/// Reads the text of a settings file; `path` is named in errors.
+/// Parses the content of a settings file. `path` is used only in error messages.
 ///
 /// # Errors
-/// It is not YAML, or has an unknown key, a key twice, or a value of a wrong type.
+/// The content is not YAML, or has an unknown key, a duplicate key, or a value of the wrong type.
 pub fn parse_settings(path: &Path, text: &str) -> Result<Settings, SettingsError> {
     let settings = yaml::from_str::<Option<Settings>>(text);
     settings.map(Option::unwrap_or_default).map_err(|YamlError { line, column, reason }| {

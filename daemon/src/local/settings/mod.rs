@@ -1,9 +1,10 @@
 //! Node settings: `<data>/tiebeamd.yaml`, this node's own file.
 //!
-//! This module defines the settings with their defaults and validation. [`key_table`] documents every
-//! key, [`load`] reads the file, the environment and the flags, [`template`] renders the commented
-//! file, and [`reload`] applies changes on SIGHUP. Settings are not replicated, so each node's root
-//! user controls them. They contain no secrets. Errors are returned and never cause a panic.
+//! This module defines the settings with their defaults and validation. [`key_table`] documents
+//! every key, [`load`] reads the file, the environment and the flags, [`template`] renders the
+//! commented file, and [`reload`] applies changes on SIGHUP. Settings are not replicated, so each
+//! node's root user controls them. They contain no secrets. Errors are returned and never cause a
+//! panic.
 
 pub mod byte_size;
 pub mod key_table;
@@ -27,7 +28,7 @@ pub const FILE: &str = "tiebeamd.yaml";
 pub struct Settings {
     /// The address for clients and peers.
     pub listen: SocketAddr,
-    /// The `HOST:PORT` for others, if it differs from `listen`.
+    /// The `HOST:PORT` that is advertised to clients and peers, if it differs from `listen`.
     pub advertise: Option<String>,
     /// Handling of RPC calls, and the allowed origins and hosts.
     pub rpc: RpcSettings,
@@ -37,11 +38,11 @@ pub struct Settings {
     pub console: ConsoleSettings,
     /// Loading firmware images and serving them to BMCs.
     pub images: ImageSettings,
-    /// Commands on this node.
+    /// The policy for the programs that jobs may run on this node.
     pub exec: ExecSettings,
     /// The daemon's own log.
     pub log: LoggingSettings,
-    /// The history on this node's disk.
+    /// The size limit of the job history on this node's disk.
     pub history: HistorySettings,
     /// Thresholds for free disk space.
     pub disk: DiskSettings,
@@ -53,11 +54,11 @@ pub struct Settings {
     pub raft: RaftSettings,
 }
 
-/// Section `rpc`.
+/// The settings file's section `rpc`: handling of calls, and the allowed origins and hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RpcSettings {
-    /// A follower's handling of calls for the master.
+    /// Whether a follower redirects or forwards calls that are meant for the master.
     pub on_follower: OnFollower,
     /// Origins from which a browser may call.
     pub origins: Vec<String>,
@@ -76,7 +77,7 @@ pub enum OnFollower {
     Forward,
 }
 
-/// Section `metrics`.
+/// The settings file's section `metrics`: the unauthenticated metrics listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetricsSettings {
@@ -84,7 +85,7 @@ pub struct MetricsSettings {
     pub listen: Option<SocketAddr>,
 }
 
-/// Section `exec`.
+/// The settings file's section `exec`: the programs that jobs may run on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ExecSettings {
@@ -98,7 +99,7 @@ pub struct ExecSettings {
     pub output_bytes_max: ByteSize,
 }
 
-/// Section `log`.
+/// The settings file's section `log`: the daemon's own logging.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LoggingSettings {
@@ -116,10 +117,10 @@ pub enum LogLevel {
     Error,
     /// Conditions that need attention.
     Warn,
-    /// Changes.
+    /// Notable state changes in normal operation.
     #[default]
     Info,
-    /// Each step.
+    /// Individual processing steps, for debugging.
     Debug,
     /// Everything, down to single messages.
     Trace,
@@ -149,7 +150,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Section `history`.
+/// The settings file's section `history`: the size limit of the job history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HistorySettings {
@@ -157,7 +158,7 @@ pub struct HistorySettings {
     pub bytes_max: ByteSize,
 }
 
-/// Section `disk`.
+/// The settings file's section `disk`: thresholds for free disk space.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct DiskSettings {
@@ -170,17 +171,18 @@ pub struct DiskSettings {
     pub reserve_bytes: ByteSize,
 }
 
-/// Section `unix_socket`.
+/// The settings file's section `unix_socket`: access for local callers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct UnixSocketSettings {
     /// The group that may connect.
     pub group: String,
-    /// Whether this node accepts root on another member's socket as the cluster's `root`.
+    /// Whether this node treats a caller who is root on another member's unix socket as the cluster
+    /// user `root`.
     pub remote_root: bool,
 }
 
-/// Section `peer`.
+/// The settings file's section `peer`: the connections among members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PeerSettings {
@@ -202,7 +204,7 @@ impl PeerSettings {
     }
 }
 
-/// Section `raft`.
+/// The settings file's section `raft`: election and heartbeat timing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftSettings {
@@ -214,19 +216,19 @@ pub struct RaftSettings {
     pub heartbeat_ticks: u32,
 }
 
-/// The section `images`.
+/// The settings file's section `images`: loading firmware images and serving them to BMCs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ImageSettings {
     /// The address at which BMCs fetch images.
     pub listen: Option<SocketAddr>,
-    /// The address to give BMCs, if it differs.
+    /// The address that is given to BMCs, if it differs from `listen`.
     pub advertise: Option<SocketAddr>,
-    /// The only folder that files are loaded from.
+    /// The only directory from which firmware images may be loaded.
     pub folder: Option<std::path::PathBuf>,
 }
 
-/// The section `console`.
+/// The settings file's section `console`: the web console.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsoleSettings {
@@ -274,7 +276,7 @@ impl Default for ExecSettings {
     }
 }
 
-/// Read-only programs, which a trial cluster allows.
+/// Harmless, read-only programs that jobs may run by default in a `tiebeamd dev` cluster.
 const DEV_PROGRAMS: [&str; 10] = [
     "/bin/date",
     "/bin/echo",

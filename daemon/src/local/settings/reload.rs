@@ -1,7 +1,7 @@
 //! Reloads the settings on SIGHUP, and names those that need a restart.
 //!
-//! This module only compares. The daemon reads the file, calls [`merge_reloaded_settings`], applies the result and
-//! logs the changed keys.
+//! This module only compares. The daemon reads the file, calls [`merge_reloaded_settings`], applies
+//! the result and logs the changed keys.
 
 use super::{Settings, key_table::KEYS};
 

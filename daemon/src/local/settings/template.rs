@@ -18,7 +18,7 @@ const HEAD: &str = "\
 # a restart. Sizes are bytes or have a unit: 64KiB, 20GiB.
 ";
 
-/// The commented file for these settings.
+/// Renders `tiebeamd.yaml` for these settings, with a help comment for every key.
 pub fn render_settings_file(settings: &Settings) -> String {
     // Serializing `Settings` should not fail. If it did, all keys would be commented out.
     let now = serde_json::to_value(settings).unwrap_or_default();

@@ -16,19 +16,20 @@ use tiebeam_proto::time::Time;
 
 /// The format that this version writes and reads.
 pub const FORMAT: u32 = 1;
-/// The entry with State, in snapshot encoding.
+/// The name of the archive entry that holds the replicated State, in snapshot encoding.
 pub const STATE: &str = "state";
-/// The entry with the records after the last segment, one line of canonical JSON each.
+/// The name of the archive entry that holds the records after the last history segment, one line of
+/// canonical JSON each.
 pub const RECORDS: &str = "records.jsonl";
-/// The CA's certificate.
+/// The name of the archive entry that holds the CA's certificate.
 pub const CA: &str = "ca.crt";
-/// The entry with the keys, encrypted with a passphrase.
+/// The name of the archive entry that holds the keys, encrypted with a passphrase.
 pub const KEYS: &str = "keys.sealed";
 /// The prefix of the history's files, which keep their names.
 pub const HISTORY: &str = "history/";
 /// The prefix of command outputs, which are named by their digests.
 pub const BLOBS: &str = "blobs/";
-/// The archive's last entry.
+/// The name of the manifest, which is the archive's last entry.
 const MANIFEST: &str = "manifest.json";
 /// The size limit of a manifest. It needs about 100 bytes per entry, and one entry per 64 MiB of
 /// history.
@@ -60,7 +61,7 @@ pub struct BackupManifest {
     pub incarnation: u32,
     /// The node on which the backup was created.
     pub node: u32,
-    /// Index of the last entry that is in State.
+    /// Index of the last raft log entry that is applied in the backed-up State.
     pub index: u64,
     /// The configuration's revision.
     pub revision: u64,
@@ -70,7 +71,7 @@ pub struct BackupManifest {
     pub chain_index: u64,
     /// Hash of the newest record.
     pub chain_head: String,
-    /// Index of the newest record in the segments. Later records are in [`RECORDS`].
+    /// Index of the newest record in the history segment files. Later records are in [`RECORDS`].
     pub segments_to: u64,
     /// Hash of the record at `segments_to`.
     pub segments_head: String,
@@ -186,7 +187,8 @@ impl BackupWriter {
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let temporary = path.with_file_name(format!(".{name}.{}.new", std::process::id()));
-        // Delete any file at this name: a leftover, or one planted to capture the secrets.
+        // Delete any file at the temporary path. Such a file is either a leftover or was planted to
+        // capture the secrets.
         let _ = std::fs::remove_file(&temporary);
         let file = OpenOptions::new()
             .write(true)
@@ -273,8 +275,9 @@ impl BackupWriter {
     }
 }
 
-/// Renames the file without replacing one that appeared meanwhile. A hard link gives that guarantee
-/// where the file system has links.
+/// Gives the temporary file its final name, without replacing a file that has appeared at that path
+/// meanwhile. Only a hard link gives that guarantee, so a plain rename is the fallback on file
+/// systems without links.
 fn rename_no_replace(temporary: &Path, path: &Path) -> io::Result<()> {
     match std::fs::hard_link(temporary, path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -397,7 +400,8 @@ fn parse_manifest(text: &[u8]) -> (Option<u32>, Option<BackupManifest>) {
     (format, serde_json::from_slice(text).ok())
 }
 
-/// Whether this is the name of a backup's entry. Nothing else is ever unpacked.
+/// Whether `name` is a valid name for an entry of a backup archive. Entries with other names are
+/// never unpacked.
 fn is_valid_entry_name(name: &str) -> bool {
     let digits = |text: &str| text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_hex = |text: &str| {

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 const COST: (u32, u32, u32) = (256 * 1024, 4, 1);
 /// The highest cost accepted from a backup: 1 GiB, 16 passes, 8 lanes.
 const COST_MAX: (u32, u32, u32) = (1024 * 1024, 16, 8);
-/// The shortest passphrase in bytes. It is the only protection of the keys.
+/// The minimum passphrase length in bytes. The passphrase is the only protection of the keys.
 const PASSPHRASE_BYTES_MIN: usize = 12;
 
 /// The separator between the cluster's keys and the CA's key. Neither contains it.
@@ -33,7 +33,7 @@ pub enum SealedKeysError {
     /// The passphrase is too short.
     #[error("the first line of {} must be a passphrase of 12 bytes or more", .0.display())]
     Passphrase(PathBuf),
-    /// The entry has the wrong format.
+    /// The backup's archive entry with the encrypted keys is malformed.
     #[error("the keys in the backup cannot be read: {0}")]
     Format(&'static str),
     /// The passphrase is wrong.
@@ -80,7 +80,7 @@ pub fn read_passphrase(file: &Path) -> Result<Secret<String>, SealedKeysError> {
     Ok(Secret::new(line.to_owned()))
 }
 
-/// Encrypts the keys and returns the contents of their entry in the backup.
+/// Encrypts the keys and returns the contents of their archive entry in the backup.
 ///
 /// # Errors
 /// The system's random generator or a cryptographic operation fails.

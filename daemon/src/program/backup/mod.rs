@@ -31,8 +31,9 @@ use tiebeam_proto::chain;
 use tiebeamd_store::history::backup_files::{self, ExportFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
-/// The maximum number of attempts on a running node, and the delay between them. An entry that was
-/// acknowledged when the backup began is marked as committed within a few ticks.
+/// The maximum number of attempts to read a running node's data. The next constant is the delay
+/// between attempts. A log entry that was acknowledged when the backup began is marked as committed
+/// within a few raft ticks.
 const ATTEMPTS_MAX: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -144,8 +145,8 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     Ok(BackupReport { manifest, digest, bytes, left_out })
 }
 
-/// Encrypts the keys with the passphrase. They are read after State, so they include every key that
-/// sealed a secret in State, even one that this node has not activated yet.
+/// Encrypts the keys with the passphrase. The keys are read after State, so they include every key
+/// that encrypted a secret in State, even a key that this node has not activated yet.
 fn seal_keys(
     data: &Path,
     passphrase: &Secret<String>,
@@ -180,8 +181,8 @@ fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> 
     }
 }
 
-/// Rereads the data directory until State includes every entry that was in the log at the first
-/// read. Settles for less once the attempts run out, or if no daemon is running.
+/// Rereads the data directory until the replayed State includes every entry that was in the log at
+/// the first read. Accepts an older State once the attempts run out, or if no daemon is running.
 fn read_content_with_retries(data: &Path, own: u64) -> Result<BackupContent, BackupError> {
     let mut wanted = None;
     for nth in 1.. {

@@ -1,4 +1,4 @@
-//! The jobs that `dev` runs as `admin` to set its cluster up.
+//! The RPC client with which `tiebeamd dev` runs its setup jobs as `admin`.
 
 use crate::local::secret_wrapper::Secret;
 use crate::program::join::pinned_https::{self, DialError, PinnedRequest, PinnedResponse};

@@ -11,23 +11,23 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use tiebeamd_store::durable_file;
 
-/// The variable with the URL of the stand-in for a chat.
+/// The environment variable that holds the URL of the demo's mock chat server.
 pub const CHAT_VARIABLE: &str = "TIEBEAM_DEMO_CHAT";
 /// Seconds between two polls of a BMC. The default of 30 would make an update take minutes.
 const POLL_S: f64 = 0.5;
 const IMAGES_PORT: u16 = 20080;
 
-/// The demo of one cluster. Its machines stop when it is dropped.
+/// The demo environment of a development cluster. Its simulated machines stop on drop.
 pub struct Demo {
     directory: PathBuf,
-    /// The first three numbers of the machines' addresses.
+    /// The first three octets of the simulated machines' IPv4 addresses.
     network: String,
-    /// `None` if there is no Python.
+    /// The running simulator and its machines. `None` if Python is not installed.
     simulation: Option<(Simulator, SimulatedMachines)>,
 }
 
-/// Picks loopback addresses that no node has. Clusters on different addresses get different ones,
-/// so that several demos can run at once.
+/// Picks a loopback /24 prefix that no node uses. Clusters on different addresses get different
+/// prefixes, so that several demos can run at once.
 fn simulator_subnet(first_node: IpAddr) -> String {
     let [_, second, third, fourth] = match first_node {
         IpAddr::V4(address) => address.octets(),
@@ -37,7 +37,8 @@ fn simulator_subnet(first_node: IpAddr) -> String {
 }
 
 impl Demo {
-    /// Starts the machines. Their files are in `demo` below the cluster's directory.
+    /// Starts the simulated machines. Their files are in the `demo` subdirectory of the cluster's
+    /// directory.
     pub fn start(
         cluster_directory: &Path,
         first_node: IpAddr,
@@ -66,7 +67,8 @@ impl Demo {
         self.machines().map(|machines| machines.chat_url.as_str())
     }
 
-    /// Lets a node serve firmware images, unless its settings file has that section already.
+    /// Configures a node to serve firmware images, unless its settings file already has an `images`
+    /// section.
     pub fn enable_image_server(&self, id: u32, data: &Path) -> Result<(), DevError> {
         let file = data.join(crate::local::settings::FILE);
         let settings = std::fs::read_to_string(&file).unwrap_or_default();
@@ -81,7 +83,8 @@ impl Demo {
             .map_err(io_error(format!("write {}", file.display())))
     }
 
-    /// Runs the jobs that create the demo's content. Each part is created only once.
+    /// Runs the jobs that create the demo's config values and devices. Marker files keep a restart
+    /// from creating them again.
     pub async fn populate(&self, client: &AdminClient) -> Result<(), DevError> {
         let marker = self.directory.join("has-values");
         if !marker.exists() {
@@ -96,7 +99,7 @@ impl Demo {
         Ok(())
     }
 
-    /// One sentence about the machines, for the start of `dev`.
+    /// Describes the simulated machines for the startup output of `tiebeamd dev`.
     pub fn summary(&self) -> String {
         match self.machines() {
             Some(SimulatedMachines { devices, powered_off, fails_updates, .. }) => format!(

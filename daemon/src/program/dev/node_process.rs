@@ -236,7 +236,7 @@ fn print_log_tail(log: &Path) {
     }
 }
 
-/// Stops nodes: SIGTERM to all, then SIGKILL to those that are still there after a while.
+/// Sends SIGTERM to all nodes, then SIGKILL to any node that is still running after `STOP_WAIT`.
 pub fn stop_nodes(nodes: &mut [NodeProcess]) {
     for node in nodes.iter_mut() {
         let runs = !matches!(node.child.try_wait(), Ok(Some(_)));

@@ -26,7 +26,8 @@ static SOURCES: &[(&str, &str)] = embedded! {
     "thread.py" "tree.py" "update.py" "wire.py"
 };
 
-/// The description that the simulator prints once its machines listen.
+/// The description of the simulated machines, which the simulator prints once they accept
+/// connections.
 #[derive(Debug, Deserialize)]
 pub struct SimulatedMachines {
     /// The fields of each device, as `device_import` takes them.
@@ -116,7 +117,8 @@ fn extract_python_sources(package: &Path) -> Result<(), DevError> {
     Ok(())
 }
 
-/// An existing certificate stays, because the cluster has pinned its key.
+/// Creates the simulated BMCs' TLS certificate. An existing certificate is kept, because the
+/// cluster has pinned its key.
 fn ensure_bmc_certificate(file: &Path) -> Result<(), DevError> {
     if file.exists() {
         return Ok(());

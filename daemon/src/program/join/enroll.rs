@@ -32,7 +32,8 @@ use tokio::time::Instant;
 
 /// The marker file of a join in progress.
 const MARKER: &str = "joining";
-/// Redirects that are followed: the master may move meanwhile.
+/// The maximum number of redirects to follow. Several may be needed if the master changes during
+/// the join.
 const REDIRECTS_MAX: u32 = 5;
 /// The join is retried for this long while there is no master.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,9 +100,9 @@ pub enum JoinError {
             empty directory"
     )]
     AlreadyAdded {
-        /// The id from the earlier join.
+        /// The node id with which the earlier join added this node.
         node: u32,
-        /// The name from the earlier join.
+        /// The node name with which the earlier join added this node.
         name: String,
         address: String,
     },
@@ -242,19 +243,20 @@ async fn send_join_request(
         if Instant::now() >= until {
             return Err(last.map_or(JoinError::NoMaster(why), JoinError::Dial));
         }
-        // The member that was named knows who the master is now.
+        // Retry at the node that the operator named, which redirects to the current master.
         (address, redirects) = (master.to_owned(), 0);
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// `host:port` of `https://host:port/…`.
+/// Extracts `host:port` from a redirect's `https://host:port/…` URL.
 fn redirect_address(location: &str) -> Option<String> {
     let rest = location.strip_prefix("https://")?;
     rest.split('/').next().map(str::to_owned)
 }
 
-/// The text of a refusal: the JSON's error, or else the plain line.
+/// Extracts the message of an error response: the JSON `error` field, or else the start of the
+/// body.
 fn parse_error_body(body: &[u8]) -> String {
     let value: Value = serde_json::from_slice(body).unwrap_or_default();
     match value["error"].as_str() {
@@ -265,7 +267,7 @@ fn parse_error_body(body: &[u8]) -> String {
 
 struct JoinDetails {
     identity: Identity,
-    /// The node, as the cluster's configuration has it.
+    /// This node's entry in the cluster configuration.
     entry: Value,
     snapshot: Vec<u8>,
     meta: SnapshotMeta,
@@ -315,8 +317,8 @@ fn verify_response(
     Ok(JoinDetails { identity, entry, snapshot, meta })
 }
 
-/// A join whose response was lost has already added the node. The others keep using the address
-/// from that join.
+/// Fails if an earlier join, whose response was lost, added this node with a different id, name or
+/// address. The other nodes keep using the address from that join.
 fn check_earlier_join(
     options: &JoinOptions,
     address: &str,

@@ -2,8 +2,8 @@
 //!
 //! The server must present a chain with the pinned CA certificate and a node certificate signed by
 //! that CA. The host name is not checked, because any node of the cluster may respond. Nothing is
-//! sent before the chain is verified. `enroll` uses the connection to join, and `dev` to run its
-//! jobs.
+//! sent before the chain is verified. `tiebeamd join` uses the connection to join, and `tiebeamd
+//! dev` to run its setup jobs.
 
 use crate::local::certificate::{CertSummary, crypto_provider};
 use crate::local::node_cert_checks;
@@ -24,7 +24,7 @@ use tiebeamd_front::tls_config::ALPN_JOIN;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Longest time for a connection with its handshake.
+/// Timeout for the TCP connection and the TLS handshake together.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
 /// Timeout for a response. It covers adding a node or running a job.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,7 +4,7 @@ use std::io::{BufRead, IsTerminal, Write};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfirmError {
-    /// Another name was given.
+    /// The name that the operator entered is not the cluster's name.
     #[error("this is cluster {expected:?}, not {given:?}")]
     Name {
         /// The cluster's name.

@@ -20,7 +20,7 @@ use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
-/// Node 11, alone in cluster `prod`, as `init` makes it.
+/// Initializes a data directory in which node 11 is the only member of cluster `prod`.
 pub(crate) async fn init_single_node_dir() -> ScratchFolder {
     let folder = ScratchFolder::new();
     let options = InitOptions {
@@ -36,7 +36,7 @@ pub(crate) async fn init_single_node_dir() -> ScratchFolder {
     folder
 }
 
-/// A change of `app/n<index>` by admin.
+/// Builds a proposal in which admin sets the config path `app/n<index>`.
 pub(crate) fn config_set_proposal(state: &State, index: u64) -> Proposal {
     let submission = Submission { master: 12, term: 3, ..fixture::config_set_submission(state) };
     let write = Write::Set { path: format!("app/n{index}"), value: json!(index) };

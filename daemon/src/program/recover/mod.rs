@@ -6,9 +6,9 @@
 //! and leave a record in the history.
 //!
 //! **An interrupted recovery is simply run again.** A marker file exists from the first change to
-//! the last, and no daemon starts while it exists. The commit point is the snapshot with the new
-//! State. Before it, a rerun starts over from the old State and truncates the history to match.
-//! After it, only the identity remains to be written.
+//! the last, and no daemon starts while the marker exists. The commit point is the snapshot with
+//! the new State. Before the commit point, a rerun starts over from the old State and truncates the
+//! history to match. After the commit point, only the identity remains to be written.
 
 pub mod confirm;
 #[cfg(test)]
@@ -81,9 +81,9 @@ pub enum RecoverError {
             up to {chain}; copy the directory elsewhere and see `tiebeamd check`"
     )]
     LogLost {
-        /// The newest record of the history.
+        /// The index of the newest record in the history files.
         history: u64,
-        /// The newest record of State.
+        /// The index of the newest history record according to the replicated state.
         chain: u64,
     },
     /// The history is corrupt. Both a normal start and the remaining recovery steps would fail on
@@ -137,14 +137,15 @@ pub enum RecoverError {
 pub struct RecoveredNode {
     /// The node's new identity.
     pub identity: Identity,
-    /// The first State of the new incarnation.
+    /// The initial replicated state of the cluster's new incarnation (generation).
     pub state: State,
 }
 
 /// A hook that runs between two steps. Tests use it to interrupt the recovery.
 type StepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), RecoverError>;
 
-/// Makes this node the only member of a new incarnation of its cluster.
+/// Makes this node the only member of its cluster, and raises the cluster's incarnation
+/// (generation) number.
 ///
 /// # Errors
 /// See [`RecoverError`]. Run the recovery again after fixing the cause.
@@ -209,7 +210,8 @@ fn run_only_voter_recovery(
     let incarnation = u32::from(RaftId(raft_id.unwrap_or_default()).incarnation());
     let identity = Identity { incarnation, ..identity };
     if replayed.state.shared_key.used {
-        // Entries that this node had not applied may hold what that key has sealed.
+        // Log entries that this node had not applied may contain secrets encrypted with the shared
+        // cluster key.
         keys.activate_next_key(data, &replayed.state.shared_key).map_err(RecoverError::Keys)?;
     }
     rotate_keys_and_certificate(data, keys, &identity, options.new_ca)?;
@@ -218,7 +220,8 @@ fn run_only_voter_recovery(
     finish_recovery(data, identity, state, hook)
 }
 
-/// Runs the steps that remain once the new snapshot is durable.
+/// Completes the recovery once the new snapshot is durable: rewrites the identity and removes the
+/// marker file.
 fn finish_recovery(
     data: &Path,
     identity: Identity,
@@ -334,9 +337,9 @@ fn build_recovered_incarnation(
     })
 }
 
-/// Aligns the history with the replayed State, appends the records of the new incarnation, and
-/// returns its State. The history is known to be durable only up to the replay's base snapshot.
-/// Later records are rewritten, including those from an interrupted run.
+/// Aligns the history with the replayed state, appends the records of the cluster's new
+/// incarnation, and returns the new state. The history is known to be durable only up to the
+/// replay's base snapshot. Later records are rewritten, including those from an interrupted run.
 fn rewrite_history_tail(
     data: &Path,
     replayed: &ReplayedState,
@@ -364,8 +367,8 @@ fn rewrite_history_tail(
     written.and_then(|state| stopped.map(|()| state))
 }
 
-/// Returns a history floor above the last gap, if there is one. No node is left to supply the
-/// missing records.
+/// If the history has gaps, returns a new retention floor: the first record index after the last
+/// gap, and the preceding hash. No node is left to supply the missing records.
 fn retention_floor_after_gaps(
     history: &History,
     missing: Option<(u64, u64)>,
@@ -379,14 +382,15 @@ fn retention_floor_after_gaps(
     if last == replayed.from.index {
         return Ok(Some((last + 1, replayed.from.head)));
     }
-    // Read only the link, because the record may be a pruned read.
+    // Read only the record's hash chain link, because the body of a read job's record may have been
+    // pruned.
     let links = history.links(last + 1, last + 1).map_err(RecoverError::History)?;
     let previous = links.first().and_then(|record| chain::from_text(&record.link.previous));
     Ok(previous.map(|previous| (last + 1, previous)))
 }
 
-/// Rotates the cluster key and issues a certificate for the new incarnation. The dropped members
-/// know the old key, so new secrets must not be sealed with it.
+/// Rotates the cluster key and issues a certificate for the node's new incarnation. The removed
+/// members know the old key, so new secrets must not be encrypted with that key.
 fn rotate_keys_and_certificate(
     data: &Path,
     mut keys: NodeKeys,
@@ -438,7 +442,7 @@ fn write_recovery_snapshot(
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
         .map_err(RecoverError::Snapshot)?;
     hook("recover.snapshot.after")?;
-    // Recovery resets the log when the snapshot is ahead of it.
+    // `recovery::recover` resets the log when the snapshot is ahead of the log.
     recovery::recover(DataDisk::new(data), LogSettings::default(), Box::new(SystemRng))
         .map_err(RecoverError::Log)?;
     hook("recover.log.after")

@@ -1,9 +1,9 @@
 //! `tiebeamd recover --skip-entry`: replaces a log entry that no node can apply.
 //!
-//! The replacement is derived from the original entry alone, and applying it adds a record of the
-//! skip. All repaired nodes therefore have the same log, and nodes that catch up later replicate
-//! it. The new log is written next to the old one, and the two are swapped atomically. The old log
-//! is kept for investigating the failure.
+//! The replacement is derived from the original entry alone, so all repaired nodes have the same
+//! log, and nodes that catch up later replicate the replacement. Applying the replacement adds a
+//! history record of the skip. The new log is written next to the old log, and the two are swapped
+//! atomically. The old log is kept for investigating the failure.
 
 use super::confirm::{ConfirmError, confirm_cluster_name};
 use super::newest_record_index;
@@ -74,7 +74,7 @@ pub enum SkipError {
     /// The leftover of an earlier attempt cannot be removed.
     #[error("{} cannot be removed", .0.display())]
     Remove(PathBuf, #[source] std::io::Error),
-    /// The logs cannot be exchanged.
+    /// The old and the new log directory cannot be swapped.
     #[error("the new log cannot be put in the place of the old one")]
     Exchange(#[source] std::io::Error),
     /// The folder cannot be made durable.
@@ -169,7 +169,8 @@ fn describe_log_entry(entry: &Result<Proposal, DecodeError>) -> String {
     }
 }
 
-/// Writes the log beside the old one, then exchanges the two names in one step.
+/// Writes the new log to the directory `sibling`, then atomically swaps that directory with the
+/// current log directory.
 fn replace_log(
     data: &Path,
     sibling: &str,

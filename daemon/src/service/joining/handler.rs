@@ -3,7 +3,7 @@
 //!
 //! The job takes the normal pipeline, so the history records the node and its source address. The
 //! token is never recorded. A node whose response was lost can retry with the same token and key,
-//! but the token is spent for any other key. This code handles requests and must not panic.
+//! but the token is spent for any other key. This code handles network input and must not panic.
 
 use super::token::ParsedJoinToken;
 use super::{JoinRequest, JoinResponse, KnownMember};
@@ -40,10 +40,10 @@ pub enum JoinRefusal {
     /// The token is wrong, used or expired. The error does not reveal which.
     #[error("the token is wrong, was used, or has expired; make another one with node_token")]
     Token,
-    /// The call was refused before there was a job.
+    /// The `node_add` call was rejected before a job was created.
     #[error("{}", .0.message)]
     Call(RpcError),
-    /// The job did not end well.
+    /// The `node_add` job did not succeed.
     #[error("{text} (job {job})")]
     Job {
         /// The job's id.
@@ -84,7 +84,8 @@ pub async fn handle_join(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Va
     }
 }
 
-/// A join request with a valid token, and the public key whose possession it proved.
+/// A join request with a valid token, and the public key for which the joining node proved that it
+/// has the private key.
 struct VerifiedRequest {
     request: JoinRequest,
     token_id: String,
@@ -151,7 +152,8 @@ fn verify_join_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedReque
     let (public_key, key_hash) = ca::public_key_from_csr(&request.request)
         .map_err(|_| malformed("`request` is no certificate request signed by its own key"))?;
     let is_member = member_by_key(&state, &key_hash).is_some();
-    // A node that was removed since needs another token.
+    // A used token is valid only for a retry by the same node, and only while that node is still a
+    // member.
     if token.used_by.as_ref().is_some_and(|user| *user != key_hash || !is_member) {
         return Err(JoinRefusal::Token);
     }
@@ -164,7 +166,7 @@ fn verify_join_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedReque
     Ok(VerifiedRequest { request, token_id: presented.id, token, public_key, key_hash })
 }
 
-/// The member with this key.
+/// Finds the member whose public key has this hash.
 fn member_by_key<'a>(state: &'a State, key_hash: &str) -> Option<(u32, &'a Member)> {
     let mut members = state.members.iter();
     members.find(|(_, member)| member.key_hash == key_hash).map(|(node, member)| (*node, member))

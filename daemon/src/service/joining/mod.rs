@@ -48,7 +48,7 @@ pub struct JoinResponse {
     pub cluster_name: String,
     /// The new node's id.
     pub node_id: u32,
-    /// The new node's incarnation.
+    /// The new node's incarnation: a number that rises each time its node id joins again.
     pub incarnation: u32,
     /// The new node's certificate, PEM.
     pub certificate: String,
@@ -58,10 +58,11 @@ pub struct JoinResponse {
     pub cluster_key: String,
     /// All members, including the new node.
     pub members: Vec<KnownMember>,
-    /// The bytes of a State in which this node is a member, in base64.
+    /// A base64-encoded snapshot of the replicated state, in which the new node is already a
+    /// member.
     pub snapshot: String,
     /// Log index of the snapshot.
     pub index: u64,
-    /// Term of the snapshot.
+    /// Raft term of the snapshot.
     pub term: u64,
 }

@@ -9,7 +9,7 @@ use tiebeam_proto::canonical::hex;
 
 /// The prefix of every join token.
 const PREFIX: &str = "tbj1";
-/// Digits of a fingerprint in a token.
+/// The number of hex digits of the CA fingerprint that a join token contains.
 const PIN_DIGITS: usize = 32;
 /// The maximum length of a token's id or secret.
 const PART_BYTES_MAX: usize = 64;
@@ -19,7 +19,8 @@ const PART_BYTES_MAX: usize = 64;
 pub struct CaPin(String);
 
 impl CaPin {
-    /// The pin of a fingerprint, hex with or without `sha256:`; `None` if it is too short.
+    /// Builds a pin from a hex fingerprint, with or without the `sha256:` prefix. Returns `None` if
+    /// the fingerprint is too short or not hex.
     pub fn from_fingerprint(text: &str) -> Option<CaPin> {
         let digits = text.trim_start_matches("sha256:").get(..PIN_DIGITS)?;
         let is_hex = digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
-/// The arguments of one call, in the order of the method's names.
+/// The arguments of one RPC call, in the method's positional order.
 pub struct RpcArguments {
     method: &'static str,
     names: &'static [&'static str],

@@ -1,18 +1,20 @@
-//! Adds child jobs below their parent, for `job_info`, `job_history` and events.
+//! Adds parent and child job information to the results of `job_info`, `job_history` and events.
 
 use crate::engine::Engine;
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_proto::record::JobRecord;
 
-/// Adds `whole` and `key` to the description of a child job.
+/// For a child job, adds the parent's job id (`whole`) and the child's key within the parent
+/// (`key`) to the JSON summary.
 pub(super) fn add_parent_fields(summary: &mut Value, record: &JobRecord) {
     if let Some((parent, key)) = record.part_of() {
         (summary["whole"], summary["key"]) = (json!(parent), json!(key));
     }
 }
 
-/// The live child jobs of a job, each with its own children.
+/// Summarizes the child jobs of `parent` that are still in the replicated state, each with its own
+/// children.
 pub(super) fn live_child_summaries(engine: &Engine, state: &State, parent: &str) -> Vec<Value> {
     let summaries = state.live_child_jobs(parent).map(|child| {
         let record = &child.record;

@@ -74,7 +74,8 @@ pub(super) async fn read_full_output(
     replicate::read_full_output(engine, &command).await.map(Value::String).map_err(to_rpc_error)
 }
 
-/// Finds a command by name. A late result in an addendum takes precedence over the job's record.
+/// Finds a job's command by name. A result that arrived after the job ended (an addendum) takes
+/// precedence over the job's record.
 fn find_command(
     engine: &Arc<Engine>,
     record: &JobRecord,

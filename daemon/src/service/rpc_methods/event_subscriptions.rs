@@ -53,7 +53,8 @@ pub(super) const EVENTS: Method = Method {
 
 /// The maximum number of events read at a time.
 const PAGE_SIZE: usize = 256;
-/// The start of a new subscription: the filter's cursor, or now.
+/// Returns the position at which a new subscription starts: the filter's `since` cursor, or else
+/// the newest event.
 fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCursor {
     let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event_cursor());
     SubscriberCursor { cursor, progress_count: engine.metrics.progress.update_count() }
@@ -101,7 +102,7 @@ fn next_event_page(
     (out, SubscriberCursor { cursor, progress_count: update_count })
 }
 
-/// Waits for events and progress updates that arrive after its creation.
+/// Waits for events and job progress updates that arrive after the watcher was created.
 struct EventWatcher {
     events: watch::Receiver<(u64, u32)>,
     progress: watch::Receiver<u64>,
@@ -122,7 +123,8 @@ impl EventWatcher {
     }
 }
 
-/// Events from the filter's cursor on, or from now on.
+/// Streams the events after the filter's `since` cursor, or only new events if the filter has no
+/// cursor.
 fn event_stream(engine: Arc<Engine>, user: String, filter: SubscriptionFilter) -> Events {
     let at = initial_cursor(&engine, &filter);
     let start = (engine, user, filter, at, VecDeque::<Value>::new());

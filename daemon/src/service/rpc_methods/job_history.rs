@@ -20,7 +20,8 @@ use tiebeam_proto::{canonical, report};
 use tiebeamd_front::service_trait::{MethodClass, RpcCallContext};
 use tiebeamd_store::history::{HistoryError, HistoryRequest, PAGE_RECORDS_MAX, SearchPage};
 
-/// The longest time that a child job can outlive a stopped parent: its longest deadline.
+/// The longest time that a child job can outlive a stopped parent job, which equals the longest job
+/// deadline.
 const CHILD_OVERRUN_US: i64 = 7 * 86_400_000_000;
 
 pub(super) const JOB_HISTORY: Method = Method {
@@ -49,8 +50,8 @@ async fn job_history(
     request.filter.first_own_job = viewer.first_job;
     request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
     if let Some(parent_id) = &request.filter.parent {
-        // A child job has its parent's user and ends after the parent began. The indexes can filter
-        // by both.
+        // A child job has the same user as its parent and ends after the parent began. The history
+        // indexes can filter by both user and time.
         let (parent, _) =
             crate::pipeline::job_result::visible_job_record(&engine, &user, parent_id)?;
         request.filter.user.get_or_insert_with(|| parent.user.to_string());
@@ -73,8 +74,8 @@ async fn job_history(
     if only_live {
         return Ok(json!({"records": records, "cursor": null}));
     }
-    // Read the gaps before the search. A gap that is filled in between may hold records that the
-    // page lacks.
+    // Read the history's gaps before the search. A gap that is filled during the search may contain
+    // records that the result page lacks.
     let missing = engine.history.gaps(state.chain.floor_index.max(1));
     let page = tokio::task::spawn_blocking(move || {
         search_history(&engine, &request, (!sees_all).then_some(user.as_str()))
@@ -113,7 +114,8 @@ fn search_history(
 ) -> Result<SearchPage, HistoryError> {
     let HistoryRequest { filter, cursor, limit } = request;
     let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
-    // The indexes mark neither child jobs nor dry runs, so the candidates' records are read.
+    // The indexes do not identify child jobs or dry runs, so read the full record of each job that
+    // might be either.
     for summary in &mut page.records {
         let reason = summary["reason"].as_str();
         let may_be_child =
@@ -137,7 +139,7 @@ fn search_history(
     Ok(page)
 }
 
-/// Timeout for finished changes to be marked committed, which happens every 20 ms.
+/// Timeout for finished config changes to be marked committed, which happens every 20 ms.
 const STAMPS_WAIT: Duration = Duration::from_millis(500);
 
 /// Waits until the changes made before this call are in the history, so that callers can read their
@@ -151,9 +153,10 @@ async fn wait_until_archived(engine: &Engine, at_call: &State) {
     }
 }
 
-/// The matching jobs that are not yet archived, newest first. These are the unfinished jobs, and
-/// the finished changes in `initial` (the State when the call began) that wait for a lagging node.
-/// They precede the first page regardless of its limit, and never appear on later pages.
+/// Summarizes the matching jobs that are not yet in the history, newest first. These are the
+/// unfinished jobs, and the finished config changes that were already in `initial` (the state when
+/// the call began) and still wait for a lagging node. The summaries precede the first page
+/// regardless of its limit, and never appear on later pages.
 fn live_job_summaries(
     state: &State,
     initial: &State,

@@ -107,8 +107,8 @@ pub(super) const JOB_FILE: Method = Method {
     run: |engine, call, arguments| Box::pin(job_file(engine, call, arguments)),
 };
 
-/// `job_file` and `job_info` wait this long for the final record. A change is marked committed a
-/// few milliseconds after its caller gets the response.
+/// `job_file` and `job_info` wait this long for a job's final record. A config change is marked
+/// committed a few milliseconds after its caller gets the response.
 const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
 
 async fn job_start(
@@ -147,8 +147,8 @@ async fn job_exec(
         return result_to_json(result);
     }
     let _awaits = CommitWaitGuard::begin(&engine.cluster);
-    // Collect these warnings now. Admission converts numbers in lists to strings, so the job itself
-    // cannot detect them.
+    // Collect the warnings about numeric parameters before the job is submitted. Validation
+    // converts numbers in lists to strings, so the job function cannot detect those numbers.
     let declaration =
         tiebeam_jobs::find_job_or_internal(a.required_string(0)?).map(|job| &job.declaration);
     let numbers = declaration
@@ -178,13 +178,13 @@ async fn job_exec(
     result_to_json(answer)
 }
 
-/// The log index of a job's change, if the change is not yet marked committed.
+/// The log index of a job's config change, if the change is not yet marked committed.
 fn pending_change_index(engine: &Engine, id: &str) -> Option<u64> {
     tiebeam_executor::commit_wait::uncommitted_change_index(&engine.applied.state(), id)
 }
 
-/// Waits until the change of an ended job is committed, and returns the job's result. A node that
-/// loses leadership meanwhile cannot confirm the commit, and reports the job as unfinished.
+/// Waits until the config change of an ended job is committed, and returns the job's result. A node
+/// that loses leadership meanwhile cannot confirm the commit, and reports the job as unfinished.
 async fn wait_for_committed_result(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
@@ -212,7 +212,7 @@ async fn wait_for_committed_result(
     answer
 }
 
-/// Whether an ended job has no change that still waits to be committed.
+/// Whether the config change of an ended job is committed. Also true if the job changed nothing.
 fn is_change_committed(engine: &Engine, id: &str) -> bool {
     pending_change_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
 }
@@ -228,8 +228,8 @@ fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
     Ok(json)
 }
 
-/// The owner key for the caller's volatile results. It distinguishes the account from a deleted one
-/// of the same name.
+/// The owner key under which the results of the caller's unrecorded (volatile) reads are cached.
+/// The key distinguishes the account from a deleted account of the same name.
 fn result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
     let user = caller_name(call);
     let created = tiebeam_core::account_identity::account_creation_revision(
@@ -356,7 +356,8 @@ async fn job_info(
     audit_job_read(&engine, &call, &record);
     let ended = ended && is_change_committed(&engine, id);
     if ended && pending_change_index(&engine, id).is_some() {
-        // The job's caller was told that it is committed, so wait until the record agrees.
+        // The job's caller was already told that the change is committed, so wait until the record
+        // shows the same.
         wait_for_archived_record(&engine, id).await;
         record = job_result::visible_job_record(&engine, caller_name(&call), id)?.0;
     }
@@ -403,7 +404,7 @@ async fn job_cancel(
     let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
     let state = engine.applied.state();
     let user = caller_name(&call);
-    // An auditor reads every job's record and does nothing else.
+    // An auditor may read every job's record, but may not cancel other users' jobs.
     let may_cancel = engine.job_viewer(user).owns_job(&record.user, &record.job)
         || state.can_cancel_any_job(user);
     if !may_cancel {
@@ -448,7 +449,7 @@ async fn job_file(
     let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     if ended {
-        // If the wait times out, the file is returned without its chain link.
+        // If the wait times out, the job's YAML file is returned without its hash chain link.
         wait_for_archived_record(&engine, id).await;
     }
     match a.value_at(1) {

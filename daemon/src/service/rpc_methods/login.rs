@@ -1,4 +1,5 @@
-//! Logging in and out, and the caller's own state.
+//! The RPC methods for logging in and out, setting a user's first password, and querying the
+//! caller's identity.
 
 use super::arguments::RpcArguments;
 use super::{Method, MethodAccess};
@@ -69,7 +70,8 @@ fn invalid_login_error() -> RpcError {
     RpcError::new(ErrorCode::LoginRequired, "the login is not valid")
 }
 
-/// Converts an expiry in cluster time to wall-clock time.
+/// Converts an expiry from cluster time, the monotonic clock that the log carries, to wall-clock
+/// time.
 fn expiry_to_wall_time(engine: &Engine, expires_us: u64) -> Time {
     let left = expires_us.saturating_sub(engine.applied.cluster_time_us());
     Time(engine.proposer.wall_now().0.saturating_add(i64::try_from(left).unwrap_or(i64::MAX)))
@@ -137,7 +139,8 @@ fn logout_limit_error() -> RpcError {
         .hint("this one is still good: a new password ends all of a user's tokens")
 }
 
-/// Whether a token is revoked or expired. A revocation can fail, because State's table is bounded.
+/// Whether a token is revoked or expired. A revocation can fail, because the table of revoked
+/// tokens is bounded.
 fn is_revoked_or_expired(state: &State, claims: &Claims) -> bool {
     state.revoked.contains_key(claims.id.as_str()) || claims.expires_us <= state.clock_us
 }
@@ -205,7 +208,8 @@ fn user_init_response(record: &JobRecord) -> Result<Value, RpcError> {
     }
 }
 
-/// Waits for a job that is queued behind the lock on its user, and returns its record.
+/// Waits for a `user_init` job that is queued behind the lock on its user account, and returns the
+/// job's record.
 async fn wait_for_record(
     engine: &Engine,
     call: &RpcCallContext,

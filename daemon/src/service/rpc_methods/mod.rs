@@ -1,7 +1,7 @@
 //! The table of RPC methods, each with its routing, rights and help.
 //!
 //! The API server derives `system.*` and `rpc.discover` from this table. To add a method, add a row
-//! here and one to the tests' security table, which fails otherwise.
+//! here and a row to the security table in the tests. The tests fail without that second row.
 
 pub mod arguments;
 mod child_jobs;
@@ -43,13 +43,13 @@ pub struct Method {
     pub right: MethodAccess,
     /// The argument names, in positional order.
     pub arguments: &'static [&'static str],
-    /// Result type and argument types, in XML-RPC's names, one list per form.
+    /// The XML-RPC signatures: for each overload, the result type followed by the argument types.
     pub signatures: &'static [&'static [&'static str]],
     pub help: &'static str,
     pub run: MethodFn,
 }
 
-/// Every method, in the order of names.
+/// All RPC methods, sorted by name.
 pub static METHODS: &[Method] = &[
     web_console::CONSOLE_CODE,
     web_console::CONSOLE_VALUE,
@@ -80,7 +80,7 @@ pub fn find_method(name: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.name == name)
 }
 
-/// Runs a method.
+/// Checks the login and routing requirements of an RPC method, and calls its handler.
 ///
 /// # Errors
 /// The error to return to the client.
@@ -109,7 +109,8 @@ pub(crate) fn caller_name(call: &RpcCallContext) -> &str {
     call.caller.as_ref().map_or("", |caller| caller.user.as_str())
 }
 
-/// A waiting call polls at this interval for a hung disk, which causes no event.
+/// Interval at which a blocking call polls for a hung disk or this node's removal. A hung disk
+/// raises no event to wait for.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Resolves when the caller's login is revoked, so that a waiting call can return.
@@ -120,8 +121,9 @@ pub(crate) async fn until_revoked(engine: &Engine, call: &RpcCallContext) {
     }
 }
 
-/// As [`until_revoked`], and also soon after this node was removed, or lost its leadership because
-/// its disk hangs. The node then gets no updates, so a waiting call would never end.
+/// Like [`until_revoked`], but also resolves soon after this node was removed from the cluster, or
+/// lost leadership because its disk hangs. Such a node gets no updates, so a blocking call would
+/// never end.
 pub(crate) async fn until_revoked_or_isolated(engine: &Engine, call: &RpcCallContext) {
     let is_member = || engine.applied.state().members.contains_key(&engine.cluster.node_id());
     let hangs = || engine.metrics.log_stalls.active_for().is_some() && !engine.role.borrow().leads;

@@ -28,7 +28,7 @@ impl FetchLimit {
     }
 }
 
-/// The right to fetch a blob, until it is dropped.
+/// A semaphore-like permit to fetch one blob from a peer. The permit is released on drop.
 #[derive(Debug)]
 pub struct FetchPermit {
     blobs: BlobStore,

@@ -1,17 +1,18 @@
 //! Records which jobs reference a blob.
 //!
 //! This module defines the text that is stored next to a blob and sent with replication requests.
-//! It has one line per referencing job. When there are many, the archived jobs collapse into one
-//! line: `records` and the chain index up to which their records lie. The text thus stays short
-//! even if many jobs print the same output. The parent module does the file I/O.
+//! The text has one line per referencing job. When there are many jobs, the archived jobs collapse
+//! into one line: the word `records` and an upper bound on their history record indexes. The text
+//! thus stays short even if many jobs print the same output. The parent module does the file I/O.
 
 use crate::history::JobId;
 use std::collections::BTreeSet;
 
-/// The limit of jobs that are listed by id. Beyond it, archived jobs are summarised by their
-/// position in the chain.
+/// The maximum number of jobs that are listed by id. Beyond this limit, archived jobs are
+/// summarized by an upper bound on their history record indexes.
 pub const NAMED_MAX: usize = 1_000;
-/// The size limit of a blob's references from a peer. It allows for the ids of all live jobs.
+/// The size limit for a blob's references text from a peer. The limit is large enough for the ids
+/// of all live jobs.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 /// The prefix of the line for archived jobs.
 const RECORDS: &str = "records ";
@@ -56,7 +57,8 @@ impl BlobRefs {
         &self.jobs
     }
 
-    /// The chain index up to which unlisted records may reference the blob; 0 for none.
+    /// Jobs with history records up to this index may reference the blob without being listed by
+    /// id. Zero means that all jobs are listed.
     pub fn archived_up_to(&self) -> u64 {
         self.records
     }
@@ -66,7 +68,7 @@ impl BlobRefs {
         self.jobs.is_empty() && self.records == 0
     }
 
-    /// The references of `other` that these lack.
+    /// Returns the references that are in `other` but not in `self`.
     pub fn missing_refs(&self, other: &BlobRefs) -> BlobRefs {
         let known: BTreeSet<&String> = self.jobs.iter().collect();
         let jobs = other.jobs.iter().filter(|job| !known.contains(job)).cloned().collect();
@@ -81,8 +83,8 @@ impl BlobRefs {
         self.records = self.records.max(more.records);
     }
 
-    /// Replaces the ids of archived jobs with a single bound, `head`. Their records must be at or
-    /// below it.
+    /// Replaces the ids of archived jobs with a single upper bound, `head`. The history records of
+    /// those jobs must have indexes at or below `head`.
     pub fn collapse_archived_jobs(
         mut self,
         is_archived: impl Fn(&str) -> bool,

@@ -1,14 +1,15 @@
 //! Stores the complete outputs of commands in `<data>/blobs/`, named by their SHA-256.
 //!
 //! This module owns the directory: file names, chunked reads, receiving blobs from peers, and the
-//! order of changes to blobs and their references. The host moves an output in. The daemon
-//! replicates it, repairs lost copies, and deletes it together with its jobs. A record names a blob
-//! and the nodes that hold it, but the chain verifies without the blob.
+//! order of changes to blobs and their references. The command runner moves an output into the
+//! store. The daemon replicates the blob, repairs lost copies, and deletes the blob together with
+//! its jobs. A job's record names the blob and the nodes that hold it, but the history's hash chain
+//! can be verified without the blob.
 //!
-//! Each blob has a file `<digest>.jobs` (see `job_references`), which is durable before the blob gets
-//! its final name. One lock guards changes to both. A crash therefore leaves no unreferenced blob,
-//! and a blob is not deleted while a new job adds a reference. A blob without that file, such as
-//! one from a backup, is kept.
+//! Each blob has a references file `<digest>.jobs` (see `job_references`), which is durable before
+//! the blob gets its final name. One lock guards changes to both files. A crash therefore leaves no
+//! unreferenced blob, and a blob is not deleted while a new job adds a reference. A blob without a
+//! references file, such as a blob from a backup, is never deleted.
 
 mod fetch_limit;
 pub mod job_references;
@@ -85,7 +86,7 @@ struct BlobStoreState {
     /// because the state is in the files and a panic leaves them as a crash would.
     change_lock: Mutex<()>,
     fetch_limit: FetchLimit,
-    /// The blobs of local commands that ended with too few copies.
+    /// The digests of local command outputs that had too few replicas when their command ended.
     under_replicated: Mutex<BTreeSet<String>>,
 }
 
@@ -95,7 +96,8 @@ pub fn is_digest(name: &str) -> bool {
 }
 
 impl BlobStore {
-    /// The blobs in `<data>/blobs`. All users of that directory share clones of one value.
+    /// Creates the store for `<data>/blobs`. Create only one store per directory and clone it,
+    /// because the clones share a lock.
     pub fn new(data: &Path) -> BlobStore {
         BlobStore { folder: data.join("blobs"), shared: Arc::default() }
     }
@@ -187,7 +189,8 @@ impl BlobStore {
         Ok(self.blob_path(digest)?.with_extension(&REFS_SUFFIX[1..]))
     }
 
-    /// The digests that have references and no blob, because a crash came before the blob's rename.
+    /// The digests that have a references file but no blob, because the process crashed before the
+    /// blob was renamed into place.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -228,13 +231,14 @@ impl BlobStore {
             return Ok(all);
         }
         all.merge(new);
-        // Write a new file, because content whose sync failed would look durable when it is read
-        // back.
+        // Write a new file instead of appending. After a failed sync, appended content would still
+        // be readable and would wrongly appear durable.
         durable_file::replace_atomically(&path, all.to_text().as_bytes(), 0o600)?;
         Ok(all)
     }
 
-    /// Replaces the references of archived jobs with one line that covers the records up to `head`.
+    /// Replaces the references of archived jobs with one line that covers the history records up to
+    /// the index `head`.
     ///
     /// # Errors
     /// The disk failed.
@@ -283,7 +287,8 @@ impl BlobStore {
         Ok(self.blob_size(digest).is_some())
     }
 
-    /// Deletes a blob and then its references, unless those have changed. Returns whether it did.
+    /// Deletes a blob and then its references file, unless the references differ from `refs`.
+    /// Returns whether the blob was deleted.
     ///
     /// # Errors
     /// The disk failed.

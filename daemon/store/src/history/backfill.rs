@@ -2,10 +2,10 @@
 //! writes segments.
 //!
 //! A batch must end at the end of the gap, with the hash that the next record links to, and each
-//! record must match its hash. The chain's head thus authenticates the batch, which in turn
-//! authenticates the next one. Below a pruned record, of which only the hash remains, the order of
-//! hashes is taken on trust from the peer. That is acceptable, because peers are members and a
-//! local segment proves no more.
+//! record must match its hash. The head of the hash chain thus authenticates the batch, which in
+//! turn authenticates the next older batch. A pruned record has only its hash, so the link from it
+//! to older records cannot be verified and the peer is trusted. This trust is acceptable, because
+//! peers are members and a local segment with pruned records proves no more.
 //!
 //! Each batch is written to a `.part` file, which readers ignore. When these files add up to a
 //! segment or fill the gap, they are concatenated into one file. That file is synced, renamed to a
@@ -59,7 +59,8 @@ pub enum BackfillError {
 pub enum BackfillOutcome {
     /// The batch was verified and stored.
     Stored { records: u64 },
-    /// The batch is no longer needed: a newer gap has opened, or the floor has risen.
+    /// The batch is not needed, because a newer gap has opened or the history's retention floor has
+    /// risen.
     NotWanted,
 }
 
@@ -67,11 +68,11 @@ pub enum BackfillOutcome {
 struct MissingRange {
     from: u64,
     to: u64,
-    /// The hash of the record `to`.
+    /// The expected hash of the last missing record, whose index is `to`.
     anchor: Hash,
 }
 
-/// A batch that was written.
+/// A fetched batch of history records that is stored in a `.part` file.
 #[derive(Debug)]
 struct WrittenBatch {
     first: u64,
@@ -96,10 +97,10 @@ impl HistoryHandle {
         self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The range of records to fetch next, which is the rest of the newest gap.
+    /// The range of history records to fetch next, which is the unfetched part of the newest gap.
     /// `HistoryHandle::backfill` accepts a batch that ends at the end of this range. Returns `None`
-    /// if nothing is missing. May block for up to a second, to finish work left by a crash or a new
-    /// floor.
+    /// if nothing is missing. May block for up to a second, to finish work caused by a crash or by
+    /// a new retention floor.
     ///
     /// # Errors
     /// An I/O error.
@@ -152,8 +153,8 @@ impl Backfill {
         self.write_batch(&batch.0)?;
         if batch.first() == wanted.from || self.fetched_bytes() >= self.segment_bytes {
             self.install_segment()?;
-            // Wake the history thread, because the new segment may hold reads that are due for
-            // pruning.
+            // Wake the history thread, because the new segment may hold records of read jobs that
+            // are due for pruning.
             let _ = shared.queue.push_command(WriterCommand::Wake);
         }
         Ok(BackfillOutcome::Stored { records: batch.last() + 1 - batch.first() })
@@ -161,8 +162,8 @@ impl Backfill {
 }
 
 /// Checks that the last record has the hash `anchor`, and that every record matches its own hash.
-/// Only records below `reads_below` may be pruned. From `digests_from` on, unless that is 0, a
-/// pruned record must have its digest.
+/// Only records with an index below `reads_below` may be pruned. If `digests_from` is not 0, pruned
+/// records from that index on must still have their content digest.
 fn verify_batch(
     block: &RecordBlock,
     anchor: &Hash,
@@ -230,8 +231,8 @@ impl Backfill {
         self.batches.iter().map(|part| part.bytes).sum()
     }
 
-    /// The rest of the newest gap. Batches that fill their gap become a segment, and obsolete ones
-    /// are deleted.
+    /// Returns the unfetched part of the newest gap. As a side effect, batches that fill their gap
+    /// become a segment, and obsolete batches are deleted.
     fn next_missing_range(
         &mut self,
         shared: &HistoryShared,
@@ -246,8 +247,7 @@ impl Backfill {
                         let (to, anchor) = (oldest.first - 1, oldest.previous);
                         return Ok(Some(MissingRange { from: gap.0, to, anchor }));
                     }
-                    // The fetched batches reach the end of their gap, or a newer gap takes
-                    // priority.
+                    // The fetched batches fill their gap completely, or a newer gap takes priority.
                     Some(_) => self.install_segment()?,
                 }
                 continue;
@@ -371,7 +371,8 @@ impl Backfill {
     }
 }
 
-/// Takes a valid block from the front.
+/// Splits the first block off the front of `bytes`. Returns `None` if that block is incomplete or
+/// corrupt.
 fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(BlockHeader, &'a [u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let header = BlockHeader::parse(head)?;

@@ -18,9 +18,9 @@ pub struct ExportFile {
     pub bytes: u64,
 }
 
-/// Opens the files that hold the records up to `upto`, which must be durable. The last file may
-/// hold a few more, up to the end of a block. The reader must therefore supply the end of the
-/// chain.
+/// Opens the files that hold the records up to the index `upto`, which must be durable. The last
+/// file may hold a few more records, up to the end of a block. Code that reads the copies must
+/// therefore be told where the hash chain ends.
 ///
 /// # Errors
 /// An I/O error, for example because retention deleted a segment in the meantime.

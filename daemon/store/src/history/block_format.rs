@@ -26,7 +26,8 @@ pub(super) const HEADER_BYTES: usize = 72;
 /// The first bytes of every block. The digit after them is the format version.
 pub(super) const MAGIC: &[u8; 3] = b"TBH";
 
-/// The formats: without digests of pruned records, and with them.
+/// The format version digits. Version 2 blocks may contain content digests of pruned records, and
+/// version 1 blocks do not.
 pub(super) const FORMATS: [u8; 2] = [b'1', b'2'];
 
 /// The largest block size that is accepted. One record has at most a few MiB.
@@ -35,7 +36,7 @@ const RAW_BYTES_MAX: u32 = 256 << 20;
 /// The zstd compression level. Level 3 is 40 % slower than 1 and saves only 4 % on records.
 pub(super) const ZSTD_LEVEL: i32 = 1;
 
-/// The one codec of this format.
+/// The codec id of zstd, the only compression that the block format supports.
 const CODEC_ZSTD: u32 = 1;
 
 /// The length value that marks a pruned record.
@@ -44,7 +45,7 @@ const PRUNED: u32 = u32::MAX;
 /// The length value that marks a pruned record whose digest follows.
 const PRUNED_WITH_DIGEST: u32 = u32::MAX - 1;
 
-/// Bytes in front of each record inside a block.
+/// The size of the length and hash that precede each record inside a block.
 pub(super) const RECORD_OVERHEAD: usize = 36;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +83,8 @@ impl BlockHeader {
             && header.raw_bytes <= RAW_BYTES_MAX
             && header.stored_bytes <= RAW_BYTES_MAX
             && word(28) == CODEC_ZSTD
-            // The count sizes an allocation, and it may come from a peer.
+            // Bound the record count, because the count determines an allocation's size and may
+            // come from a peer.
             && u64::from(header.count) * RECORD_OVERHEAD as u64 <= u64::from(header.raw_bytes)
             && header.first.checked_add(u64::from(header.count)).is_some();
         sane.then_some(header)
@@ -147,7 +149,8 @@ pub(super) struct RecordBlock {
 pub(super) enum RecordBody<'a> {
     /// The record's canonical JSON.
     Full(&'a [u8]),
-    /// A pruned record, with its digest if it belongs to the second chain.
+    /// A record whose content was deleted. The content's digest remains if the record is covered by
+    /// the second hash chain, which is computed over digests.
     Pruned(Option<Hash>),
 }
 
@@ -174,7 +177,7 @@ pub(super) struct StoredRecord<'a> {
     pub(super) this: Hash,
     /// The canonical JSON, or `None` if the record was pruned.
     pub(super) canonical: Option<&'a [u8]>,
-    /// The digest that remains of a pruned record.
+    /// The digest of the deleted content, if the record was pruned and its digest was retained.
     pub(super) digest: Option<Hash>,
 }
 
@@ -190,7 +193,7 @@ impl<'a> StoredRecord<'a> {
             .map(|bytes| Archived { link: self.chain_link(), canonical: Arc::from(bytes) })
     }
 
-    /// The record's index and hashes in the chain.
+    /// The record's index, its own hash and its predecessor's hash.
     pub(super) fn chain_link(&self) -> ChainLink {
         ChainLink {
             index: self.index,

@@ -9,7 +9,7 @@ use super::index_fields::{IndexFields, JobId, RecordSubject};
 use std::collections::BTreeMap;
 use tiebeam_proto::{Kind, Outcome};
 
-/// Appends an integer, 7 bits to the byte, lowest first.
+/// Appends an unsigned integer as a varint: 7 bits per byte, least significant group first.
 pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -23,7 +23,7 @@ fn put_zigzag_varint(out: &mut Vec<u8>, value: i64) {
     put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
 
-/// Appends a length and the bytes.
+/// Appends a byte string, prefixed with its length as a varint.
 pub(super) fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -52,7 +52,7 @@ impl<'a> VarintReader<'a> {
         Some((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
-    /// The next length and that many bytes.
+    /// Reads a byte string that is prefixed with its length as a varint.
     pub(super) fn read_length_prefixed(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.read_varint()?).ok()?;
         let (bytes, rest) = self.0.split_at_checked(length)?;
@@ -71,7 +71,7 @@ impl<'a> VarintReader<'a> {
 pub(super) struct BlockSummary<'a> {
     pub(super) first: u64,
     pub(super) count: u64,
-    /// Earliest and latest end of a record, microseconds since 1970.
+    /// The earliest and the latest end time among the records, in microseconds since 1970.
     pub(super) times: (i64, i64),
     pub(super) names: Vec<&'a str>,
     pub(super) users: Vec<&'a str>,
@@ -224,7 +224,7 @@ impl<'a> BlockSummary<'a> {
     }
 }
 
-/// Subject, kind, outcome and last stage in one byte.
+/// Packs a record's subject type, job kind, outcome and committed flag into one byte.
 fn encode_flags(facts: &IndexFields) -> u8 {
     let subject = match facts.subject {
         RecordSubject::Job(_) => 0,
@@ -232,8 +232,8 @@ fn encode_flags(facts: &IndexFields) -> u8 {
         RecordSubject::Audit => 2,
         RecordSubject::Tree | RecordSubject::Other => 3,
     };
-    // A record that is not a job has no kind, so the kind bits mark full configuration trees
-    // instead.
+    // Tree and Other records have no job kind, so the kind bits instead distinguish full
+    // configuration trees (0) from other records (3).
     let kind = match facts.kind {
         _ if facts.subject == RecordSubject::Tree => 0,
         _ if facts.subject == RecordSubject::Other => 3,

@@ -32,8 +32,8 @@ impl RecordGenerator {
         Archived { link: self.0.extend(&canonical), canonical }
     }
 
-    /// The next job, `11.<index>`, one second after the previous one. Every third job is a change
-    /// that creates revision index / 3. Names, users and nodes cycle.
+    /// Generates the record of the next job, `11.<index>`, one second after the previous job. Every
+    /// third job creates config revision index / 3. Names, users and nodes cycle.
     pub fn next_job(&mut self) -> Archived {
         let index = self.0.index + 1;
         self.chain_record(&sample_job_record(index))
@@ -44,7 +44,7 @@ impl RecordGenerator {
         (0..count).map(|_| self.next_job()).collect()
     }
 
-    /// A failed login.
+    /// Generates the audit record of a failed login.
     pub fn next_failed_login(&mut self) -> Archived {
         let time = Time(BASE_TIME_US + self.0.index as i64 * 1_000_000);
         let audit = json!({"format": 1, "audit": "login_failed", "user": "bob", "count": 1,

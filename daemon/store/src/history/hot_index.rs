@@ -1,4 +1,4 @@
-//! The hot index, which finds the newest records until their segment is sealed.
+//! The hot index: a key-value index over the newest records, used until their segment is sealed.
 //!
 //! The index is a sorted map behind a small trait, implemented with `sled`. It uses a single tree,
 //! so that batches are atomic, and disables sled's background flusher. Each `flush` is followed by
@@ -182,13 +182,13 @@ impl HotIndex for SledIndex {
     }
 }
 
-/// The key of the block summary of the block that begins with this record.
+/// The key of the summary of the block that begins with record `first`.
 pub(super) fn summary_key(first: u64) -> Vec<u8> {
     encode_key(b'b', &[&first.to_be_bytes()])
 }
 
-/// Numbers that differ only in this many low bits share a row, so a block's jobs span two or three
-/// rows.
+/// Job sequence numbers or revisions that differ only in this many low bits share an index row, so
+/// a block's jobs span two or three rows.
 const SHARED_BITS: u32 = 6;
 
 /// The key of a shared row, and the slot of one job or revision in that row.
@@ -256,7 +256,7 @@ fn encode_key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
     key
 }
 
-/// The number at the end of a key or value.
+/// Decodes the big-endian `u64` at the end of a key or value.
 pub(super) fn trailing_u64(bytes: &[u8]) -> Result<u64, IndexError> {
     bytes.last_chunk().map(|chunk| u64::from_be_bytes(*chunk)).ok_or(IndexError::CorruptRow)
 }

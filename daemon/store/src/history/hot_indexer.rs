@@ -28,7 +28,7 @@ use tiebeam_proto::report::chain;
 const APPLIED: &str = "history.applied";
 const FROM: &str = "history.from";
 
-/// The hot index and the start of the range that it covers.
+/// The hot index, together with the first record that it covers.
 pub(super) struct Indexer {
     pub(super) index: Box<dyn HotIndex>,
     /// The oldest record that is in the hot index.
@@ -60,8 +60,8 @@ pub(super) fn open(folder: &Path, segments: &SegmentWriter) -> Result<Indexer, H
     Ok(hot)
 }
 
-/// Opens the existing index and returns it with `applied` and `from`, or returns the reason why it
-/// is unusable.
+/// Opens the existing index and returns it with its `applied` and `from` watermarks. The error says
+/// why the index is unusable.
 fn open_existing(folder: &Path, segments: &SegmentWriter) -> Result<(SledIndex, u64, u64), String> {
     let index = SledIndex::open(folder).map_err(|error| chain(&error))?;
     let read = |name| index.get(&watermark_key(name)).map_err(|error| chain(&error));
@@ -172,8 +172,9 @@ impl Indexer {
         self.index.write(batch)
     }
 
-    /// Removes the rows of up to `blocks` blocks that start before `boundary`, which index files
-    /// cover. Returns whether more such rows may remain.
+    /// Removes the hot index rows of up to `blocks` blocks that start before record `boundary`. The
+    /// index files of sealed segments cover those blocks. Returns whether more such rows may
+    /// remain.
     pub(super) fn remove_sealed_rows(
         &mut self,
         boundary: u64,

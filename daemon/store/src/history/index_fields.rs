@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 
-/// Maximum bytes of a reason shown in a listing. The record has the full reason.
+/// Maximum bytes of a job's reason that a history listing shows. The record has the full text.
 const NOTE_BYTES_MAX: usize = 120;
 
 /// The event name under which a pruned record is indexed, to distinguish it from a real event.
@@ -74,13 +74,14 @@ pub struct IndexFields {
     pub user: String,
     /// The master that scheduled the job and the nodes that ran its commands, sorted.
     pub nodes: Vec<u32>,
-    /// A job's submission time, or the time of any other record, in microseconds since 1970.
+    /// A job's submission time, or the timestamp of a record that is not a job, in microseconds
+    /// since 1970.
     pub begun: i64,
-    /// The time of the last stage.
+    /// The time at which the job reached its last stage.
     pub ended: i64,
     /// The revision that the job created.
     pub revision: Option<u64>,
-    /// The truncated reason of the job, or the object of the audit record.
+    /// The job's reason, or the object that an audit record is about, truncated for listings.
     pub note: String,
     /// An event's name. Block summaries of earlier versions have none.
     pub event: String,
@@ -190,7 +191,8 @@ impl IndexFields {
         }
     }
 
-    /// Extracts the index fields from a typed job record, so that apply need not parse JSON.
+    /// Extracts the index fields from a typed job record, so that applying a raft entry need not
+    /// parse JSON.
     pub fn from_job(record: &JobRecord) -> IndexFields {
         let stages = &record.stages;
         let begun = stages.submitted.unwrap_or_default();
@@ -215,7 +217,7 @@ impl IndexFields {
         }
     }
 
-    /// The time of the last stage by the master's clock.
+    /// The time at which the job ended, by the master's clock.
     pub fn master_end_time(&self) -> i64 {
         self.ended.saturating_sub(self.clock_offset_us)
     }

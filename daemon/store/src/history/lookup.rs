@@ -33,7 +33,8 @@ use tiebeam_proto::time::Time;
 /// Maximum bytes that one call of [`History::records_in_range`] returns, unless a single record is larger.
 const RANGE_BYTES_MAX: usize = 1 << 20;
 
-/// A record's overhead in [`History::links`].
+/// The bytes that each record counts toward the size limit of a page of chain links, in addition to
+/// its JSON.
 const LINK_BYTES: usize = 100;
 
 /// Maximum records that one page of [`History::revision_page`] scans. Each costs a block read.
@@ -44,13 +45,15 @@ pub(super) struct HistoryShared {
     pub(super) hot: RwLock<Option<Indexer>>,
     pub(super) queue: WriteQueue,
     pub(super) metrics: HistoryMetrics,
-    /// State's floor. Readers see no records below it, even those that are still on disk.
+    /// The retention floor. Readers see no records below this index, even if they are still on
+    /// disk.
     pub(super) floor: AtomicU64,
-    /// The pruned records of reads, and how far they may be removed from disk.
+    /// The bounds up to which records of read jobs are hidden or may be removed from disk.
     pub(super) reads: PruneState,
-    /// The chain head that State last skipped to. Records below it may be missing.
+    /// The hash chain head that the history last skipped ahead to, as after installing a snapshot.
+    /// Earlier records may be missing.
     pub(super) skipped: Mutex<Option<Head>>,
-    /// The batches that were fetched for a gap.
+    /// The record batches that were fetched from peers to fill a gap.
     pub(super) backfill: Mutex<Backfill>,
 }
 
@@ -59,9 +62,9 @@ pub(super) struct HistoryShared {
 pub struct ChainedRecord {
     /// The record's position in the chain.
     pub link: ChainLink,
-    /// Its canonical JSON; `None` if it was pruned.
+    /// The record's canonical JSON, or `None` if the record was pruned.
     pub canonical: Option<Arc<[u8]>>,
-    /// The digest of a pruned record that is in the second chain.
+    /// The digest of a pruned record, if the second hash chain covers the record.
     pub digest: Option<Hash>,
     /// For a pruned record, the earliest time at which it can have ended, in microseconds since
     /// 1970.
@@ -118,7 +121,7 @@ impl History {
         hot.and_then(|hot| read(&*hot.index)).map_err(HistoryError::Index)
     }
 
-    /// The record with this number; `None` if it is not here or was pruned.
+    /// The record at `index`, or `None` if the record was pruned or is not on this node.
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
@@ -328,8 +331,8 @@ impl History {
         Ok(links)
     }
 
-    /// The link of the second chain that precedes record `index`. Returns `None` if that chain does
-    /// not reach the record, or if an earlier record is missing.
+    /// The link that precedes record `index` in the second hash chain, which covers record digests.
+    /// Returns `None` if that chain does not reach the record, or if an earlier record is missing.
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
@@ -375,7 +378,8 @@ impl History {
 
     /// The first index at or after `index` that a segment or the queue may hold.
     fn skip_gap(&self, index: u64) -> u64 {
-        // Read the memory first, because a record is in a segment before it leaves the memory.
+        // Check the queue first, because a record is written to a segment before it leaves the
+        // queue.
         let pending = self.shared.queue.oldest_index_from(index);
         let inside = || {
             self.shared
@@ -391,8 +395,8 @@ impl History {
         next.into_iter().chain(pending).min().unwrap_or(u64::MAX)
     }
 
-    /// The start of the second chain: its first record, and the link before it. 0 if there is no
-    /// second chain.
+    /// The first record of the second hash chain, which covers record digests, and the link before
+    /// that record. The index is 0 if there is no such chain.
     pub fn second_chain_start(&self) -> (u64, Hash) {
         self.shared.reads.second_chain_start()
     }
@@ -442,7 +446,7 @@ impl History {
     }
 }
 
-/// Whether the record's change is at, above or below this path.
+/// Whether the record's config change touches `path`, an ancestor of it or a descendant of it.
 pub fn changes_path(canonical: &[u8], path: &str) -> bool {
     let inside = |inner: &str, outer: &str| {
         inner

@@ -1,8 +1,9 @@
-//! Tracks the ranges of records that this node lacks between the floor and the head.
+//! Tracks gaps: the ranges of records that this node lacks between the retention floor and the head
+//! of the hash chain.
 //!
 //! Gaps are computed, not stored. A gap lies between two segments, or between the newest segment
-//! and the chain head that State skipped to. After a restart, the segments and the snapshot yield
-//! the same gaps. Readers and the backfill use this module.
+//! and the chain head of an installed snapshot. After a restart, the segments and the snapshot
+//! yield the same gaps. Readers and the backfill use this module.
 
 use super::HistoryError;
 use super::lookup::{History, HistoryShared};
@@ -12,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
 impl HistoryShared {
-    /// The chain head that State last skipped to.
+    /// The hash chain head that the history last skipped ahead to, as after installing a snapshot.
     fn skipped_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -50,8 +51,8 @@ impl HistoryShared {
 }
 
 impl SegmentWriter {
-    /// Continues the history after `head` if `head` is beyond the newest record, and returns
-    /// whether it is. The caller has already synced all appended records.
+    /// If `head` is beyond the newest record, continues the history after `head` and returns true.
+    /// The caller must have synced all appended records.
     pub(super) fn skip_to(&mut self, head: Head) -> Result<bool, HistoryError> {
         if head.index <= self.head.map_or(0, |head| head.index) {
             self.verify_record_hash(head.index, &head.hash)?;
@@ -70,9 +71,9 @@ impl History {
         self.shared.gaps(floor).last().map_or(floor, |(_, to)| to + 1)
     }
 
-    /// The lowest index, not below the floor, from which the history is contiguous up to the newest
-    /// record. Returns the newest index plus one if no such record is stored. Backfilled records
-    /// count only once they form a segment.
+    /// The lowest index, not below the retention floor, from which the history is contiguous up to
+    /// the newest record. Returns the newest index plus one if no such record is stored. Backfilled
+    /// records count only once they form a segment.
     pub fn contiguous_from(&self) -> u64 {
         match self.shared.gaps(self.retention_floor()).last() {
             Some((_, to)) => to + 1,
@@ -80,21 +81,23 @@ impl History {
         }
     }
 
-    /// The last index of the contiguous range of records that follows `above`.
+    /// The last index of the contiguous range of records that starts after index `above`.
     pub fn contiguous_to(&self, above: u64) -> u64 {
-        // Read this before the gaps, because a skip records its gap first.
+        // Read the newest index before the gaps, because skipping ahead records its gap first.
         let newest = self.newest_index();
         let gaps = self.shared.gaps(self.retention_floor());
         let gap = gaps.iter().find(|(_, to)| *to > above);
         gap.map_or(newest, |(from, _)| above.max(from - 1))
     }
 
-    /// The oldest record that the cluster keeps, as far as this node knows; at least 1.
+    /// The index of the oldest record that the cluster retains, as far as this node knows. It is at
+    /// least 1.
     pub fn retention_floor(&self) -> u64 {
         self.shared.floor().max(1)
     }
 
-    /// The number of records above State's floor that are neither stored nor fetched.
+    /// The number of records above the retention floor that are neither stored nor fetched from a
+    /// peer.
     pub fn missing_record_count(&self) -> u64 {
         let gaps = self.shared.gaps(self.retention_floor());
         let missing: u64 = gaps.iter().map(|(from, to)| to + 1 - from).sum();

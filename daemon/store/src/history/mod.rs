@@ -115,13 +115,14 @@ pub enum HistoryError {
         /// A description of the corruption.
         reason: String,
     },
-    /// A stored record has a different hash. Either two histories diverged or State is corrupt.
+    /// A stored record has a different hash than expected. Either two histories diverged or the
+    /// replicated state is corrupt.
     #[error("record {index} is in the history with another hash")]
     Forked {
-        /// The record.
+        /// The index of the record.
         index: u64,
     },
-    /// A record does not follow the newest one.
+    /// A delivered record does not directly follow the newest stored record.
     #[error("record {index} was delivered where {expected} is next")]
     OutOfOrder {
         /// The index that was delivered.
@@ -129,13 +130,13 @@ pub enum HistoryError {
         /// The index that was expected.
         expected: u64,
     },
-    /// A record's link does not consist of two valid hash strings.
+    /// A record's hash chain link does not consist of two valid hash strings.
     #[error("the link of record {index} holds something that is no hash")]
     InvalidLink {
-        /// The record.
+        /// The index of the record.
         index: u64,
     },
-    /// The records that a peer sent do not match the gap.
+    /// The records that a peer sent do not fit the range that this node is missing.
     #[error("a parcel of records does not fit")]
     Mismatch(#[source] BackfillError),
     /// The hot index failed.
@@ -144,7 +145,7 @@ pub enum HistoryError {
     /// A filter is invalid.
     #[error("`{field}` is not valid: {reason}")]
     BadFilter {
-        /// The key of the filter.
+        /// The name of the invalid filter field.
         field: &'static str,
         /// The reason why the value is invalid.
         reason: &'static str,

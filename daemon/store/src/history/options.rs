@@ -1,4 +1,5 @@
-//! Options for opening a history: its folders, and what to do with records beyond State's head.
+//! Options for opening a history: its directories, and how to treat records beyond the expected
+//! head of the hash chain.
 
 use super::SEGMENT_BYTES;
 use std::path::PathBuf;
@@ -10,8 +11,9 @@ pub struct HistoryOptions {
     pub folder: PathBuf,
     /// `<data>/index`.
     pub index_folder: PathBuf,
-    /// State's chain head. If set, records beyond it are truncated and missing ones are tracked as
-    /// gaps. If `None`, all stored records remain, and replayed records are compared with them.
+    /// The hash chain head in the replicated state. If set, records beyond the head are truncated
+    /// and missing records are tracked as gaps. If `None`, all stored records remain, and replayed
+    /// records are compared with them.
     pub expected: Option<Head>,
     /// Retains records beyond `expected` and compares them with the replayed ones.
     pub keep_beyond: bool,

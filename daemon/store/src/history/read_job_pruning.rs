@@ -39,33 +39,34 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// Attempts to take the lock before pruning of the segment is postponed.
 const LOCK_ATTEMPTS: u32 = 6_000;
 
-/// State's bounds for pruned records. The indexes only rise.
+/// The bounds for pruning the records of read jobs. The indexes never decrease.
 #[derive(Debug, Default)]
 pub(super) struct PruneState {
-    /// Read records below this index are hidden. Set by State.
+    /// Records of read jobs below this index are hidden. The replicated state sets the value.
     below: AtomicU64,
     /// The value of `below` in the latest durable snapshot.
     durable_below: AtomicU64,
-    /// The chain lines of records up to this index are stored elsewhere.
+    /// The hash chain lines of the records up to this index have been copied to other storage.
     released: AtomicU64,
-    /// The first record of the second chain, and the link that it follows; 0 while there is none.
+    /// The first record of the second hash chain, which covers record digests, and the link before
+    /// that record. The index is 0 if there is no such chain.
     proof: Mutex<(u64, Hash)>,
 }
 
 impl PruneState {
-    /// Reads below this record are hidden.
+    /// The index below which records of read jobs are hidden.
     pub(super) fn hidden_below(&self) -> u64 {
         self.below.load(Relaxed)
     }
 
-    /// Read records below this index may be removed from disk.
+    /// The index below which records of read jobs may be removed from disk.
     pub(super) fn removable_below(&self) -> u64 {
         let released = self.released.load(Relaxed);
         self.durable_below.load(Relaxed).min(released.saturating_add(1)).min(self.hidden_below())
     }
 
-    /// The start of the second chain: its first record, and the link before it. 0 if there is no
-    /// second chain.
+    /// The first record of the second hash chain, which covers record digests, and the link before
+    /// that record. The index is 0 if there is no such chain.
     pub(super) fn second_chain_start(&self) -> (u64, Hash) {
         *self.proof.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -77,13 +78,14 @@ impl PruneState {
 }
 
 impl HistoryHandle {
-    /// Hides read records below `index`, which comes from State. The index never decreases.
+    /// Hides the records of read jobs below `index`, which comes from the replicated state. The
+    /// bound never decreases.
     pub fn hide_read_jobs_below(&self, index: u64) {
         self.shared.reads.below.fetch_max(index, Relaxed);
     }
 
-    /// Sets the first record of the second chain and the link that precedes it. Records pruned from
-    /// there on leave their digest.
+    /// Sets the first record of the second hash chain, which covers record digests, and the link
+    /// before that record. From that record on, pruning retains each record's digest.
     pub fn set_second_chain_start(&self, first: u64, begin: Hash) {
         let mut proof = self.shared.reads.proof.lock().unwrap_or_else(PoisonError::into_inner);
         *proof = (first, begin);
@@ -98,7 +100,7 @@ impl HistoryHandle {
         }
     }
 
-    /// Allows pruning up to this record, because its chain lines are durably stored elsewhere.
+    /// Allows pruning up to record `index`, whose hash chain lines are durably stored elsewhere.
     /// Nothing is pruned without this call.
     pub fn allow_pruning_to(&self, index: u64) {
         if self.shared.reads.released.fetch_max(index, Relaxed) < index {
@@ -107,20 +109,20 @@ impl HistoryHandle {
     }
 }
 
-/// Wakes the history thread to check for work. If the thread has stopped, it finds the work after
-/// the next start.
+/// Wakes the history thread to check for work. If the thread has stopped, the work is done after
+/// the daemon restarts.
 fn wake_writer(shared: &HistoryShared) {
     let _ = shared.queue.push_command(WriterCommand::Wake);
 }
 
 impl History {
-    /// Records of reads below this one are hidden.
+    /// The index below which records of read jobs are hidden.
     pub fn read_jobs_hidden_below(&self) -> u64 {
         self.shared.reads.hidden_below()
     }
 }
 
-/// Whether the segment lies below this record and may hold records of reads.
+/// Whether the segment ends before index `below` and may hold records of read jobs.
 pub(super) fn needs_pruning(segment: &Segment, below: u64) -> bool {
     segment.last_index() < below
         && segment.sealed_index().is_some_and(|sealed| sealed.footer.reads != Some(0))
@@ -238,7 +240,8 @@ impl PruneTempFiles {
             let _ = fs::rename(&aside, &index);
             return Err(error);
         }
-        // From here on readers need the new segment, whatever else fails.
+        // The segment file has been replaced, so readers must get the new segment even if a later
+        // step fails.
         let installed = sync_folder(&segment_set.folder)
             .and_then(|()| rename(&self.index, &index))
             .and_then(|()| remove_if_exists(&aside))

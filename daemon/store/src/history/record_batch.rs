@@ -71,12 +71,12 @@ impl RecordBatch {
         Ok([&[VERSION][..], &block].concat())
     }
 
-    /// The first record.
+    /// The index of the first record.
     pub fn first(&self) -> u64 {
         self.0.first
     }
 
-    /// The last record.
+    /// The index of the last record.
     pub fn last(&self) -> u64 {
         self.0.last_record_index()
     }

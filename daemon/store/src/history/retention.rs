@@ -1,4 +1,5 @@
-//! Measures the history, finds the floor for a size limit, and drops the segments below it.
+//! Measures the history, finds the retention floor for a size limit, and drops the segments below
+//! that floor.
 //!
 //! Only entire segments are dropped, oldest first. The newest is never dropped, because the next
 //! record links to its last one. Unsealed segments are dropped too, since they would otherwise
@@ -79,7 +80,7 @@ pub(super) fn remove_orphan_index_files(
 }
 
 impl HistoryShared {
-    /// State's floor.
+    /// The retention floor: the index of the oldest record that the cluster retains.
     pub(super) fn floor(&self) -> u64 {
         self.floor.load(Relaxed)
     }
@@ -98,8 +99,9 @@ impl History {
         self.shared.segment_set.total_bytes()
     }
 
-    /// The floor that would shrink the history to `bytes_max` by dropping entire segments, and the
-    /// hash that precedes the record there. Returns `None` if the history is within the limit.
+    /// The retention floor that would shrink the history to `bytes_max` by dropping entire
+    /// segments, and the chain hash that precedes the record at that floor. Returns `None` if the
+    /// history is within the limit.
     pub fn floor_for_size(&self, bytes_max: u64) -> Option<(u64, Hash)> {
         let segments = self.shared.segment_set.segments();
         let mut bytes: u64 = segments.iter().map(|segment| segment.total_bytes()).sum();

@@ -21,10 +21,11 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// Records of one page at most; a page of 1,000 summaries has about 300 KB.
+/// Maximum number of records per page. A page of 1,000 summaries is about 300 KB.
 pub const PAGE_RECORDS_MAX: usize = 1_000;
 
-/// The work limit of a page, about 30 ms. A record costs 1, and a block summary 4.
+/// The work budget of one search page, about 30 ms. Scanning a record costs 1 unit, and a block
+/// summary 4.
 const PAGE_BUDGET: usize = 100_000;
 
 /// Block summaries that are read from the hot index at once.
@@ -63,7 +64,7 @@ struct SearchScan<'a> {
     found: Vec<(u64, IndexFields)>,
 }
 
-/// `Break` when the page is full or its budget spent.
+/// `Break` when the search page is full or its work budget is spent.
 type Flow = ControlFlow<()>;
 
 impl History {

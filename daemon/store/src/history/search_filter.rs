@@ -1,4 +1,5 @@
-//! The filter of a search, and its match against index fields and block summaries.
+//! The filter of a history search, and the code that matches the filter against index fields and
+//! block summaries.
 
 use super::block_summary::BlockSummary;
 use super::index_fields::{IndexFields, RecordSubject};
@@ -14,12 +15,12 @@ const DEFAULT_PAGE_SIZE: usize = 50;
 /// The types of records that a search selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecordSelection {
-    /// Everything but events.
+    /// All records except cluster events, such as a change of master.
     #[default]
     Listed,
     /// Everything except full configuration trees and successful reads.
     Notable,
-    /// Jobs that made a revision.
+    /// Jobs that created a config revision.
     Changes,
     /// Events of one of these types, and events whose type is not in the index.
     Events(&'static [&'static str]),
@@ -46,7 +47,8 @@ fn may_match_event(words: &[&str], word: &str) -> bool {
     word.is_empty() || words.contains(&word)
 }
 
-/// Whether a job of this name may act on a device or change its entry.
+/// Whether a job of this name may run a device action or change a device's entry in the
+/// configuration.
 fn is_device_job(name: &str) -> bool {
     ["device_", "firmware_f", "vcenter_"].iter().any(|start| name.starts_with(start))
 }
@@ -66,12 +68,12 @@ pub struct HistoryFilter {
     pub since: Option<Time>,
     /// The latest end time, inclusive.
     pub until: Option<Time>,
-    /// The revision that the job created.
+    /// The config revision that the job created.
     pub revision: Option<u64>,
-    /// The job's id. The job's addenda match too.
+    /// The job's id. Records that were added to the job after it ended (addenda) match too.
     pub job: Option<String>,
-    /// A device name. Devices are not indexed, so this only selects jobs that change or act on any
-    /// device. The caller must check their records.
+    /// A device name. Device names are not indexed, so this field only narrows the search to jobs
+    /// that change or act on some device. The caller must check each job's record for the name.
     pub device: Option<String>,
     /// The id of a parent job whose children are wanted. Parents are not indexed, so the caller
     /// must check the records.
@@ -84,7 +86,8 @@ pub struct HistoryFilter {
     pub subjects: RecordSelection,
     /// The lowest record index to search.
     pub first_record: u64,
-    /// The first job of the caller's account, if the caller sees only own jobs.
+    /// If the caller may see only their own jobs, the lowest job sequence number that belongs to
+    /// the caller's account. Earlier jobs with the same user name belong to a deleted account.
     pub first_own_job: u64,
 }
 
@@ -94,7 +97,7 @@ pub struct HistoryRequest {
     pub filter: HistoryFilter,
     /// The cursor from the previous page.
     pub cursor: Option<String>,
-    /// Records of the page, 1 to [`PAGE_RECORDS_MAX`].
+    /// The maximum number of records in the page, from 1 to [`PAGE_RECORDS_MAX`].
     pub limit: usize,
 }
 

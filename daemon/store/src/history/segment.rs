@@ -22,7 +22,7 @@ pub(super) struct BlockLocation {
 
 #[derive(Clone, Debug)]
 pub(super) struct SegmentExtent {
-    /// The hash that the first record follows.
+    /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
     /// Index of the last record; one less than the first while there is none.
     pub(super) last: u64,

@@ -35,17 +35,18 @@ pub(super) const SECTIONS: usize = 7;
 pub(super) enum IndexSection {
     /// The block summaries, one after the other.
     Summaries,
-    /// Per block summary: first record, offset, length, count.
+    /// One row per block summary: its first record, offset, length and record count.
     Runs,
     /// Per block of the segment: first record, offset.
     Locations,
-    /// Per term: the numbers of the runs that have it.
+    /// For each search term, the numbers of the runs of records that contain the term.
     Terms,
-    /// Node, sequence, record of each job.
+    /// One row per job: node id, sequence number and record index.
     Jobs,
-    /// Node, sequence, record of each addendum.
+    /// One row per addendum: the job's node id and sequence number, and the addendum's record
+    /// index.
     Addenda,
-    /// Revision, record.
+    /// One row per config revision: the revision and its record index.
     Revisions,
 }
 
@@ -74,7 +75,7 @@ pub(super) struct IndexFooter {
     pub(super) first: u64,
     pub(super) last: u64,
     pub(super) segment_bytes: u64,
-    /// Earliest and latest end of a record.
+    /// The earliest and latest end time of the segment's records.
     pub(super) times: (i64, i64),
     /// Lowest and highest revision; (MAX, 0) if there is none.
     pub(super) revisions: (u64, u64),
@@ -157,7 +158,7 @@ pub(super) struct SummaryLocation {
 }
 
 impl SegmentIndex {
-    /// Opens an index file; `None` if there is none, or none that fits the segment.
+    /// Opens an index file. Returns `None` if the file is missing or does not match the segment.
     pub(super) fn open(
         path: &Path,
         segment_bytes: u64,
@@ -284,7 +285,7 @@ impl SegmentIndex {
         Ok(bytes.chunks_exact(16).map(place).collect())
     }
 
-    /// The records of this job in a table of jobs or of addenda, oldest first.
+    /// The record indexes for job `id` in the jobs section or the addenda section, oldest first.
     pub(super) fn job_record_indexes(
         &self,
         section: IndexSection,
@@ -311,7 +312,7 @@ impl SegmentIndex {
         Ok(found)
     }
 
-    /// The highest revision that is at most this one, with its record.
+    /// The highest config revision up to `revision`, and the index of its record.
     pub(super) fn revision_at_most(
         &self,
         revision: u64,
@@ -333,7 +334,7 @@ impl SegmentIndex {
         self.read_section(IndexSection::Terms)
     }
 
-    /// The locations of all runs, oldest first.
+    /// The location of the summary of each run of records, oldest first.
     pub(super) fn read_run_locations(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
         let bytes = self.read_section(IndexSection::Runs)?;
         let run = |row: &[u8]| SummaryLocation {
@@ -371,7 +372,7 @@ fn u64_at(row: &[u8], at: usize) -> u64 {
     bytes.map_or(0, u64::from_be_bytes)
 }
 
-/// The runs that have a term, as numbers into [`SegmentIndex::read_run_locations`], oldest first.
+/// The numbers of the runs of records that contain a search term, oldest first.
 pub(super) fn runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(terms);
     while let (Some(key), Some(packed)) =

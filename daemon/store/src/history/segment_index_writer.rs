@@ -17,7 +17,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Records per run. A run's block summary is about 12 KiB and takes one read.
+/// Records per run, the unit in which an index file summarizes records. A run's summary is about 12
+/// KiB and takes one read.
 const RUN_RECORDS: usize = 512;
 
 /// Builds and writes the index file of a segment that no longer grows.
@@ -40,7 +41,7 @@ pub(super) fn build_index_file(
         .ok_or_else(|| HistoryError::damaged(&path, 0, "it does not read back"))
 }
 
-/// Makes the names in a folder durable.
+/// Syncs a directory, so that its entries are durable.
 pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
     durable_file::sync_folder_io(folder).map_err(HistoryError::io("sync", folder))
 }
@@ -109,7 +110,7 @@ impl SectionWriter {
         self.out.write_all(bytes)
     }
 
-    /// Ends a section.
+    /// Ends the current section and returns its span.
     fn end_section(&mut self) -> SectionSpan {
         std::mem::replace(&mut self.span, SectionSpan { offset: self.at, ..SectionSpan::default() })
     }
@@ -121,7 +122,8 @@ struct IndexTables {
     runs: Vec<u8>,
     run_count: u64,
     summary_bytes: u64,
-    /// For each term, the last run that contains it and the delta-encoded numbers of all such runs.
+    /// For each search term, the last run of records that contains the term, and the delta-encoded
+    /// numbers of all such runs.
     terms: BTreeMap<Vec<u8>, (Option<u64>, Vec<u8>)>,
     jobs: Vec<(u32, u64, u64)>,
     addenda: Vec<(u32, u64, u64)>,
@@ -172,7 +174,7 @@ impl IndexTables {
         fields
     }
 
-    /// Adds a run and returns its block summary.
+    /// Indexes a run of consecutive records and returns the run's encoded summary.
     fn add_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
         for (index, fields) in (first..).zip(run) {
             match fields.subject {
@@ -261,7 +263,7 @@ fn encode_job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
     rows
 }
 
-/// The terms of a record: a letter for the field, and the value.
+/// The search terms of a record. Each term is a letter for the field, followed by the value.
 fn search_terms(fields: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
     let text =
         |field: u8, text: &str| (!text.is_empty()).then(|| encode_term(field, text.as_bytes()));
@@ -274,7 +276,8 @@ fn search_terms(fields: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
 /// A marker term in index files that contain event names. Files of earlier versions lack it.
 pub(super) const HAS_EVENT_TERMS: &[u8] = b"e";
 
-/// One term: `n` name, `u` user, `d` node, `o` outcome, `e` event.
+/// Encodes a search term. `field` is `n` for name, `u` for user, `d` for node, `o` for outcome or
+/// `e` for event.
 pub(super) fn encode_term(field: u8, value: &[u8]) -> Vec<u8> {
     let mut term = Vec::with_capacity(1 + value.len());
     term.push(field);

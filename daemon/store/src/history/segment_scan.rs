@@ -16,7 +16,7 @@ use tiebeam_proto::chain::{GENESIS, Hash};
 #[derive(Debug)]
 pub(super) struct SegmentScan {
     pub(super) locations: Vec<BlockLocation>,
-    /// The hash that the first record follows.
+    /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
     /// Index of the last record; one less than the first if there is none.
     pub(super) last: u64,

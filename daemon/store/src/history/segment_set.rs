@@ -1,9 +1,8 @@
 //! The set of segments for readers, with a small cache of blocks.
 //!
-//! The list changes only when a segment begins, is sealed, is dropped, or when a
-//! tail is cut at the opening.
-//! The cache holds a few decompressed blocks: the newest ones, which the writer puts there, and
-//! those that were read last. Any thread may read.
+//! The list changes only when a segment is created, sealed or dropped, or when its tail is
+//! truncated at startup. The cache holds a few decompressed blocks: the newest blocks, which the
+//! writer inserts, and the most recently read blocks. Any thread may read.
 
 use super::HistoryError;
 use super::block_format::RecordBlock;

@@ -4,8 +4,9 @@
 //! all appended blocks durable. A failed sync is never retried on the same pages, so the caller
 //! must stop.
 //!
-//! Opening truncates a torn tail, fails on corruption, and aligns the history with State's chain
-//! head. Records beyond the head are truncated, and records missing below it become a gap.
+//! Opening truncates a torn tail, fails on corruption, and aligns the history with the hash chain
+//! head that the replicated state expects. Records beyond that head are truncated, and records
+//! missing below the head become a gap.
 
 use super::HistoryError;
 use super::block_format::{RecordBlock, ZSTD_LEVEL};
@@ -28,17 +29,20 @@ pub struct HistoryOpenReport {
     pub last: u64,
     /// The bytes truncated from a torn tail. The log replay writes their records again.
     pub torn_bytes: u64,
-    /// Records beyond State's head that were cut.
+    /// The number of records that were truncated because they were newer than the replicated
+    /// state's newest record.
     pub cut_records: u64,
-    /// The range of records up to State's head that are missing and must be fetched from a peer.
+    /// The range of records that the replicated state expects but the history lacks. These records
+    /// must be fetched from a peer.
     pub missing: Option<(u64, u64)>,
     /// The number of segments whose index file was missing or stale, and is rebuilt.
     pub unindexed: usize,
-    /// The reason for rebuilding the hot index, if it was rebuilt.
+    /// The reason for rebuilding the hot index (the index of the unsealed segments), if it was
+    /// rebuilt.
     pub index_rebuilt: Option<String>,
 }
 
-/// A record to append, with the hashes of its link parsed.
+/// A history record to append, with its own and its predecessor's hash parsed.
 #[derive(Clone, Debug)]
 pub(super) struct RecordToAppend {
     pub(super) index: u64,
@@ -48,7 +52,7 @@ pub(super) struct RecordToAppend {
 }
 
 impl RecordToAppend {
-    /// Reads the hashes of a record's link.
+    /// Converts an archived record, parsing the hashes of its hash chain link.
     pub(super) fn from_archived(record: &Archived) -> Result<RecordToAppend, HistoryError> {
         let link = &record.link;
         let hashes = chain::from_text(&link.previous).zip(chain::from_text(&link.this));
@@ -68,7 +72,8 @@ pub(super) struct SegmentWriter {
     /// The segment being appended to. After a full segment or a gap, it is `None` until the next
     /// append.
     pub(super) open: Option<(Arc<Segment>, File)>,
-    /// The newest record, or State's head if that is further; `None` in an empty folder.
+    /// The hash chain head: the newest stored record, or the replicated state's newest record if
+    /// that is newer. `None` in an empty directory.
     pub(super) head: Option<Head>,
     /// Offset in the open segment below which everything is synced.
     durable_to: u64,
@@ -77,9 +82,9 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Opens or creates the directory. `expected` is State's chain head, if it is to be enforced.
-    /// Records beyond it are truncated unless `keep_beyond` is set. A segment is full at
-    /// `segment_bytes`.
+    /// Opens or creates the history directory. `expected`, if given, is the hash chain head
+    /// according to the replicated state. Records beyond that head are truncated unless
+    /// `keep_beyond` is set. A segment is full at `segment_bytes`.
     ///
     /// # Errors
     /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
@@ -125,7 +130,8 @@ impl SegmentWriter {
         Some(Head { index: extent.last, hash: extent.head })
     }
 
-    /// Aligns the history with State's chain head, by truncating it or by reporting a gap.
+    /// Aligns the history with the hash chain head that the replicated state expects, by truncating
+    /// records or by reporting a gap.
     fn align_to_head(
         &mut self,
         expected: Head,
@@ -213,7 +219,8 @@ impl SegmentWriter {
         };
         let (last, bytes) = (segment.last_index(), segment.extent().bytes);
         let file = open_writable(&segment.path)?;
-        // Sync what a crash left unsynced before appending anything, here or in the next segment.
+        // Sync any data that a crash left unsynced, before appending to this segment or the next
+        // segment.
         file.sync_data().map_err(HistoryError::io("sync", &segment.path))?;
         if self.head.is_some_and(|head| head.index == last) && bytes < self.segment_bytes {
             self.durable_to = bytes;
@@ -448,7 +455,7 @@ fn scan_and_repair_segment(
     })
 }
 
-/// The first records of the segment files in a folder, sorted.
+/// Returns the index of the first record of each segment file in the directory, sorted.
 pub(super) fn list_segment_starts(folder: &Path) -> Result<Vec<u64>, HistoryError> {
     let mut firsts = Vec::new();
     for path in list_folder(folder)? {

@@ -23,7 +23,7 @@ const PROBLEMS_MAX: usize = 100;
 pub struct HistoryProblem {
     /// The file.
     pub path: PathBuf,
-    /// The fault and its position.
+    /// A description of the corruption and its position.
     pub what: String,
 }
 
@@ -43,8 +43,8 @@ pub struct HistoryVerifyReport {
     pub to: u64,
     /// The hash of the last record, in text form.
     pub head: String,
-    /// The first record of the second chain, from which every link is recomputed. 0 if there is no
-    /// second chain.
+    /// The first record of the second hash chain, from which every link is recomputed. 0 if there
+    /// is no such chain.
     pub computed_from: u64,
     /// Inclusive ranges of missing records.
     pub gaps: Vec<(u64, u64)>,
@@ -56,8 +56,8 @@ pub struct HistoryVerifyReport {
 }
 
 impl HistoryVerifyReport {
-    /// Requires the records from `floor` to `newest`, and adds gaps for those missing at either
-    /// end. Adds none if corruption was reported, because the ends are then unknown.
+    /// Reports the records that are missing at either end of `floor..=newest` as gaps. Adds no gaps
+    /// if corruption was reported, because the ends are then unknown.
     pub fn require_range(&mut self, floor: u64, newest: u64) {
         let floor = floor.max(1);
         self.gaps.retain(|(_, to)| *to >= floor);
@@ -102,7 +102,7 @@ pub struct SecondChainBounds {
     pub first: u64,
     /// The link that precedes the first record.
     pub begin: Hash,
-    /// The record whose link State knows.
+    /// The record whose link in the second hash chain is stored in the replicated state.
     pub last: u64,
     /// The link of record `last`.
     pub head: Hash,
@@ -119,9 +119,9 @@ pub fn verify_segments(
     verify_with_lock(folder, VerifyCursor::new(upto, SecondChainBounds::default()), || ())
 }
 
-/// Like [`verify_segments`], but also checks the history against State. The first record after
-/// `begin`, the point where the history was truncated, must link to that hash. The second chain
-/// must match `proven`.
+/// Like [`verify_segments`], but also checks the history against the replicated state. `begin` is
+/// the chain head at which old records were dropped, and the next record must link to its hash. The
+/// second hash chain must match `proven`.
 ///
 /// # Errors
 /// As [`verify_segments`].
@@ -141,7 +141,7 @@ pub fn verify_against_state(
 pub(super) struct VerifyCursor {
     /// The last record to verify.
     upto: Option<u64>,
-    /// The head before the oldest stored record.
+    /// The hash chain head that precedes the oldest stored record.
     begin: Option<Head>,
     /// The last record visited, or `None` after corruption.
     head: Option<Head>,
@@ -195,7 +195,8 @@ pub(super) fn verify_with_lock<T>(
         }
         let path = segment_path(folder, *first);
         let _held = lock();
-        // Check this before the scan, because a growing segment may be sealed while it is read.
+        // Check for the index file before the scan, because a growing segment may be sealed while
+        // it is read.
         let is_sealed = index_path(folder, *first).exists();
         match segment_scan::scan_segment(&path, *first, nth + 1 == firsts.len()) {
             Ok(scan) => {
@@ -205,7 +206,7 @@ pub(super) fn verify_with_lock<T>(
                 }
                 verify_segment_blocks(folder, *first, scan, &mut walk, &mut report);
             }
-            // The segment lay below the floor, and was dropped during the check.
+            // The segment was below the retention floor and was dropped during the check.
             Err(_) if report.from == 0 && !path.exists() => {}
             Err(error) => {
                 report.add_problem(&path, chain(&error));

@@ -22,7 +22,7 @@ const PENDING_BYTES_MAX: usize = 32 << 20;
 /// sync ends the wait.
 const LINGER: Duration = Duration::from_millis(20);
 
-/// The callback of a sync, which gets the last durable record.
+/// A callback that runs after a sync and receives the index of the last durable record.
 pub(super) type SyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
 
 /// A command for the history thread.
@@ -31,7 +31,7 @@ pub(super) enum WriterCommand {
     SyncTo(u64, SyncCallback),
     /// Stores a watermark.
     SetWatermark(String, u64),
-    /// Continues the history after this head, then runs the callback.
+    /// Skips ahead to this hash chain head, then runs the callback.
     SkipTo(Head, SyncCallback),
     /// Removes the segments that lie entirely below this record.
     DropBelow(u64),

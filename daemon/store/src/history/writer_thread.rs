@@ -40,8 +40,8 @@ const INDEX_RETRY_DELAY: Duration =
 /// Delay before retrying a write to a full disk.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Blocks whose index rows are removed per step. A step takes about 10 ms, during which records
-/// wait.
+/// The number of blocks whose hot index rows are removed per step. A step takes about 10 ms, during
+/// which new records wait in the queue.
 const RETIRE_BLOCKS: usize = 8;
 
 /// The history's counters since the start, and its current positions.
@@ -71,9 +71,9 @@ pub struct HistoryMetrics {
     pub filled: AtomicU64,
     /// The records that were fetched for a gap and are in no segment yet. Readers do not see them.
     pub collected: AtomicU64,
-    /// Batches from a peer that did not match the gap.
+    /// Record batches from a peer that did not fit the range being backfilled.
     pub mismatches: AtomicU64,
-    /// Segments removed because they lay below the floor.
+    /// Segments removed because they were below the retention floor.
     pub dropped: AtomicU64,
     /// Rebuilds of the hot index.
     pub index_rebuilds: AtomicU64,
@@ -200,7 +200,7 @@ impl HistoryHandle {
         receiver.recv().unwrap_or_else(|_| ended())
     }
 
-    /// Continues the history after `head`, the chain head of a snapshot that State installed.
+    /// Continues the history after `head`, the hash chain head of an installed raft snapshot.
     /// Records up to `head` that are not stored become a gap. Blocks until all queued records are
     /// durable.
     ///
@@ -221,7 +221,7 @@ impl HistoryHandle {
         receiver.recv().unwrap_or_else(|_| ended()).map(drop)
     }
 
-    /// Calls `then`, on the history thread, when everything up to this record is durable.
+    /// Calls `then` on the history thread once all records up to `index` are durable.
     pub fn on_synced(&self, index: u64, then: SyncCallback) {
         if let Err((WriterCommand::SyncTo(_, then), error)) =
             self.shared.queue.push_command(WriterCommand::SyncTo(index, then))
@@ -230,16 +230,16 @@ impl HistoryHandle {
         }
     }
 
-    /// Sets State's floor, below which readers see no records. The floor never decreases.
+    /// Sets the retention floor, below which readers see no records. The floor never decreases.
     pub fn set_retention_floor(&self, index: u64) {
         self.shared.floor.fetch_max(index, Relaxed);
     }
 
-    /// Deletes whole segments below this record, later, on the history thread. Call only after a
-    /// snapshot with this floor is durable. Otherwise replay could need a dropped record.
+    /// Schedules the deletion of the segments that lie entirely below `index`. Call only after a
+    /// snapshot with this retention floor is durable. Otherwise replay could need a dropped record.
     pub fn drop_segments_below(&self, index: u64) {
         self.set_retention_floor(index);
-        // A history that has stopped drops them after the next start.
+        // If the history thread has stopped, the segments are dropped after the next start.
         let _ = self.shared.queue.push_command(WriterCommand::DropBelow(index));
     }
 
@@ -267,7 +267,7 @@ enum SegmentTask {
     Prune(u64),
 }
 
-/// A record number, and the callback for when it is durable.
+/// A record index, and the callback to run once that record is durable.
 type Waiter = (u64, SyncCallback);
 
 struct HistoryWriter {
@@ -280,8 +280,8 @@ struct HistoryWriter {
     /// Failed tasks, each with its segment's first record. A failed task blocks no other segment,
     /// and is retried at the next full segment or the next pruning.
     tried: Vec<(SegmentTask, u64)>,
-    /// The prune index and segment count at which nothing was left to prune. Avoids rescanning
-    /// while both are unchanged.
+    /// The pruning bound and the segment count at the last scan that found nothing to prune. The
+    /// scan is skipped while both are unchanged.
     prune_checked: (u64, usize),
     stop_sealing: Arc<AtomicBool>,
     synced_at: Instant,
@@ -295,8 +295,8 @@ struct HistoryWriter {
 
 impl HistoryWriter {
     fn run(mut self) {
-        // A panic must reach the apply thread too, which would otherwise wait for queue space for
-        // ever.
+        // Catch a panic so that it can be reported to the apply thread, which would otherwise wait
+        // for queue space forever.
         let worked = catch_unwind(AssertUnwindSafe(|| self.write_loop()));
         self.stop_sealing.store(true, Relaxed);
         if let Some(sealing) = self.sealing.take() {
@@ -358,7 +358,8 @@ impl HistoryWriter {
     }
 
     fn process_work(&mut self, taken: WriterWork) -> Result<(), HistoryError> {
-        // Commands come first, so that their waiters are notified if a record ends the thread.
+        // Handle commands first, so that their waiters are notified even if writing a record fails
+        // and stops the thread.
         let commands = group_commands(taken.commands);
         self.drop_below = self.drop_below.max(commands.drop_below);
         self.waiters.extend(commands.waiters);
@@ -562,7 +563,8 @@ impl HistoryWriter {
         }
     }
 
-    /// The oldest sealed segment below `below` that holds records of reads and was not tried yet.
+    /// The oldest sealed segment that ends before index `below`, holds records of read jobs, and
+    /// has no failed pruning attempt.
     fn next_prunable(&mut self, below: u64) -> Option<Arc<Segment>> {
         let segments = self.shared.visible_segments();
         if below <= self.prune_checked.0 && segments.len() == self.prune_checked.1 {
@@ -615,8 +617,9 @@ impl HistoryWriter {
     }
 }
 
-/// The index, if it could be opened. Corrupt segments are an error. A full disk or a failure of the
-/// index engine is not, because the node works without the index.
+/// Returns the opened hot index, or `None` if it must be disabled. Corrupt segments are an error. A
+/// full disk or a failure of the index engine is tolerated, because the node works without the
+/// index.
 fn index_or_disabled(
     opened: Result<Indexer, HistoryError>,
 ) -> Result<Option<Indexer>, HistoryError> {
@@ -664,7 +667,7 @@ fn group_commands(commands: Vec<WriterCommand>) -> WriterCommands {
 impl HistoryShared {
     /// The index of the newest queued or written record.
     pub(super) fn newest_index(&self) -> Option<u64> {
-        // Read the memory first, because a record counts as written before it leaves the memory.
+        // Check the queue first, because a record counts as written before it leaves the queue.
         let waiting = self.queue.newest_index();
         let written = self.metrics.written.load(Relaxed);
         waiting.max(Some(written).filter(|index| *index > 0))

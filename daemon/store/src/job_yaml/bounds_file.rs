@@ -1,5 +1,5 @@
-//! Maintains a directory's `bounds.json`. A new bound is durable before any file is deleted under
-//! it.
+//! Maintains `bounds.json`, which records the range of job files that must exist. A raised lower
+//! bound is made durable before the files below it are deleted.
 
 use crate::durable_file;
 use std::io::{self, Write};
@@ -7,7 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_proto::jobfile::bounds::{Bounds, NAME};
 
-/// The bounds of one folder.
+/// The `bounds.json` of one job file directory, which records the range of job files that must
+/// exist.
 pub(super) struct BoundsFile {
     path: PathBuf,
     /// The current bounds, which may not be written yet.
@@ -31,7 +32,7 @@ impl BoundsFile {
         BoundsFile { path, current: now, written }
     }
 
-    /// Raises the lower bound, so that files up to record `index` may be missing.
+    /// Raises the lower bound, so that verification accepts missing job files up to record `index`.
     pub(super) fn raise_lower_bound(&mut self, index: u64) {
         self.current.files_from = self.current.files_from.max(index + 1);
     }

@@ -2,7 +2,7 @@
 //!
 //! Files are written atomically. When a limit is exceeded, files are deleted starting with the
 //! oldest job of the oldest day. Deletion never depends on the wall clock. The day limit counts
-//! days that have job files, so a clock jump costs only one of them.
+//! days that have job files, so a clock jump uses up only one day of the limit.
 
 use crate::history::JobId;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ impl Default for JobFileLimits {
     }
 }
 
-/// The folder of a day.
+/// The directory of a day's job files: `<folder>/YYYY/MM/DD`.
 pub(super) fn day_path(folder: &Path, (year, month, day): (u32, u32, u32)) -> PathBuf {
     folder.join(format!("{year:04}/{month:02}/{day:02}"))
 }
@@ -69,7 +69,7 @@ pub(super) fn day_dirs(folder: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Removes a day's directory. `chain.jsonl` is deleted last, so that a crash leaves no job file
-/// without its line.
+/// without its hash chain line.
 pub(super) fn remove_day(day: &Path) -> io::Result<()> {
     for entry in fs::read_dir(day)? {
         let entry = entry?;
@@ -224,7 +224,7 @@ pub(super) fn list_job_files(day: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(BTreeMap::from_iter(files).into_values().collect())
 }
 
-/// The job whose file has this name.
+/// Parses the job id from a job file's name.
 fn job_id_from_file_name(name: &str) -> Option<JobId> {
     name.strip_suffix(".yaml").and_then(JobId::parse)
 }

@@ -1,4 +1,5 @@
-//! The daily `proof.jsonl` files, which have one line per record of the second chain.
+//! The daily `proof.jsonl` files, which have one line per record of the second hash chain, the
+//! chain over record digests.
 //!
 //! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
 //! crash in between leaves an extra line, which is truncated at the next start, but never a missing
@@ -16,7 +17,7 @@ use tiebeam_proto::proof::{self, LINES_NAME, ProofLine};
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct ProofFile {
-    /// The newest record that has its line, and its link.
+    /// The index and chain link of the newest record that has a line in `proof.jsonl`.
     last: Option<(u64, Hash)>,
 }
 
@@ -33,7 +34,7 @@ impl ProofFile {
         Ok(ProofFile { last })
     }
 
-    /// Whether any record has its line.
+    /// Whether any line has been written to `proof.jsonl`.
     pub(super) fn has_lines(&self) -> bool {
         self.last.is_some()
     }
@@ -45,8 +46,8 @@ impl ProofFile {
         (first > 0 && complete_to < upto).then_some(complete_to)
     }
 
-    /// Formats the lines of the given records that belong to the second chain. That chain starts at
-    /// record `first`, after the link `begin`.
+    /// Formats the `proof.jsonl` lines of those records that belong to the second hash chain. The
+    /// chain starts at record `first`, after the link `begin`.
     pub(super) fn format_lines<'a>(
         &mut self,
         records: impl Iterator<Item = &'a ChainedRecord>,
@@ -71,7 +72,7 @@ impl ProofFile {
     }
 }
 
-/// The record of a file's last line, and its link.
+/// The record index and chain link of a file's last line.
 fn read_last_link(file: &File) -> io::Result<Option<(u64, Hash)>> {
     let length = file.metadata()?.len();
     let from = length.saturating_sub(LINE_BYTES_MAX as u64);

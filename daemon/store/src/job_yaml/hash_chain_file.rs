@@ -24,10 +24,10 @@ pub(super) const LINE_BYTES_MAX: usize = 1024;
 /// Appends to the `chain.jsonl` files of all days.
 pub(super) struct ChainFile {
     folder: PathBuf,
-    /// The newest record that has its line.
+    /// The index of the newest record whose hash chain line has been written.
     pub(super) upto: u64,
-    /// The end time of the last appended record. It dates pruned records, which have no time of
-    /// their own.
+    /// The end time of the last appended record. Pruned records have no time of their own and are
+    /// filed under this time.
     ended: i64,
     /// The `proof.jsonl` files of the second chain, in the same directories.
     pub(super) proofs: ProofFile,
@@ -36,8 +36,8 @@ pub(super) struct ChainFile {
 impl ChainFile {
     /// Finds the last valid line and truncates everything after it. `days` are the day directories
     /// in order. Lines above the watermark `mark`, which defaults to the newest line, are accepted
-    /// up to record `newest` if they link and the last one has the hash that `in_history` returns.
-    /// If there are no lines, all must be written again.
+    /// up to record `newest` if their hashes form a chain that ends in the hash that `in_history`
+    /// returns. If there are no lines, all lines must be written again.
     pub(super) fn open(
         folder: &Path,
         days: &[PathBuf],
@@ -63,8 +63,8 @@ impl ChainFile {
         Ok(ChainFile { folder: folder.to_owned(), upto, ended: 0, proofs })
     }
 
-    /// Truncates the lines of records that lack a line in the second chain, which starts at record
-    /// `first`. Both lines are then written again.
+    /// Truncates the `chain.jsonl` lines of records that lack a line in `proof.jsonl`, whose chain
+    /// starts at record `first`. The lines of both files are then written again.
     pub(super) fn rewind_to_proof_file(&mut self, first: u64) -> io::Result<()> {
         let Some(complete_to) = self.proofs.missing_after(self.upto, first) else { return Ok(()) };
         let days = day_dirs(&self.folder)?;
@@ -75,8 +75,8 @@ impl ChainFile {
         Ok(())
     }
 
-    /// Appends the lines of the next records, oldest first. `proof` is the first record of the
-    /// second chain and the link that precedes it.
+    /// Appends the lines of the next records, oldest first. `proof` holds the first record of the
+    /// second hash chain (`proof.jsonl`) and the link before that record.
     pub(super) fn append(
         &mut self,
         records: &[ChainedRecord],
@@ -164,7 +164,8 @@ fn record_index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
     Ok(ChainLine::parse(line.trim_ascii_end()).map(|first| (first.index, last)))
 }
 
-/// The index and hash of the last line in the unbroken chain above `mark`, up to `newest`.
+/// The index and hash of the last line that continues the hash chain from record `mark` without a
+/// break, up to record `newest`.
 fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u64, String)>> {
     let mut last: Option<(u64, String)> = None;
     for file in files {

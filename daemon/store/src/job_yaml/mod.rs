@@ -1,10 +1,10 @@
 //! Job files: records as human-readable YAML.
 //!
 //! This module has two parts. Rendering produces the text of any archived job from the history,
-//! whether or not a file exists (`render_job_yaml`). The projection is a low-priority thread that
-//! maintains the files of the newest jobs and the daily `chain.jsonl` under `<data>/jobs/`. Both
-//! are derived data. A deleted file can be rendered again, and verification detects an edited one.
-//! A client that waits for a job never waits for its file.
+//! whether or not a file exists (`render_job_yaml`). A low-priority writer thread maintains the
+//! files of the newest jobs and the daily `chain.jsonl` under `<data>/jobs/`. Both are derived
+//! data. A deleted file can be rendered again, and verification detects an edited file. A client
+//! that waits for a job never waits for its file.
 
 mod bounds_file;
 mod day_directories;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tiebeam_proto::jobfile;
 use tiebeam_proto::record::{Archived, ChainLink};
 
-/// The text of an archived job with its addenda; `None` if the history has no such job.
+/// Renders an archived job and its addenda as YAML. Returns `None` if the history has no such job.
 ///
 /// # Errors
 /// Fails if the history cannot be read.
@@ -38,7 +38,8 @@ pub fn render_unarchived_job(record: &Value) -> String {
     jobfile::render(record, &[], None)
 }
 
-/// Parses a record. Apply archives only JSON, and anything else shows as an empty record.
+/// Parses a record's JSON. Only valid JSON is ever archived, and any other input yields an empty
+/// record.
 pub(super) fn parse_record(canonical: &[u8]) -> Value {
     serde_json::from_str(std::str::from_utf8(canonical).unwrap_or_default()).unwrap_or_default()
 }

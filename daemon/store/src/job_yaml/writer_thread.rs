@@ -40,8 +40,9 @@ use tiebeam_proto::time::Time;
 /// Niceness of the thread.
 const NICE: i32 = 10;
 
-/// While jobs wait, the thread sleeps this many times as long as it worked, which limits it to 5%
-/// of a core. At 20%, three nodes on one machine lost a third of their throughput.
+/// While jobs are pending on this node, the thread sleeps this many times as long as it worked,
+/// which limits it to 5% of a core. At 20%, three nodes on one machine lost a third of their
+/// throughput.
 const SLEEP_FACTOR: u32 = 19;
 
 /// The interval for polling new records while idle.
@@ -55,11 +56,11 @@ const FILES_PER_ROUND: usize = 64;
 /// Attempts to write a file before it is skipped.
 const WRITE_ATTEMPTS: u32 = 3;
 
-/// Maximum number of ranges in the backlog. A range is added only when records arrive while older
-/// ones wait.
+/// Maximum number of index ranges in the backlog of unwritten job files. A range is added only when
+/// new records arrive while older records are still unwritten.
 const RANGES_MAX: usize = 1024;
 
-/// Intervals for syncing the file system while no job waits, and while jobs wait.
+/// Intervals for syncing the file system when the node is idle, and when jobs are pending.
 const SYNC_EVERY_QUIET: Duration = Duration::from_secs(10);
 const SYNC_EVERY_BUSY: Duration = Duration::from_secs(60);
 
@@ -83,11 +84,12 @@ pub struct JobFileMetrics {
     pub seen: AtomicU64,
     /// Records whose file is still to be written.
     pub lag: AtomicU64,
-    /// Records whose line is still to be written.
+    /// The number of records whose hash chain line is not written yet.
     pub lines_lag: AtomicU64,
     /// Files written.
     pub written: AtomicU64,
-    /// Records that exceeded a limit before their file was written.
+    /// Records whose job file was skipped, because the retention limits were exceeded before it was
+    /// written.
     pub skipped: AtomicU64,
     /// Files removed because a limit was exceeded or their records were pruned.
     pub pruned: AtomicU64,
@@ -143,15 +145,16 @@ impl JobFileWriterThread {
     }
 }
 
-/// The ranges of records that have no files yet, oldest first. The newest is written first.
+/// The index ranges of records that have no job files yet, oldest first. Files are written starting
+/// with the newest record.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct JobFileBacklog {
     ranges: VecDeque<(u64, u64)>,
 }
 
 impl JobFileBacklog {
-    /// Adds the records from `from` to `to`, which must be newer than all others. Drops the oldest
-    /// records beyond `limit` and returns their number.
+    /// Adds the records from `from` to `to`, which must be newer than all records in the backlog.
+    /// Drops the oldest records beyond `limit` and returns their number.
     fn add(&mut self, from: u64, to: u64, limit: u64) -> u64 {
         match self.ranges.back_mut() {
             Some(newest) if newest.1 + 1 == from => newest.1 = to,
@@ -206,12 +209,12 @@ struct JobFileWorker<'a> {
     backlog: JobFileBacklog,
     /// The newest record that has been added to the backlog.
     known: u64,
-    /// Up to this record, files of pruned reads are removed.
+    /// The job files of pruned read jobs have been removed up to this record.
     reads_removed_to: u64,
     /// The day directories of dropped records have been removed up to this record.
     dropped_to: u64,
-    /// Whether the check for missing lines of the second chain has run. It runs once, because a
-    /// corrupt record leaves a permanent hole.
+    /// Whether `proof.jsonl` has been checked for missing lines. The check runs only once, because
+    /// a corrupt record leaves a permanent hole.
     is_proof_checked: bool,
     /// The number of consecutive failed attempts to write the current file.
     attempts: u32,
@@ -271,7 +274,8 @@ impl<'a> JobFileWorker<'a> {
             Ok(opened) => opened,
             Err(error) => return Err((Box::new(options), error)),
         };
-        // The floor may not be known yet, so wait for a gap below the oldest record to be filled.
+        // The retention floor may not be known yet, so start below any gap that precedes the oldest
+        // record and wait for the backfill.
         let oldest = options.history.oldest_index().unwrap_or(1);
         let gaps = options.history.gaps(options.history.retention_floor());
         let before = gaps.first().map_or(oldest, |(from, _)| oldest.min(*from)) - 1;
@@ -341,8 +345,9 @@ impl<'a> JobFileWorker<'a> {
         }
     }
 
-    /// Whether the second chain has begun, and its start is not known yet: the log is still being
-    /// replayed. Lines of the first chain alone would look like tampering if the node stopped now.
+    /// Whether the second hash chain has begun but its first record is still unknown, because the
+    /// raft log is being replayed. If the node stopped at this point, `chain.jsonl` lines without
+    /// `proof.jsonl` lines would look like tampering.
     fn is_second_chain_pending(&self, newest: u64) -> bool {
         let has_log = |linked: ChainedRecord| {
             let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
@@ -361,8 +366,9 @@ impl<'a> JobFileWorker<'a> {
         ERROR_RETRY_DELAY
     }
 
-    /// Deletes the days whose records were truncated. If a truncated record never got its chain
-    /// line, the earlier lines cannot be linked, and all days are deleted.
+    /// Deletes the day directories whose records fell below the retention floor. If such a record
+    /// never got its hash chain line, the earlier lines cannot be linked to later lines, and all
+    /// days are deleted.
     fn remove_dropped_days(&mut self) -> io::Result<()> {
         let cut = self.options.history.retention_floor() - 1;
         if cut == self.dropped_to {
@@ -378,7 +384,7 @@ impl<'a> JobFileWorker<'a> {
         };
         self.bounds.raise_lower_bound(cut);
         for day in &gone {
-            // A job that was submitted on that day may have ended after the cut.
+            // A job that was submitted on this day may have ended above the retention floor.
             self.bounds.raise_bound_past_files(&list_job_files(day)?)?;
             remove_day(day)?;
         }
@@ -392,8 +398,8 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Writes `bounds.json` once the second chain has started. Until then, the node may be
-    /// downgraded to a version that does not maintain bounds.
+    /// Writes `bounds.json` once the second hash chain has started. Until then, the node may be
+    /// downgraded to a version that does not maintain the file.
     fn write_bounds(&mut self) -> io::Result<()> {
         let first_proven = self.options.history.second_chain_start().0;
         if first_proven == 0 {
@@ -429,9 +435,9 @@ impl<'a> JobFileWorker<'a> {
         self.lines.append(&links, proof)
     }
 
-    /// Returns the links of the records from `next` to `to`, and the end of the range that was
-    /// read. After hitting corruption it reads only record `next`, and skips that record if it is
-    /// corrupt.
+    /// Returns the hash chain links of the records from `next` to `to`, and the end of the range
+    /// that was read. If the range contains corruption, reads only record `next`, and skips that
+    /// record if it is corrupt.
     fn read_links(&self, next: u64, to: u64) -> io::Result<(Vec<ChainedRecord>, u64)> {
         let history = &self.options.history;
         let (links, to) = match history.links(next, to) {
@@ -472,8 +478,8 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Writes the next batch of files from the backlog. Waits until all lines are written, so that
-    /// no file lacks its line.
+    /// Writes the next batch of job files from the backlog. Does nothing until all hash chain lines
+    /// are written, so that no file lacks its line.
     fn write_files(&mut self) -> io::Result<()> {
         if self.lines.upto < self.known {
             return Ok(());

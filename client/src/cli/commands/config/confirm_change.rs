@@ -22,11 +22,12 @@ pub(super) struct PendingChange<'a> {
     pub path: &'a str,
     /// The prompt.
     pub question: String,
-    /// The reason, for the record.
+    /// The user's reason for the change, stored in the job's history record.
     pub reason: Option<String>,
     /// Skips the confirmation.
     pub yes: bool,
-    /// The [`last_change_revision`] at the time the user read the old value, if that was in an earlier step.
+    /// The config revision that had last changed the path when the user read the old value. Set
+    /// only if the user read it in an earlier step, as in `config edit`.
     pub base_revision: Option<Value>,
 }
 

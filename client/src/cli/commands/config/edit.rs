@@ -56,7 +56,8 @@ impl Edit {
         let result = change.confirm_and_run(session, |expected| {
             let mut params =
                 params_without_nulls([("path", json!(self.path)), ("expect_revision", expected)]);
-            // Set `value` directly, because null is a valid value and `params` drops nulls.
+            // Set `value` directly, because null is a valid value and `params_without_nulls` drops
+            // nulls.
             params["value"] = value.clone();
             params
         });

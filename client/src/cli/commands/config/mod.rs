@@ -103,7 +103,7 @@ fn conflict_error(text: &str, hint: &str) -> Failure {
     Failure::Call(Error::Rpc(error.hint(hint)))
 }
 
-/// Strips the digests of newly written secrets from a diff, because they differ in every plan.
+/// Strips the digests of newly written secrets from a diff, because they differ in every dry run.
 fn without_new_secrets(diff: &Value) -> Value {
     fn clear(value: &mut Value) {
         if let Value::Object(members) = value {

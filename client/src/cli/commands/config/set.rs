@@ -49,7 +49,8 @@ impl Set {
             ("path", json!(self.path)),
             ("expect_revision", json!(self.expect_revision)),
         ]);
-        // Set `value` directly, because null is a valid value and `params` drops nulls.
+        // Set `value` directly, because null is a valid value and `params_without_nulls` drops
+        // nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
         let options =
             StartOptions { reason: self.reason, dry_run: self.dry_run, ..StartOptions::default() };

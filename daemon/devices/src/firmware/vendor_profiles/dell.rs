@@ -138,7 +138,7 @@ impl VendorProfile for Idrac {
                 task.is_unclear = true;
             }
             "Scheduled" => task.set_phase(TaskPhase::Staged),
-            // The task may end before its job does.
+            // The Redfish task may complete while the corresponding iDRAC job is still running.
             open if !["", "Completed"].contains(&open) && !task.is_unfinished() && is_completed => {
                 task.set_phase(TaskPhase::Running);
             }

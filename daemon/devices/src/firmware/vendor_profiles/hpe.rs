@@ -20,7 +20,8 @@ impl VendorProfile for Ilo {
         "HPE iLO"
     }
 
-    /// A machine without HPE's agent stays at `InPostDiscoveryComplete` while its system runs.
+    /// `InPostDiscoveryComplete` does not count as a POST step, because a machine without HPE's
+    /// agent stays in that state while its operating system runs.
     fn current_post_step(&self, system: &Value) -> Option<String> {
         sanitized_string(&system["Oem"]["Hpe"]["PostState"])
             .filter(|state| ["Reset", "InPost"].contains(&&**state))

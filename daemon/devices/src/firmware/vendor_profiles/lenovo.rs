@@ -15,7 +15,8 @@ impl VendorProfile for Xcc {
         "Lenovo XCC"
     }
 
-    /// The controller finds the target in the file, and writes its primary bank by default.
+    /// The XCC determines the update target from the image file, and flashes its primary bank by
+    /// default.
     fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         Ok(if transfer.item_path.trim_end_matches('/').ends_with("/BMC-Backup") {
             json!({"Targets": [transfer.item_path]})

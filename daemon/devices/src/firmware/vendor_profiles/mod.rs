@@ -64,9 +64,9 @@ impl RedfishResources<'_> {
 pub struct ImageTransfer<'a> {
     /// The BMC's resources.
     pub resources: RedfishResources<'a>,
-    /// The path of the item that the image is for.
+    /// The Redfish path of the firmware component that the image updates.
     pub item_path: &'a str,
-    /// That item's Redfish resource.
+    /// The Redfish resource of the firmware component that the image updates.
     pub item: &'a Value,
     /// The values that `SimpleUpdate` lists for `Targets`.
     pub allowed_targets: &'a [String],
@@ -82,7 +82,7 @@ impl ImageTransfer<'_> {
 
 /// The vendor-specific behavior of a BMC. The default methods implement standard Redfish.
 pub trait VendorProfile: Sync {
-    /// The name that the manual uses.
+    /// The vendor profile's name, as used in the documentation.
     fn name(&self) -> &'static str;
 
     /// Adds the details from the vendor's OEM extensions to `system`.
@@ -143,12 +143,13 @@ pub trait VendorProfile: Sync {
         None
     }
 
-    /// The collections in which a job outlives its task, under the same id.
+    /// The paths of the Redfish collections that still list a BMC job, under its task's id, after
+    /// the task is gone.
     fn job_collection_paths(&self, _resources: RedfishResources<'_>) -> Vec<String> {
         Vec::new()
     }
 
-    /// The path and the body of the action that deletes all jobs.
+    /// The path and body of the Redfish action that deletes all jobs in the BMC's queue.
     fn clear_queue_request(
         &self,
         _resources: RedfishResources<'_>,
@@ -182,7 +183,7 @@ impl VendorProfile for PlainRedfish {
 
 /// Detects a BMC's vendor and returns its profile.
 pub fn detect_profile(resources: RedfishResources<'_>) -> &'static dyn VendorProfile {
-    // Other vendors also ship AMI's firmware, so AMI is tested before them.
+    // Other vendors also ship AMI's firmware, so AMI is detected before those vendors.
     let tests = [
         dell::detect_idrac_profile,
         hpe::detect_ilo_profile,

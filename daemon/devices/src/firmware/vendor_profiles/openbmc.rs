@@ -26,7 +26,7 @@ impl VendorProfile for OpenBmc {
         "OpenBMC"
     }
 
-    /// Uploaded and previous images are listed with the same description as the running one.
+    /// OpenBMC lists uploaded and previous images with the same description as the running image.
     fn inactive_item_paths(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
         let Some(active) = manager["Links"]["ActiveSoftwareImage"]["@odata.id"].as_str() else {
             return Vec::new();

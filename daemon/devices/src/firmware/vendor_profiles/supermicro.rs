@@ -40,7 +40,8 @@ impl VendorProfile for Supermicro {
         };
         let mut parameters = json!({"Targets": [target.ok_or("the BMC names no such target")?]});
         if is_upload && resource_id(item_path) == "BMC" {
-            // Without its settings and its key the BMC could not be reached again.
+            // Preserve the BMC's settings and TLS key, or the BMC would be unreachable after the
+            // update.
             let preserve = json!({"PreserveCfg": true, "PreserveSdr": true, "PreserveSsl": true});
             parameters["Oem"] = json!({"Supermicro": {"BMC": preserve}});
         }

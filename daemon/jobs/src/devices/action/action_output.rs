@@ -12,10 +12,11 @@ pub(super) struct ActionOutput {
     /// BMC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<Value>,
-    /// The number of power requests.
+    /// The number of power requests that were sent to the BMC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent: Option<u32>,
-    /// The last power state that was read. It is null from a request until the next reading.
+    /// The last power state that was read from the BMC. It is null between a power request and the
+    /// next reading.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub power: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]

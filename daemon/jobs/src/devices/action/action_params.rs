@@ -20,7 +20,7 @@ use tiebeam_proto::RpcError;
 /// The maximum duration of an action in seconds. A drain may wait for Slurm jobs that run for days.
 pub(crate) const DURATION_MAX_S: u64 = 14 * 86_400;
 
-/// The size of the sliding window of child jobs.
+/// The `batch` parameter, which limits how many child jobs run at once.
 pub(crate) const BATCH: Param = Param {
     about: "how many devices to handle at once, at most 200: a number or \"5%\" (default: \
         50)",
@@ -38,15 +38,15 @@ pub(crate) const BUSY: Param = Param::optional(
     ParamType::Bool,
     "proceed even if the machine has jobs or users (default: false)",
 );
-/// The parameter that overrides the checks against mistakes. It never overrides the checks that
-/// protect other users.
+/// The `force` parameter. It overrides the daily restart limit and the wait for a busy BMC, but
+/// never the checks that protect other users.
 pub(crate) const FORCE: Param = Param::optional(
     "force",
     ParamType::Bool,
     "proceed even if per_day is exceeded or the BMC is busy; requires a reason (default: false)",
 );
 
-/// The base of the declarations of actions.
+/// The declaration fields shared by `device_power`, `device_reboot` and `device_run`.
 pub(crate) const DECLARATION: Declaration = Declaration {
     locks: device_action_locks,
     precheck: |params| DeviceActionParams::parse(params).map(drop),
@@ -61,7 +61,7 @@ pub(crate) const DECLARATION: Declaration = Declaration {
 pub(crate) enum ActionKind {
     /// Set the power state.
     SetPower(PowerRequest),
-    /// Restart with these escalation steps, or by default with the device's own.
+    /// Restart with these escalation steps. `None` selects the steps configured for the device.
     Restart(Option<Vec<LadderStep>>),
     /// Run the program of this name.
     Run(String),
@@ -93,8 +93,8 @@ impl ActionKind {
 }
 
 impl DeviceActionParams {
-    /// Parses parameters that have passed admission. The mandatory parameter that is present
-    /// identifies the job.
+    /// Parses parameters that were validated at submission. The job is `device_power` if `to` is
+    /// present, `device_run` if `program` is present, and `device_reboot` otherwise.
     pub fn parse(params: &Params) -> Result<DeviceActionParams, RpcError> {
         if params.contains_key("batch")
             && BatchPolicy::parse_size(shared_params::str_param(params, "batch"), 1).is_none()
@@ -136,7 +136,7 @@ impl DeviceActionParams {
         })
     }
 
-    /// Declines `force` without a reason.
+    /// Declines the job if `force` is set and the caller gave no reason.
     pub fn check_force_has_reason(&self, reason: Option<&str>) -> Result<(), JobError> {
         match self.is_forced && reason.is_none_or(|why| why.trim().is_empty()) {
             true => Err(JobError::Declined("`force` needs a reason".to_owned())),
@@ -144,17 +144,19 @@ impl DeviceActionParams {
         }
     }
 
-    /// Whether the action is a restart, which counts towards `per_day`.
+    /// Whether the action is a restart, which counts towards the device's daily restart limit
+    /// (`per_day`).
     pub fn is_restart(&self) -> bool {
         matches!(self.verb, ActionKind::Restart(_))
     }
 
-    /// Whether the act may take a machine down.
+    /// Whether the device action may take a machine down. Only powering on cannot.
     pub fn is_disruptive(&self) -> bool {
         self.verb != ActionKind::SetPower(PowerRequest::On)
     }
 
-    /// The escalation steps for a device.
+    /// The escalation steps for restarting a device: the caller's `ladder` if given, otherwise the
+    /// device's configured steps.
     pub fn escalation_steps(&self, device: &Device) -> Vec<LadderStep> {
         match &self.verb {
             ActionKind::Restart(Some(rungs)) => rungs.clone(),
@@ -168,8 +170,8 @@ impl DeviceActionParams {
         rights: &DeviceRights<'_>,
         devices: &[Device],
     ) -> Vec<u64> {
-        // Permits cover only the device's own escalation steps, because a caller's `ladder` could
-        // name any program.
+        // Permits cover only the escalation steps configured for the device, because a caller's
+        // `ladder` parameter could name any program.
         let is_own = |one: &Device| {
             self.escalation_steps(one)
                 .iter()
@@ -183,8 +185,8 @@ impl DeviceActionParams {
     }
 }
 
-/// Whether the call names exactly one device, so that the job acts without child jobs. Only the
-/// selector's text decides, so admission and the job always agree.
+/// Whether the call names exactly one device, so that the job runs without child jobs. Only the
+/// selector's text decides, so the check at submission and the job function always agree.
 pub(super) fn is_single_device(params: &Params) -> bool {
     let selectors = shared_params::device_selectors(params);
     let items = Vec::from_iter(device_selector::split_selectors(&selectors));
@@ -206,8 +208,8 @@ fn device_action_locks(state: &State, params: &Params) -> Vec<Lock> {
     [device_action::device_action_lock(&target.name)].into_iter().chain(bmc).collect()
 }
 
-/// The permit scope of a call of `job`. An unknown device is refused in the same way as a device
-/// that the caller may not access.
+/// Finds the caller's permits that cover this call of `job`, and the target device if there is only
+/// one. An unknown device is refused in the same way as a device that the caller may not access.
 pub(crate) fn action_permit_scope(
     job: &str,
     state: &State,
@@ -215,7 +217,7 @@ pub(crate) fn action_permit_scope(
     params: &Params,
 ) -> DeviceScope {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
-    // A child job inherits its permits, and is always about one device.
+    // A child job inherits its parent job's permits, and always targets one device.
     if !has_permit && !state.is_permit_issuer(caller.user) && !is_single_device(params) {
         return DeviceScope::default();
     }

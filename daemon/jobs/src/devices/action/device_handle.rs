@@ -19,16 +19,17 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
 
-/// Seconds to wait for a node that can reach the device. A new master has not heard from any node
-/// yet.
+/// Seconds to wait for an online node that can reach the device. A newly elected master reports
+/// nodes as offline until it hears from them.
 const CONTACT_WAIT_S: u64 = 3;
-/// Number of trailing output lines that a message includes.
+/// Number of trailing lines of a command's output that a request's summary message includes.
 const MESSAGE_LINES: usize = 8;
-/// The memoization key of a job's decision to give up. Later runs of the job must keep that
-/// outcome.
+/// The key under which a job records that it gave up. When a new master runs the job function
+/// again, the job must end with the recorded outcome.
 pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 
-/// The policy for a request to the device.
+/// The policy for a request to the device itself. The request expires, and counts as an action on
+/// the device.
 pub(crate) const DEVICE_POLICY: RequestPolicy =
     RequestPolicy { expires: true, counts: true, restores: false };
 /// The policy for a request to another system, such as a workload scheduler or a ticket system.
@@ -44,9 +45,10 @@ pub(crate) enum Delivery {
     NotSent,
     /// The request was carried out completely.
     Complete,
-    /// Something may have been sent, and nothing more will be.
+    /// The device may have received part or all of the request, and nothing more will be sent.
     Partial,
-    /// The command may still run. Only a request without an expiry can end in this state.
+    /// The command that sends the request may still run. Only a request without an expiry can end
+    /// in this state.
     InDoubt,
 }
 
@@ -84,7 +86,7 @@ impl DeviceRequestResult {
     }
 }
 
-/// Converts a failed check into a job error whose output is the name of the fault.
+/// Converts a failed device health check into a job error whose output is the failure's kind.
 pub(crate) fn check_failure_error(failure: &CheckFailure) -> JobError {
     let text = format!("nothing more is sent: {failure}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
@@ -92,10 +94,10 @@ pub(crate) fn check_failure_error(failure: &CheckFailure) -> JobError {
 
 /// One device and the job that acts on it.
 pub(crate) struct DeviceHandle<'a> {
-    /// The job.
+    /// The context of the running job.
     pub run: &'a Run,
-    /// The device registry as of the job's start, so that every run of the job issues the same
-    /// commands.
+    /// The device registry as of the job's start, so that every replay of the job function issues
+    /// the same commands.
     pub registry: &'a DeviceRegistry,
     pub call: &'a DeviceActionParams,
     /// The device.
@@ -104,7 +106,7 @@ pub(crate) struct DeviceHandle<'a> {
 }
 
 impl<'a> DeviceHandle<'a> {
-    /// Creates a handle for one run of the job's function, bound to the current term.
+    /// Creates a handle for one execution of the job function, bound to the current raft term.
     pub fn new(
         run: &'a Run,
         registry: &'a DeviceRegistry,
@@ -114,13 +116,14 @@ impl<'a> DeviceHandle<'a> {
         DeviceHandle { run, registry, call, device, term: run.raft_term() }
     }
 
-    /// The device's own name.
+    /// The device's canonical name in the registry.
     pub fn name(&self) -> &str {
         &self.device.target.name
     }
 
-    /// The job's current state. Fails if the term has changed, because a run that another master
-    /// has superseded must make no decisions, even if its node becomes the master again.
+    /// The job's current state. Fails if the raft term has changed, because another master then
+    /// owns the job. This execution must make no further decisions, even if its node becomes the
+    /// master again.
     pub fn current_job(&self) -> Result<Arc<Job>, JobError> {
         let job = self.run.world().own_job().filter(|_| self.run.raft_term() == self.term);
         job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
@@ -141,8 +144,8 @@ impl<'a> DeviceHandle<'a> {
         self.run.clock().cluster_time_us() / 1_000_000
     }
 
-    /// The time at which the first run reached this key, so that a new master does not restart the
-    /// wait.
+    /// Records the current cluster time under `key`, or returns the time that is already recorded.
+    /// A new master therefore continues a wait instead of restarting it.
     pub async fn memoize_time(&self, key: &str) -> Result<u64, JobError> {
         self.memoize(key, async { Ok(self.now_s()) }).await
     }
@@ -153,7 +156,8 @@ impl<'a> DeviceHandle<'a> {
         self.ensure_not_stopped()
     }
 
-    /// Like [`Run::memoize`], but records nothing if another master has superseded this run.
+    /// Like [`Run::memoize`], but records nothing if the raft term has changed since this handle
+    /// was created.
     pub async fn memoize<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
@@ -192,9 +196,9 @@ impl<'a> DeviceHandle<'a> {
         Ok(found.into_values().next().unwrap_or_default())
     }
 
-    /// Polls until some node succeeds in running the `state` check. A poll that no node could run
-    /// must not count as an unresponsive machine, or a healthy one would get the hardest escalation
-    /// step.
+    /// Probes until some node manages to run the device's `state` check. A probe that no node could
+    /// run must not count as an unresponsive machine. Otherwise a healthy machine would get the
+    /// hardest escalation step.
     pub async fn poll_until_reachable(&self, checks: &[Check]) -> Result<DeviceReport, JobError> {
         let began_s = self.now_s();
         loop {
@@ -234,8 +238,8 @@ impl<'a> DeviceHandle<'a> {
             .unwrap_or_default()
     }
 
-    /// Chooses the node that sends a request. For a disruptive action this excludes the node that
-    /// runs on the device, which would cut itself off midway.
+    /// Chooses the cluster node that sends a request to the device. For a disruptive action this
+    /// excludes the node that runs on the device, which would cut itself off midway.
     pub async fn choose_sender_node(&self) -> Result<u32, JobError> {
         let own = self.device.entry.node.filter(|_| self.call.is_disruptive());
         let found = || self.online_proxy_nodes().into_iter().find(|node| Some(*node) != own);
@@ -243,8 +247,8 @@ impl<'a> DeviceHandle<'a> {
         found().ok_or_else(|| JobError::failed("no other node of `via` is online"))
     }
 
-    /// Sends a request at most once. `choose` selects the sending node, and is awaited only if the
-    /// command has no intent yet.
+    /// Sends a request to the device at most once. `choose` selects the sending node, and is
+    /// awaited only if the log has no intent entry for the command yet.
     pub async fn send_at_most_once(
         &self,
         key: &str,
@@ -260,8 +264,8 @@ impl<'a> DeviceHandle<'a> {
             Some(known) => known.node,
             None => Box::pin(choose).await?,
         };
-        // Use the default policy for a job from the previous feature level, because the cluster may
-        // still have nodes of that level.
+        // Use the default policy for a job that was submitted at the previous feature level,
+        // because some nodes may still run the older version.
         let policy = if self.current_job()?.own_device_action().is_some()
             || job.excludes_queue_from_deadline()
         {

@@ -1,4 +1,5 @@
-//! The dry run of an action: one line for each device, from polls alone.
+//! The dry run of a device action. It only probes the devices, and describes the planned steps in
+//! one line for each.
 
 use super::action_params::{ActionKind, DeviceActionParams};
 use super::device_handle::DeviceHandle;
@@ -32,7 +33,8 @@ pub(super) async fn preview_action(
         for (machine, steps) in machines.iter().zip(join_all(asked).await) {
             machine.ensure_not_stopped()?;
             let steps = quorum_guard::check_quorum_survives(machine, &gone).and(steps);
-            // A member that is switched off does not come back before the next one's turn.
+            // A cluster node that is powered off stays offline, so count it as gone in the quorum
+            // check of later devices.
             let stays_away = steps.is_ok() && matches!(call.verb, ActionKind::SetPower(_));
             gone.extend(quorum_guard::affected_cluster_node(machine).filter(|_| stays_away));
             let line = steps.unwrap_or_else(|error| format!("{}: {error}", error.outcome().name()));

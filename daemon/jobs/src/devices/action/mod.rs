@@ -1,9 +1,9 @@
 //! The steps that `device_power`, `device_reboot` and `device_run` share.
 //!
-//! `action_params` validates the call. `multi_device` starts a child job for each device, and `dry_run` is the
-//! dry run. For one device, `device_handle` polls and sends requests, `preconditions` and
-//! `quorum_guard` check the rules, and `slurm_drain` takes the device out of Slurm. The action itself is
-//! `set_power`, `restart_escalation` or `run_program`.
+//! `action_params` validates the call. `multi_device` starts a child job for each device, and
+//! `dry_run` previews the action. For one device, `device_handle` polls and sends requests,
+//! `preconditions` and `quorum_guard` check the rules, and `slurm_drain` takes the device out of
+//! Slurm. The action itself is in `set_power`, `restart_escalation` or `run_program`.
 //!
 //! A new master runs the job function again from the start, possibly in a newer version. Every poll
 //! that affects a decision is therefore memoized, and the keys of memoized values and commands must
@@ -56,7 +56,8 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let mut job_output = ActionOutput::default();
     let ended = run_single_device_action(&machine, &mut job_output).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
-        // Callers take "declined" to mean that nothing was done.
+        // Report a decline after a request was sent as a failure, because "declined" tells callers
+        // that nothing was done.
         Err(Outcome::Declined) if machine.current_job()?.has_device_request_intent() => {
             Outcome::Failed
         }

@@ -1,5 +1,5 @@
-//! Runs an action on many devices: one child job each, in a sliding window, with cluster members
-//! last.
+//! Runs a device action on many devices, with one child job each and a limit on concurrency.
+//! Devices that are cluster nodes go last.
 
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
 use crate::node_batches::BatchPolicy;
@@ -23,12 +23,12 @@ pub(crate) const CONCURRENCY_MAX: usize = 200;
 /// that many devices stops after that many failures, so that a kernel which does not boot cannot
 /// take down the whole fleet.
 const LARGE_RESTART_LIMIT: (usize, usize) = (10, 5);
-/// Maximum number of child failures in the job's error message, and of child warnings that the job
-/// repeats.
+/// Maximum number of child job failures that the parent job lists in its error. The same limit
+/// applies to the child jobs' warnings.
 const REPORTED_MAX: usize = 5;
 
-/// A child job's result. It is recorded, because the history may have dropped the child's record
-/// before a new master reads it.
+/// A child job's result. The parent job memoizes it, because the history may prune the child's
+/// record before a new master reads that record.
 #[derive(Serialize, Deserialize)]
 struct ChildResult {
     outcome: Outcome,
@@ -81,12 +81,12 @@ struct MultiDeviceRun<'a> {
     call: &'a DeviceActionParams,
     count: usize,
     failures_max: usize,
-    /// In the order in which the child jobs ended.
+    /// The device names and results, in the order in which the child jobs ended.
     results: Vec<(&'a str, ChildResult)>,
 }
 
-/// Runs one child job per device. The result of `select_devices` is memoized for all runs of the
-/// job, because groups and permits may change.
+/// Runs one child job per device. The result of `select_devices` is memoized, because groups and
+/// permits may change before a new master replays the job function.
 pub(crate) async fn run_on_many_devices(
     run: &Run,
     call: &DeviceActionParams,

@@ -20,15 +20,16 @@ use tiebeam_devices::slurm_node_state;
 
 /// Maximum seconds to wait for a machine that is booting or writing firmware.
 const BMC_BUSY_WAIT_S: u64 = 1800;
-/// Seconds after submission from which the in-use check is repeated before the first request.
+/// If the job is at least this many seconds old at its first request to the device, the check for
+/// running jobs and users is repeated.
 const RECHECK_AFTER_S: u64 = 30;
 
-/// Declines if there is a reason.
+/// Returns a `Declined` error with the message `why`, or `Ok` if `why` is `None`.
 pub(crate) fn decline_if(why: Option<String>) -> Result<(), JobError> {
     why.map_or(Ok(()), |why| Err(JobError::Declined(why)))
 }
 
-/// The reason to refuse another restart, if the device had too many lately.
+/// The reason to refuse a restart, if the device has reached its limit of restarts per day.
 pub(crate) fn restart_limit_reason(
     state: &State,
     device: &Device,
@@ -41,7 +42,8 @@ pub(crate) fn restart_limit_reason(
         .then(|| format!("it was restarted {count} times within a day; per_day is {limit}"))
 }
 
-/// Decides once whether the action may start, and records which advice rule it follows.
+/// Checks the preconditions of a device action once per job, and records which advice rule
+/// recommended the action, if any.
 pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let DeviceHandle { run, registry, call, device, .. } = machine;
     let job = machine.current_job()?;
@@ -51,8 +53,8 @@ pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobEr
     {
         return decline_if(Some("its entry changed while the call was on its way".to_owned()));
     }
-    // A job from the previous feature level has no recorded target, and may already have sent its
-    // request.
+    // A job that was submitted at the previous feature level has no recorded target device, and may
+    // already have sent its request.
     if job.own_device_action().is_none() {
         return Ok(());
     }
@@ -81,8 +83,8 @@ pub(crate) async fn check_preconditions(machine: &DeviceHandle<'_>) -> Result<Bm
     Ok(system)
 }
 
-/// Declines if the device is unregistered or has a hold that excludes this job. Uses the latest
-/// configuration, because a hold may have been placed while the job waited.
+/// Declines the job if the device is unregistered or has a hold (reservation) that excludes this
+/// job. Uses the latest configuration, because a hold may have been placed while the job waited.
 pub(crate) fn check_device_not_held(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let is_gone = state.config.get_by_segments(&["devices", machine.name()]).is_none();
@@ -96,8 +98,8 @@ pub(crate) fn check_device_not_held(machine: &DeviceHandle<'_>) -> Result<(), Jo
     )
 }
 
-/// Checks that a permit still covers the device, which may have left the permit's group while the
-/// job waited. Apply checks everything else.
+/// Checks that one of the caller's permits still covers the device, which may have left the
+/// permit's group while the job waited. The state machine enforces all other permit rules.
 pub(crate) fn check_permit_covers_device(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let caller = machine.run.principal();
@@ -146,7 +148,8 @@ pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<S
             false => counted(Check::Jobs),
         };
     let jobs_reason = match slurm_drain::query_slurm_status(machine, 0).await {
-        // Slurm goes on showing the jobs of a hung machine.
+        // Ignore Slurm's job list for an unresponsive machine, because Slurm keeps listing the jobs
+        // of a hung machine.
         Ok(slurm_node) if slurm_node_state::is_not_responding(&slurm_node.state) && !is_up => None,
         Ok(slurm_node) if slurm_node.has_jobs() => {
             Some(format!("it is in use: Slurm has jobs there ({})", slurm_node.state))
@@ -216,7 +219,8 @@ pub(crate) async fn check_before_send(machine: &DeviceHandle<'_>) -> Result<u32,
         check_not_in_use(machine).await?;
     }
     let actor = machine.choose_sender_node().await?;
-    // There must be no wait between these checks and the command's intent.
+    // Nothing may be awaited between these checks and proposing the command's intent entry, or
+    // their results could be stale.
     machine.ensure_not_stopped()?;
     check_device_not_held(machine)?;
     quorum_guard::check_quorum_survives(machine, &[])?;

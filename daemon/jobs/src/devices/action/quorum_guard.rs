@@ -26,8 +26,8 @@ pub(crate) fn affected_cluster_node(machine: &DeviceHandle<'_>) -> Option<u32> {
     machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
 }
 
-/// Declines if the device appears to be a cluster node but its entry's `node` field does not name
-/// that node. A forgotten field must not cost the quorum.
+/// Declines the job if the device appears to be a cluster node but its registry entry's `node`
+/// field does not name that node. Without the field, the action would skip the quorum check.
 pub(crate) fn check_cluster_node_declared(
     machine: &DeviceHandle<'_>,
     report: &DeviceReport,
@@ -73,8 +73,8 @@ fn node_identifying_attribute(
     signs.into_iter().find_map(|(holds, sign)| holds.then_some(sign))
 }
 
-/// Declines unless the other online voters are a majority of all voters. The nodes in `gone` count
-/// as offline.
+/// Declines the job if the device is a voter and the other online voters are not a majority of all
+/// voters. The nodes in `gone` count as offline.
 pub(crate) fn check_quorum_survives(
     machine: &DeviceHandle<'_>,
     gone: &[u32],
@@ -112,7 +112,7 @@ pub(crate) fn check_quorum_survives(
     )))
 }
 
-/// Like [`check_quorum_survives`], but counts only voters that the master hears from after this call
+/// Like `check_quorum_survives`, but counts only voters that the master hears from after this call
 /// begins.
 pub(crate) async fn confirm_quorum_survives(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let world = machine.run.world();
@@ -165,8 +165,8 @@ pub(crate) async fn step_down_if_affected(machine: &DeviceHandle<'_>) -> Result<
     Ok(())
 }
 
-/// Waits, with the lock still held, until the master sees the node in its expected state: ready
-/// again, or offline after a power-off.
+/// Waits until the master sees the affected cluster node in its expected state: ready again, or
+/// offline after a power-off. The job holds the `nodes` lock meanwhile.
 pub(crate) async fn wait_for_node_state(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let has_acted = machine.current_job()?.has_device_request_intent();
     let Some(node) = affected_cluster_node(machine).filter(|_| has_acted) else { return Ok(()) };

@@ -21,7 +21,7 @@ struct RestartAttempt {
     before: MachineStatus,
     step: DeviceRequest,
     sent: Delivery,
-    /// Cluster time of the intent.
+    /// The cluster time, in seconds, of the request's intent entry in the log.
     began_s: u64,
 }
 
@@ -32,12 +32,12 @@ type WatchResult = (RestartOutcome, MachineStatus, u64);
 struct Escalation<'a> {
     machine: &'a DeviceHandle<'a>,
     job_output: &'a mut ActionOutput,
-    /// One line for each rung that did not work.
+    /// One message for each escalation step that failed.
     failures: Vec<String>,
     /// The most recently polled status.
     status: MachineStatus,
     last: Option<RestartAttempt>,
-    /// Whether the job has cut the power and no poll has shown it on since.
+    /// Whether the job has cut the power and no later poll has shown that the power is on.
     is_left_off: bool,
 }
 
@@ -77,7 +77,7 @@ impl Escalation<'_> {
     async fn try_all_steps(&mut self) -> Result<(), JobError> {
         let rungs = self.machine.call.escalation_steps(self.machine.device);
         for (at, rung) in rungs.iter().enumerate().filter(|(_, rung)| **rung != LadderStep::Tell) {
-            // Keys appear in file names and URLs.
+            // Name a program step by its index, because command keys appear in file names and URLs.
             let key = if matches!(rung, LadderStep::Program(_)) {
                 format!("program-{at}")
             } else {
@@ -195,8 +195,8 @@ impl Escalation<'_> {
             set_power::restore_power(machine, key).await?;
             watched = attempt.poll_until_outcome(machine, 2).await;
         } else if watched.is_err() && may_be_off && machine.device.target.bmc.is_some() {
-            // A stopping job cannot poll any more, so send "on" without checking. That does not
-            // harm a running machine.
+            // A stopping job cannot poll any more, so send a power-on request without reading the
+            // power state. Power-on does not harm a running machine.
             self.is_left_off = !self
                 .send_power_restore(&format!("{key}-on"), DeviceRequest::Power(PowerRequest::On))
                 .await?;
@@ -245,7 +245,8 @@ impl RestartAttempt {
         format!("{}-down", self.key)
     }
 
-    /// Cluster time at which any run saw the machine down.
+    /// The recorded cluster time, in seconds, at which the machine was first seen down, possibly by
+    /// an earlier master.
     fn recorded_down_time_s(&self, machine: &DeviceHandle<'_>) -> Option<u64> {
         machine.run.world().recorded_value(&self.down_time_key())?.as_u64()
     }
@@ -270,7 +271,8 @@ impl RestartAttempt {
         nth: u32,
     ) -> Result<WatchResult, JobError> {
         if self.sent == Delivery::Complete && matches!(self.step, DeviceRequest::Cycle { .. }) {
-            // The cycle itself has read the power as off.
+            // A completed power cycle has already read the power state as off, so record the
+            // machine as down.
             machine.memoize_time(&self.down_time_key()).await?;
         }
         let since_s = machine.memoize_time(&format!("{}-since-{nth}", self.key)).await?;

@@ -65,7 +65,8 @@ async fn repin_host_key(machine: &DeviceHandle<'_>, boot: Option<String>) -> Res
     Ok(())
 }
 
-/// The first host key other than the pinned one; `None` if the machine restarts with its old key.
+/// Polls until the device presents an ssh host key other than the pinned key, and returns the new
+/// key. Returns `None` on timeout, or if the machine restarts with its old key.
 async fn wait_for_new_host_key(
     machine: &DeviceHandle<'_>,
     boot: Option<String>,

@@ -72,7 +72,8 @@ pub(super) async fn set_power(
     }
 }
 
-/// Powers on a machine that the step `key` left off. Preconditions are not checked for this.
+/// Powers on a machine that an escalation step left off, without checking preconditions. `key`
+/// identifies that step.
 pub(super) async fn restore_power(machine: &DeviceHandle<'_>, key: &str) -> Result<(), JobError> {
     for nth in 1..=REQUESTS_MAX {
         let key = format!("{key}-on-{nth}");

@@ -20,8 +20,8 @@ use tiebeam_proto::Outcome;
 
 /// Timeout in seconds for one `sinfo` and one `squeue` together.
 const POLL_TIMEOUT_S: u64 = 20;
-/// Maximum age in seconds of a cached `sinfo` result, which lets the child jobs of a fleet share
-/// one.
+/// Maximum age in seconds of a cached `sinfo` result. The cache lets the child jobs of a
+/// multi-device action share one query.
 const CACHE_AGE_S: u64 = 2;
 /// Maximum attempts for a drain request that is not confirmed. Repeating such a request is
 /// harmless.
@@ -30,19 +30,19 @@ const ATTEMPTS_MAX: u32 = 3;
 /// A device's status in Slurm.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SlurmNode {
-    /// The cluster node that has Slurm's programs.
+    /// The id of the cluster node that ran Slurm's commands.
     member: u32,
-    /// Slurm's name of the device.
+    /// The device's node name in Slurm.
     node: String,
     /// Slurm's node state.
     pub state: String,
     /// Whether a drain reason blocks new Slurm jobs until it is cleared.
     pub has_reason: bool,
-    /// Slurm's drain reason, unless a job of this cluster set it.
+    /// Slurm's drain reason, or `None` if it is unset or a Tiebeam job set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_reason: Option<String>,
-    /// The number of Slurm jobs that `squeue` lists on the device. A node of an older version
-    /// reports 0.
+    /// The number of Slurm jobs that `squeue` lists on the device. It is 0 if an older daemon
+    /// version ran the query.
     #[serde(default)]
     jobs: u64,
     /// The error from `squeue`, if it failed. Only `state` can then indicate running jobs.
@@ -59,7 +59,7 @@ impl SlurmNode {
     }
 }
 
-/// Slurm's status of the device.
+/// Queries Slurm for the device's status. A cached result may be up to `max_age_s` seconds old.
 pub(crate) async fn query_slurm_status(
     machine: &DeviceHandle<'_>,
     max_age_s: u64,
@@ -203,8 +203,8 @@ pub(crate) async fn wait_until_drained(
     }
 }
 
-/// Reverts the job's own drain if the job fails with `error` before its first request to the
-/// device.
+/// Reverts the Slurm drain that this job set, if the job fails with `error` before its first
+/// request to the device.
 pub(crate) async fn revert_drain(
     machine: &DeviceHandle<'_>,
     error: &JobError,
@@ -216,8 +216,8 @@ pub(crate) async fn revert_drain(
     {
         return Ok(());
     }
-    // Record the failure first, so that a later run of the job cannot act on a machine that accepts
-    // Slurm jobs again.
+    // Record the failure before undraining. Otherwise a replay of the job function on a new master
+    // could act on a machine that accepts Slurm jobs again.
     machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let answer = send_drain_request(machine, "undrain", DrainRequest::Undrain).await?;
     if answer.sent != Delivery::Complete {

@@ -1,4 +1,4 @@
-//! Confirms an update: the machine is back, and three polls agree on its version.
+//! Confirms a firmware update: the machine is up again, and three polls report the same version.
 
 use super::super::evacuation;
 use super::super::inventory::FirmwareStatus;
@@ -42,9 +42,8 @@ pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, J
     }
 }
 
-/// Waits up to `up_s` until vCenter reconnects to a restarted host. Such a host has no ssh login
-/// that could show it is up, and a machine that is still booting would miss the next shutdown
-/// request.
+/// Waits up to `up_s` until vCenter reconnects to a restarted host. A vCenter host has no ssh login
+/// to test, and a machine that is still booting would miss the next shutdown request.
 pub async fn wait_for_vcenter_reconnect(operation: &FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     if machine.device.entry.host.is_none() || !operation.was_down {
@@ -72,8 +71,8 @@ fn should_be_powered_on(operation: &FlashOperation<'_>) -> bool {
     operation.was_down || operation.before.seen.has_power_state("on")
 }
 
-/// The reason why a poll does not confirm the update yet. With ssh, only a new boot id proves a
-/// restart.
+/// The reason why a poll does not confirm the update yet. If the machine is reachable by ssh, only
+/// a new boot id proves a restart.
 async fn unconfirmed_reason(
     operation: &FlashOperation<'_>,
     polled: &FirmwareStatus,
@@ -95,8 +94,8 @@ async fn unconfirmed_reason(
     Ok(if is_as_before { polled.firmware.busy_reason() } else { polled.busy_reason() })
 }
 
-/// Fails if a restarted cluster node stays down for longer than `up_s`. Its restart holds the lock
-/// `nodes`, which `node_remove` needs if the machine is dead.
+/// Fails if a restarted cluster node stays down for longer than `up_s`. The job holds the `nodes`
+/// lock during the restart, and `node_remove` needs that lock to remove a dead machine.
 fn check_node_downtime(
     operation: &FlashOperation<'_>,
     downtime: PollTimer<'_>,

@@ -1,7 +1,7 @@
-//! Flashes one image on one target, as short requests with polls between them.
+//! Flashes one image to one firmware target, using short BMC requests with polls between them.
 //!
 //! The steps are `preflight`, `write_image` (the BMC writes the image), `restart` (if needed) and
-//! `confirm_version` (check the version). `operation` holds the state that they share.
+//! `confirm_version`. `operation` holds the state that the steps share.
 
 mod confirm_version;
 mod operation;
@@ -43,7 +43,7 @@ struct WriteAttempts {
     attempts: Vec<String>,
 }
 
-/// The function of `firmware_flash`.
+/// The job function of `firmware_flash`.
 pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
     let (mut registry, device) = update_options::resolve_device(&run.state(), run.params())?;
     let image = lookups::find_image(&run.state(), run.params())?;
@@ -113,7 +113,8 @@ async fn abort_flash(
         return Ok(error);
     }
     let is_stopped = machine.run.stop_reason().is_some();
-    // Record the abort, so that a rerun does not restart the machine for a withdrawn image.
+    // Record the abort, so that a rerun of the job function does not restart the machine for an
+    // image that was removed from the BMC.
     let (_, why): (Outcome, String) =
         machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let why = if operation.may_be_off { format!("{why}; it may be left off") } else { why };
@@ -134,8 +135,8 @@ async fn abort_flash(
                 JobError::Failed(text)
             });
         }
-        // The probe sends the deletion only for a waiting task, so an HTTP status means that the
-        // image is staged.
+        // The probe process sends the DELETE only if the BMC task is waiting for a restart. Any
+        // HTTP status therefore proves that the image is staged.
         let receipt = operation::parse_update_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }

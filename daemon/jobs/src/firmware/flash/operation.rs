@@ -22,17 +22,19 @@ use tiebeam_devices::probe_protocol::SurveyKind;
 
 /// The key under which the job records the BMC's new pin.
 const REPIN_KEY: &str = "repin";
-/// Poll intervals between login attempts when a BMC rejects logins after its own update.
+/// Number of poll intervals between login attempts while a freshly updated BMC rejects logins.
 const DENIAL_PAUSE_POLLS: u64 = 2;
 
-/// The state of one update. Every run of the job rebuilds the same fields from recorded values.
+/// The state of one firmware update. A rerun of the job function rebuilds the same state from
+/// memoized values.
 pub struct FlashOperation<'a> {
-    /// The device.
+    /// The device that is being updated.
     pub machine: &'a DeviceHandle<'a>,
     pub image: &'a Image,
     /// The machine's state before the update.
     pub before: Preflight,
-    /// The task that the BMC returned in its response. It is certain to belong to this update.
+    /// The path of the task that the BMC returned for the update request. This task is certain to
+    /// belong to this update.
     pub task: Option<String>,
     /// One error message for each attempt that wrote nothing.
     pub attempts: Vec<String>,
@@ -42,7 +44,7 @@ pub struct FlashOperation<'a> {
     pub is_staged: bool,
     /// Whether the job has seen the machine go down.
     pub was_down: bool,
-    /// Whether the job has requested a shutdown and no power-on since.
+    /// Whether the job has requested a shutdown and has not requested a power-on since.
     pub may_be_off: bool,
     /// Whether a restart has been requested and the machine has not gone down yet.
     pub may_go_down: bool,
@@ -101,8 +103,8 @@ impl<'a> FlashOperation<'a> {
         if self.machine.now_s() >= self.deadline_s {
             return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
         }
-        // Write a log entry from time to time. If the master dies, the cluster time since its last
-        // entry is lost.
+        // Append a raft entry periodically to persist the cluster time. If the master dies, the
+        // time that elapsed after its last entry is not counted.
         let run = self.machine.run;
         let now_s = self.machine.now_s();
         if now_s
@@ -117,7 +119,7 @@ impl<'a> FlashOperation<'a> {
         .await
     }
 
-    /// The target's version in this poll.
+    /// Classifies the firmware version that this poll reports for the target being updated.
     pub fn running_version(&self, polled: &FirmwareStatus) -> Option<RunningVersion> {
         RunningVersion::from_polls(
             self.image,
@@ -139,7 +141,7 @@ impl<'a> FlashOperation<'a> {
         Ok(sender)
     }
 
-    /// The BMC's new pin, if the job has accepted one.
+    /// The pin of the BMC's new TLS key, if the job has accepted a new key.
     pub fn accepted_bmc_pin(&self) -> Option<String> {
         Some(self.machine.run.world().recorded_value(REPIN_KEY)?.as_str()?.to_owned())
     }
@@ -148,7 +150,7 @@ impl<'a> FlashOperation<'a> {
         self.image.component == Component::Bmc && self.may_write
     }
 
-    /// Whether the image is to be applied at once.
+    /// Whether the caller asked the BMC to apply the image immediately (`when: now`).
     pub fn applies_immediately(&self) -> bool {
         self.machine.run.str_param("when") == Some("now")
     }
@@ -210,8 +212,8 @@ impl<'a> FlashOperation<'a> {
             && self.accepted_bmc_pin().is_none()
     }
 
-    /// Accepts the BMC's new key if it still identifies the same machine. Otherwise returns the
-    /// failure.
+    /// Accepts the BMC's new TLS key if the BMC still reports the same UUID and serial number.
+    /// Otherwise returns the failure.
     async fn accept_new_bmc_key(&self) -> Result<Option<CheckFailure>, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
         let mut unpinned = self.device_with_pin(None);
@@ -236,8 +238,8 @@ impl<'a> FlashOperation<'a> {
         }
     }
 
-    /// Stores the new pin in the registry. A child job does this, because this job's changes are
-    /// discarded if it fails.
+    /// Stores the pin of the BMC's new key in the device registry. The write runs as a child job,
+    /// because the flash job's own changes are discarded on failure.
     async fn store_bmc_pin(&self) -> Result<(), JobError> {
         let Some(pin) = self.accepted_bmc_pin() else { return Ok(()) };
         let paid = self.machine.current_job()?.record.permit();

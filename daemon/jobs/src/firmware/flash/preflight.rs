@@ -1,4 +1,4 @@
-//! The poll before anything is sent, and the rules that decline an image.
+//! Checks before flashing: polls the BMC, and declines an image that must not be written.
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::poll_timer::PollTimer;
@@ -20,9 +20,9 @@ use tiebeam_devices::probe_protocol::SurveyKind;
 #[derive(Serialize, Deserialize)]
 pub struct Preflight {
     pub seen: FirmwareStatus,
-    /// The target.
+    /// The inventory item of the firmware target to update.
     pub item: FirmwareItem,
-    /// Login and boot id.
+    /// The machine's status, including whether an ssh login works and the boot id.
     pub sight: MachineStatus,
 }
 
@@ -34,7 +34,8 @@ pub async fn poll_full_inventory(machine: &DeviceHandle<'_>) -> Result<FirmwareS
             Ok(polled) => return Ok(polled),
             Err(failure) => failure,
         };
-        // The timeout starts at the first failed poll, so that one slow poll does not use it up.
+        // The timeout starts at the first failed poll, so that a single slow poll cannot exhaust
+        // the timeout.
         let wait = *failure_timer.get_or_insert_with(|| PollTimer::new(machine));
         if inventory::is_permanent_failure(&failure) || wait.has_lasted_polls(STALE_VERSION_POLLS) {
             return Err(JobError::Declined(failure.to_string()));
@@ -43,7 +44,7 @@ pub async fn poll_full_inventory(machine: &DeviceHandle<'_>) -> Result<FirmwareS
     }
 }
 
-/// Polls the machine. Declines unless the image is already running or may be written.
+/// Polls the machine, and declines the job unless the image is already running or may be written.
 pub async fn run_preflight_checks(
     machine: &DeviceHandle<'_>,
     image: &Image,
@@ -103,7 +104,7 @@ fn find_firmware_target<'a>(
     }
 }
 
-/// An image must not be written if its restart is certain to be declined.
+/// Declines the job before the write if the restart that activates the image would be declined.
 async fn check_restart_allowed(
     machine: &DeviceHandle<'_>,
     image: &Image,

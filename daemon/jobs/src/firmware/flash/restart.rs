@@ -1,5 +1,5 @@
-//! The restart that activates new firmware. It never escalates, because a harder step could cut the
-//! power during a write.
+//! Restarts a machine or its BMC to activate new firmware. The restart never escalates to a harder
+//! reset, which could cut the power during a write.
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::preconditions;
@@ -27,7 +27,8 @@ const TRIES: u32 = 3;
 /// Requests a restart if one is needed, and waits until the machine has gone down.
 pub async fn restart_if_needed(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     match Box::pin(perform_restart(operation)).await {
-        // A staged image is withdrawn. Any other image stays on the BMC, and the error says so.
+        // If the image is staged, the caller removes it from the BMC. Otherwise the image stays
+        // there, and the error message mentions this.
         Err(error) if error.outcome() == Outcome::Declined && !operation.was_down => {
             let then = if operation.is_staged { "" } else { "; the next restart runs it" };
             Err(JobError::Failed(format!(
@@ -210,7 +211,8 @@ async fn recheck_health(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     preconditions::check_requirements_met(machine).await
 }
 
-/// Sends a request to the device. If it could not be sent, retries once the BMC responds.
+/// Sends a request to the device. A request that could not be sent is retried as soon as the BMC
+/// responds again.
 pub async fn send_with_retry(
     operation: &FlashOperation<'_>,
     key: &str,
@@ -240,8 +242,8 @@ pub async fn send_with_retry(
     }
 }
 
-/// Shuts the machine down or restarts it. Returns true if it is left off, and false if it boots by
-/// itself.
+/// Shuts the machine down or restarts it. Returns true if the machine is left off, and false if the
+/// machine boots by itself.
 async fn shut_down_or_reboot(
     operation: &mut FlashOperation<'_>,
     status: &MachineStatus,
@@ -275,8 +277,8 @@ async fn shut_down_or_reboot(
             let boot = status.boot.as_ref().filter(|_| step == DeviceRequest::Ssh);
             (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
             let mut is_down = machine.memoize("down", wait_until_down(operation, boot)).await?;
-            // A system that is still booting misses the request, and that cannot be detected
-            // without a login.
+            // A system that is still booting ignores the shutdown request. Without an ssh login,
+            // the job cannot tell whether the system was booting.
             let may_be_missed = !is_down
                 && !status.is_up()
                 && answer.sent == Delivery::Complete
@@ -337,8 +339,8 @@ async fn wait_until_down(
     }
 }
 
-/// Shuts the machine down again if it was off before the update. If it was on and is a cluster
-/// node, waits for that node.
+/// Shuts the machine down again if it was off before the update. If the machine was on and is a
+/// cluster node, waits until that node is back.
 pub async fn restore_power_state(operation: &FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     match operation.before.seen.has_power_state("off") {

@@ -1,6 +1,6 @@
-//! Has the BMC fetch and write an image. Each attempt gets its own download URL, which stops
-//! working when the attempt ends, so a late request writes nothing. An upload has no such fence,
-//! and is repeated only if it certainly was not accepted.
+//! Makes the BMC download and write an image. Each attempt gets its own download URL, which expires
+//! when the attempt ends, so a delayed request writes nothing. An upload cannot be revoked in this
+//! way, so an upload is repeated only if the BMC certainly did not accept it.
 
 use super::super::image_replicas;
 use super::super::poll_timer::PollTimer;
@@ -22,29 +22,30 @@ use tiebeam_devices::firmware::image_store_protocol::{
 };
 
 const ATTEMPTS_MAX: u32 = 3;
-/// Number of 503 responses that do not count as attempts. At three polls apart, they span 18
-/// minutes.
+/// Number of 503 responses that do not count as attempts. Retries are three polls apart, so these
+/// responses cover 18 minutes.
 const UNAVAILABLE_MAX: u32 = 12;
 /// The longest `Retry-After` that is waited for.
 const RETRY_AFTER_MAX_S: u64 = 600;
 /// HTTP statuses after which the BMC may accept the same request later.
 const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
 
-/// The outcome of watching a write, with the BMC's tasks at that time. It is persisted.
+/// The outcome of a write attempt, with the BMC's tasks at that time. This value is persisted.
 #[derive(Serialize, Deserialize)]
 struct WatchedWrite(WriteOutcome, Vec<BmcTask>);
 
 /// A write attempt whose request has been sent.
 struct SentAttempt {
     attempt: TransferAttempt,
-    /// `None` for an upload.
+    /// The node and address from which the BMC downloads the image. `None` if the image is
+    /// uploaded.
     offer: Option<ImageOffer>,
     response: UpdateResponse,
-    /// The tasks from before the request.
+    /// The tasks that the BMC listed before the request was sent.
     earlier_tasks: Vec<BmcTask>,
 }
 
-/// Has the BMC write the image. Returns when the BMC has finished everything that precedes the
+/// Makes the BMC write the image. Returns when the BMC has finished all work that precedes the
 /// restart.
 pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
@@ -120,7 +121,7 @@ pub fn unclear_task_error(task: &BmcTask) -> JobError {
 }
 
 /// Builds the update request of an attempt. If the BMC downloads the image, also returns the
-/// download offer.
+/// download location.
 async fn build_update_request(
     operation: &FlashOperation<'_>,
     attempt: TransferAttempt,
@@ -205,8 +206,8 @@ async fn create_download_offer(
 }
 
 impl SentAttempt {
-    /// Watches the BMC until the attempt has an outcome. Closes an attempt that seems to have
-    /// written nothing.
+    /// Polls the BMC until the write attempt has an outcome. If the attempt seems to have written
+    /// nothing, revokes its download URL.
     async fn await_outcome(
         &self,
         operation: &FlashOperation<'_>,
@@ -252,8 +253,8 @@ impl SentAttempt {
         Ok((watched, next))
     }
 
-    /// Closes the attempt, and returns how much of the file was served. `None` if the serving node
-    /// does not respond.
+    /// Revokes the attempt's download URL, and returns how much of the file was served. Returns
+    /// `None` if the serving node does not respond.
     async fn close_transfer(
         &self,
         operation: &FlashOperation<'_>,
@@ -285,8 +286,8 @@ impl SentAttempt {
         }
     }
 
-    /// Finds this attempt's task. Prefers the task that the BMC returned, then a task outside
-    /// `known` that has not failed.
+    /// Finds the BMC task of this attempt. Prefers the task named in the BMC's response, then a
+    /// task that is not in `known` and has not failed.
     fn find_bmc_task<'a>(&self, tasks: &'a [BmcTask], known: &[BmcTask]) -> Option<&'a BmcTask> {
         let named = tasks.iter().find(|task| Some(&task.path) == self.response.task.as_ref());
         let new = tasks.iter().filter(|task| !known.contains(task));
@@ -396,13 +397,13 @@ impl SentAttempt {
                 self.transfer_error_suffix(served)
             )),
             (Some(_), Some(TransferState::Whole) | None) => WriteOutcome::Yes,
-            // A BMC may fetch by ranges, and need only a part of a file for several models.
+            // A BMC may use range requests to download only its own part of a multi-model file.
             (Some(task), Some(TransferState::Part)) if task.phase == TaskPhase::Done => {
                 WriteOutcome::Yes
             }
             _ if !quiet.has_lasted_polls(patience) => return None,
             (None, Some(TransferState::Whole) | None) => WriteOutcome::Yes,
-            // Some BMCs fetch only at the restart.
+            // Some BMCs download the image only during the restart.
             (Some(task), _) if task.is_unfinished() => WriteOutcome::Yes,
             _ => WriteOutcome::NotTaken(format!(
                 "{}{}",
