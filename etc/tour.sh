@@ -15,7 +15,7 @@ show() {
         if [[ $word == *' '* ]]; then line+=" '$word'"; else line+=" $word"; fi
     done
     printf '%s\n' "$line"
-    tiebeam -o table "$@"
+    tiebeam -o table "$@" 2>&1
 }
 
 say "Three nodes run on this machine. One of them is the master."
@@ -38,6 +38,12 @@ tiebeamd run --data "$(of_node "$old" data)" 2>/dev/null &
 restarted=$!
 trap 'kill $restarted; wait $restarted' EXIT
 tiebeam exec node_wait_ready "nids: [$old]" "timeout: 60" >/dev/null
+# The node reports its restart a moment after it is ready.
+for _ in $(seq 100); do
+    summary=$(tiebeam what-happened "n$old")
+    [[ $summary == *'no restart'* ]] || break
+    sleep 0.1
+done
 show config log app/colour
 
 say "What happened to that node?"

@@ -266,17 +266,20 @@ impl FolderVerifier {
             let what = format!("{} has the same place in the chain", other.path.display());
             self.add_problem(index, path, 0, what);
         }
-        if !parsed.addenda.is_empty() {
-            let addenda =
-                parsed.addenda.iter().map(|one| (canonical::to_vec(one), proof::is_erased(one)));
-            let addenda = addenda.map(|(form, is_erased)| FileAddendum {
-                canonical: form,
-                is_erased,
-                matched: false,
-            });
-            self.addenda.insert(stem.to_owned(), addenda.collect());
-        }
+        self.add_addenda(stem, &parsed.addenda);
         Ok(())
+    }
+
+    fn add_addenda(&mut self, job: &str, addenda: &[serde_json::Value]) {
+        if addenda.is_empty() {
+            return;
+        }
+        let unmatched = |addendum| FileAddendum {
+            canonical: canonical::to_vec(addendum),
+            is_erased: proof::is_erased(addendum),
+            matched: false,
+        };
+        self.addenda.insert(job.to_owned(), addenda.iter().map(unmatched).collect());
     }
 
     fn check_chain_file(&mut self, path: &Path) -> io::Result<()> {

@@ -12,6 +12,7 @@
 
 mod error;
 mod redacted;
+mod stored_form;
 
 use crate::config_path::{Path, can_round_trip_json};
 pub use error::TreeError;
@@ -559,48 +560,6 @@ fn replace_subtree(
         Some(replace_subtree(&next, names, depth + 1, child, revision)?)
     };
     Ok(Arc::new(Node::Map(map.with_child(first, below, revision))))
-}
-
-/// A tree node as stored in a snapshot, including its config revision.
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum StoredNode {
-    Leaf { v: Value, r: u64 },
-    Map { m: std::collections::BTreeMap<String, StoredNode>, r: u64 },
-}
-
-impl StoredNode {
-    fn from_node(node: &Node) -> StoredNode {
-        match node {
-            Node::Leaf(leaf) => StoredNode::Leaf { v: leaf.value.clone(), r: leaf.revision },
-            Node::Map(map) => StoredNode::Map {
-                m: map.iter().map(|(n, c)| (n.to_string(), StoredNode::from_node(c))).collect(),
-                r: map.revision,
-            },
-        }
-    }
-
-    fn into_node(self) -> Node {
-        match self {
-            StoredNode::Leaf { v, r } => Node::Leaf(new_leaf(v, r)),
-            StoredNode::Map { m, r } => Node::Map(MapNode::from_children(
-                m.into_iter().map(|(n, c)| (Arc::from(n), Arc::new(c.into_node()))).collect(),
-                r,
-            )),
-        }
-    }
-}
-
-impl Serialize for Tree {
-    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        StoredNode::from_node(&self.root).serialize(out)
-    }
-}
-
-impl<'de> Deserialize<'de> for Tree {
-    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Tree, D::Error> {
-        Ok(Tree { root: Arc::new(StoredNode::deserialize(input)?.into_node()) })
-    }
 }
 
 /// `patch` merged into `target` as RFC 7396 says: maps merge, `null` removes, the rest replaces.

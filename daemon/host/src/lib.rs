@@ -341,7 +341,8 @@ impl CommandHost {
             match old.then(|| self.inner.remove_job_journals(job)) {
                 Some(Ok(true)) => dropped += 1,
                 Some(Err(error)) => {
-                    tracing::warn!(job, error = %error.format_with_sources(), "an old command journal stays");
+                    let error = error.format_with_sources();
+                    tracing::warn!(job, %error, "an old command journal stays");
                 }
                 Some(Ok(false)) | None => {}
             }

@@ -6,9 +6,9 @@
 //! functions access files, clocks and the network only through the [`world::World`]. To add a job,
 //! write its file and list it in [`JOBS`]. The tests of this crate check everything else.
 //!
-//! Jobs of every group may use `node_selector` to choose nodes and `node_batches` to work on many nodes.
-//! `reserved_names` lists the names of future jobs. Groups are meant to be independent of each other,
-//! although `firmware` and `storage` build on `devices`.
+//! Jobs of every group may use `node_selector` to choose nodes and `node_batches` to work on many
+//! nodes. `reserved_names` lists the names of future jobs. Groups are meant to be independent of
+//! each other, although `firmware` and `storage` build on `devices`.
 
 mod catalogue;
 mod certificates;

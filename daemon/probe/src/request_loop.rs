@@ -50,7 +50,7 @@ async fn handle_request(line: &str) -> (Value, SurveyResult) {
         // Discard the parse error, because it might quote a secret.
         Err(_) => (
             number,
-            Err(CheckFailureKind::Failed.into_failure("this version cannot read the probe request")),
+            Err(CheckFailureKind::Failed.into_failure("this version cannot read the request")),
         ),
     }
 }

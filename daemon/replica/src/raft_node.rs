@@ -1,7 +1,7 @@
 //! The raft node: one owner of tikv's `RawNode`, driven by [`Node::step`], with no I/O at all.
 //!
-//! The daemon's raft thread owns a [`Node`]. It drains its queue into [`Node::receive_input`] and then
-//! calls [`Node::ready`] once, so that all queued inputs share one batch (group commit). The
+//! The daemon's raft thread owns a [`Node`]. It drains its queue into [`Node::receive_input`] and
+//! then calls [`Node::ready`] once, so that all queued inputs share one batch (group commit). The
 //! simulation does the same with its event queue. Code in this module must not block, read a clock
 //! or touch a file, and no other code may access the `RawNode`.
 //!

@@ -3,8 +3,8 @@
 //!
 //! A file with its final name is always complete. It is written under a temporary name, synced and
 //! renamed, and then the directory is synced. The body is opaque. The shell writes snapshots with
-//! [`SnapshotWriter`], and recovery calls [`load_newest_intact`]. The caller decides when a snapshot is due, and
-//! compacts the log after [`SnapshotWriter::finish`].
+//! [`SnapshotWriter`], and recovery calls [`load_newest_intact`]. The caller decides when a
+//! snapshot is due, and compacts the log after [`SnapshotWriter::finish`].
 //!
 //! ```text
 //! 0     head    magic 8 | format 4 | head bytes 4 | index 8 | term 8 | body bytes 8 |

@@ -1,4 +1,5 @@
-//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/config_validation.rs` uses them.
+//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/config_validation.rs`
+//! uses them.
 //!
 //! The `jsonschema` library is generic over the JSON type, so each crate that calls it compiles
 //! most of it again. This crate instantiates it once, at a lower optimisation level than the core

@@ -1,6 +1,7 @@
 //! Event subscriptions for clients that poll, each with its filter and cursor.
 //!
-//! The events are stored in `AppliedState`. `rpc_methods/event_subscriptions.rs` matches them to subscriptions.
+//! The events are stored in `AppliedState`. `rpc_methods/event_subscriptions.rs` matches them to
+//! subscriptions.
 
 use crate::state::job_progress::ProgressUpdate;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 //!
 //! Each observation is appended as a row and synced at once, so that a killed node reports the row
 //! after its next start. The row stays until this node's State contains it. State detects
-//! duplicates by the row's number and the spool's random id ([`tiebeam_core::observation`]).
+//! duplicates by the row's number and the spool's random id ([`tiebeam_core::node_observation`]).
 //!
 //! A separate thread writes the file, so a hung or full disk delays no caller. Rows that could not
 //! be written are still in memory, and are reported to the cluster from there.

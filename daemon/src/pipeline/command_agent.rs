@@ -62,7 +62,9 @@ async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: Com
         }
         let result = tokio::select! {
             result = perform_agent_action(&engine, &tracker, next) => Some(result),
-            () = wait_for_job_stop(&engine, tracker.command_id().0), if tracker.can_be_stopped() => {
+            () = wait_for_job_stop(&engine, tracker.command_id().0),
+                if tracker.can_be_stopped() =>
+            {
                 None
             }
             () = engine.stop.cancelled(), if tracker.can_resume_later() => return,
@@ -247,7 +249,8 @@ pub async fn prune_command_journals(engine: Arc<Engine>) {
             sweeper.host.prune_journals(now_us, |job| archived_at_us(&sweeper, job))
         });
         if let Ok(Err(error)) = swept.await {
-            tracing::warn!(error = %error.format_with_sources(), "cannot sweep the command journal");
+            let error = error.format_with_sources();
+            tracing::warn!(%error, "cannot sweep the command journal");
         }
     }
 }

@@ -502,7 +502,9 @@ impl Devices for JobWorld {
         let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
         let pending = self.await_unless_stopped(async move {
             tokio::select! {
-                found = super::probe_dispatch::probe_from_node(&engine, node, survey) => Some(found),
+                found = super::probe_dispatch::probe_from_node(&engine, node, survey) => {
+                    Some(found)
+                }
                 // On shutdown, abort the probe request only if the job is not stored in State and
                 // its caller is waiting. A job in State continues under the next master instead.
                 () = engine.stop.cancelled(), if !is_live => None,

@@ -136,14 +136,7 @@ async fn serve_until_shutdown(
         "ready"
     );
     signals.wait_for_shutdown(|| reload_settings(&engine, &flags)).await;
-    notify_systemd("STOPPING=1");
-    last_run::record_clean_stop();
-    observation_sender::spool_event(
-        &engine,
-        new_node_event(&engine, "stopped", "stopped", "it was stopped".to_owned()),
-    );
-    // Announce the clean shutdown, so that the next master can record why an election took place.
-    engine.cluster.broadcast_stop_reason("");
+    announce_stop(&engine);
     for one in &listening {
         one.close();
     }
@@ -156,6 +149,18 @@ async fn serve_until_shutdown(
     front.shut_down_gracefully().await;
     stop_node(node).await;
     Ok(())
+}
+
+/// Reports a clean stop to systemd, the history and the peers.
+fn announce_stop(engine: &Engine) {
+    notify_systemd("STOPPING=1");
+    last_run::record_clean_stop();
+    observation_sender::spool_event(
+        engine,
+        new_node_event(engine, "stopped", "stopped", "it was stopped".to_owned()),
+    );
+    // Announce the clean shutdown, so that the next master can record why an election took place.
+    engine.cluster.broadcast_stop_reason("");
 }
 
 /// Creates an event about this node with the current time.

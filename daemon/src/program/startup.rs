@@ -8,6 +8,7 @@ use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerTls, Peers};
 use crate::cluster::{Cluster, ClusterOutbox};
 use crate::engine::Engine;
+use crate::engine::probe_process::ProbeHandle;
 use crate::engine::unrecorded_read_results::VolatileResults;
 use crate::engine::user_directory::StateUsers;
 use crate::local::ca;
@@ -149,11 +150,8 @@ impl NodeBuilder {
         let NodeStorage { keys, recovered, alone, history } = stored;
         let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
             .map_err(NodeError::Certificates)?;
-        let cluster_id = identity.cluster_id.clone();
-        let users = Arc::new(StateUsers::new(applied.clone(), members.cluster.clone(), cluster_id));
         let observations = Arc::new(ObservationSpool::open(&data));
-        let auth = Authenticator::new(users, keys.cluster.clone(), observations.clone());
-        let auth = auth.map_err(NodeError::Keys)?;
+        let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
         let (raft, stamp) = (members.queue.0.clone(), Arc::new(ElapsedCounter::default()));
@@ -170,15 +168,13 @@ impl NodeBuilder {
         let volatile = VolatileResults::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, wiring).map_err(NodeError::Replica)?;
         let inbox = Box::new(replica.request_sender());
+        let probe = ProbeHandle::new(host.daemon_binary_path().to_owned(), &data);
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpace::new(&data)),
             image_store: Arc::new(tiebeamd_store::firmware_images::ImageStore::new(&data)),
             codes: Default::default(),
             retry_errors: Default::default(),
-            probe: crate::engine::probe_process::ProbeHandle::new(
-                host.daemon_binary_path().to_owned(),
-                &data,
-            ),
+            probe,
             data,
             settings: ArcSwap::from_pointee(settings),
             keys,
@@ -339,6 +335,18 @@ pub fn exec_policy(settings: &Settings) -> ExecPolicy {
         users: settings.exec.users.clone(),
         ..ExecPolicy::default()
     }
+}
+
+fn new_authenticator(
+    identity: &Identity,
+    keys: &Arc<NodeKeys>,
+    applied: &Arc<AppliedState>,
+    members: &PeerNetwork,
+    observations: &Arc<ObservationSpool>,
+) -> Result<Authenticator, NodeError> {
+    let cluster_id = identity.cluster_id.clone();
+    let users = Arc::new(StateUsers::new(applied.clone(), members.cluster.clone(), cluster_id));
+    Authenticator::new(users, keys.cluster.clone(), observations.clone()).map_err(NodeError::Keys)
 }
 
 #[cfg(test)]

@@ -138,7 +138,8 @@ impl Outage {
                 format!("{name} was away from {from} to {to}{why}")
             }
             (Some(from), Some(to)) => {
-                format!("{name} was cut off from {from} to {to}: it ran all the time")
+                // A node that was restarted reports that a moment after it is back.
+                format!("{name} did not respond from {from} to {to}, and has reported no restart")
             }
             (None, to) => {
                 let to = to.map(|to| format!(" at {to}")).unwrap_or_default();

@@ -71,7 +71,7 @@ impl Tally {
         let counts = [
             (self.failed, "job failed", "jobs failed"),
             (self.changes, "change", "changes"),
-            (self.acts, "act on nodes", "acts on nodes"),
+            (self.acts, "action", "actions"),
         ];
         let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
         let mut parts: Vec<String> =
@@ -88,7 +88,7 @@ impl Tally {
         format!(
             "{user}: {}, {}, {} refused, {}, {}.",
             pluralize(self.changes, "change", "changes"),
-            pluralize(self.acts, "act on nodes", "acts on nodes"),
+            pluralize(self.acts, "action", "actions"),
             self.refused,
             pluralize(self.logins, "login", "logins"),
             pluralize(self.failed_logins, "failed login", "failed logins"),

@@ -26,7 +26,15 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 7] = ["batch", "error", "job", "reserved", "run", "select", "world"];
+const SHARED_BY_JOBS: [&str; 7] = [
+    "error",
+    "job_context",
+    "job_definition",
+    "node_batches",
+    "node_selector",
+    "reserved_names",
+    "world_traits",
+];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];
 /// The module that may import all groups.

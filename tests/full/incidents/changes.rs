@@ -126,7 +126,7 @@ fn a_right_revoked_during_a_job_is_reported_in_order() {
     ]);
     what_happened(&cluster, json!({"about": who})).assert_first_line(&[
         who,
-        " 1 act on nodes",
+        " 1 action",
         " 1 refused",
     ]);
     let record = cluster.call(&cluster.admin(), "job_info", json!([id])).expect("a record");

@@ -19,7 +19,7 @@ fn a_job_that_spans_a_handover_is_reported_with_both_masters() {
     let new = [node_name(second), "master", &format!("{} handed over", node_name(first))];
     let answer = wait_for_facts(&cluster, json!({"since": since}), &[&new]);
     answer.assert_in_order(&[&new, &["admin", "command_run", &id, node_name(third)]]);
-    answer.assert_first_line(&["acts on nodes"]);
+    answer.assert_first_line(&["actions"]);
     let row = answer.single_row(&["admin", "command_run"]).to_string();
     assert!(
         row.contains(node_name(first)) && row.contains(node_name(second)),
@@ -86,7 +86,7 @@ fn long_and_short_outages_of_the_master_are_reported() {
         frozen.signal(Signal::SIGCONT);
         let answer = wait_for_facts(&cluster, since, &[&[old, "back"]]);
         answer.assert_in_order(&[&new, &[old, "back"]]);
-        answer.assert_first_line(&[old, "was cut off", "It was the master", successor]);
+        answer.assert_first_line(&[old, "has reported no restart", "It was the master", successor]);
         cluster.nodes.insert(place, frozen);
         consistency::wait_for_same_index(&cluster.nodes).expect("they come to the same index");
     }

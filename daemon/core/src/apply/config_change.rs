@@ -173,10 +173,8 @@ impl State {
                 pending.clocks.entry(*node).or_default().accepted_us = Some(*off_us);
             }
             Write::Permit { id, permit } => {
-                pending
-                    .permits
-                    .issue(*id, permit, self.clock_us)
-                    .map_err(|why| refused("", why))?;
+                let issued = pending.permits.issue(*id, permit, self.clock_us);
+                issued.map_err(|why| refused("", why))?;
             }
             Write::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
         }

@@ -67,7 +67,9 @@ fn group_table(devices: &[Device]) -> Value {
         entry.groups.iter().for_each(|group| groups.entry(group).or_default().push(&target.name));
     }
     let rows = groups.into_iter().map(
-        |(group, names)| json!({"group": group, "count": names.len(), "devices": compress_names(names)}),
+        |(group, names)| {
+json!({"group": group, "count": names.len(), "devices": compress_names(names)})
+},
     );
     json!({"columns": ["group", "count", "devices"], "rows": Value::from_iter(rows)})
 }

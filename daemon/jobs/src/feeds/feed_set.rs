@@ -179,13 +179,9 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         "from": text("from"),
         "after": after,
     });
-    Ok(given
-        .as_object()
-        .cloned()
-        .into_iter()
-        .flatten()
-        .filter(|(_, value)| !value.is_null())
-        .collect())
+    let mut fields = given.as_object().cloned().unwrap_or_default();
+    fields.retain(|_, value| !value.is_null());
+    Ok(fields)
 }
 
 async fn feed_set(run: Run) -> Result<Value, JobError> {

@@ -104,7 +104,9 @@ stub! {
         Err(not_provided_error("check_certificate"))
     }
     fn certificates(&self) -> Value { panic_not_provided("certificates") }
-    fn ca_fingerprint(&self) -> Result<String, JobError> { Err(not_provided_error("ca_fingerprint")) }
+    fn ca_fingerprint(&self) -> Result<String, JobError> {
+        Err(not_provided_error("ca_fingerprint"))
+    }
 }
 
 stub! {
@@ -116,11 +118,15 @@ stub! {
         Box::pin(async { Err(not_provided_error("read_history")) })
     }
     fn first_job_of(&self, user: &str) -> u64 { 0 }
-    fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> { Err(not_provided_error("find_job_by_id")) }
+    fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> {
+        Err(not_provided_error("find_job_by_id"))
+    }
     fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
         Err(not_provided_error("last_success"))
     }
-    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> { Err(not_provided_error("config_at_revision")) }
+    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
+        Err(not_provided_error("config_at_revision"))
+    }
     fn verify_history(&self) -> StubFuture<Result<Value, JobError>> {
         Box::pin(async { Err(not_provided_error("verify_history")) })
     }

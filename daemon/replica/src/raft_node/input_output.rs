@@ -90,8 +90,8 @@ pub enum Input {
         /// Raft id of the unreachable peer.
         peer: u64,
     },
-    /// Reports whether the snapshot announced by [`OutgoingRaftMessage::offered_snapshot_index`] was delivered. The
-    /// peer gets no more entries until this is reported.
+    /// Reports whether the snapshot announced by [`OutgoingRaftMessage::offered_snapshot_index`]
+    /// was delivered. The peer gets no more entries until this is reported.
     SnapshotSent {
         /// Raft id of the peer that the snapshot was sent to.
         peer: u64,

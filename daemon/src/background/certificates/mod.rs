@@ -1,4 +1,5 @@
-//! TLS certificates. `served_certificate` activates them, and `renewal` replaces them before they expire.
+//! TLS certificates. `served_certificate` activates them, and `renewal` replaces them before they
+//! expire.
 
 pub mod renewal;
 pub mod served_certificate;

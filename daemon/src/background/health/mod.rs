@@ -72,7 +72,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
         },
         "problems": Vec::from_iter(local_problems(engine).into_iter().map(|one| one.text)),
         "waiting_calls": engine.wait_limits.waiting_call_count(),
-        "certificates": crate::background::certificates::served_certificate::describe_certificates(engine),
+        "certificates": super::certificates::served_certificate::describe_certificates(engine),
     })
 }
 

@@ -63,7 +63,8 @@ pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> DebugBundle
             "online": engine.cluster.is_online(member.raft_id),
             "heard_ms": engine.cluster.since_last_contact(member.raft_id)
                 .map(|ago| ago.as_millis()),
-            "report": engine.cluster.last_member_report(member.raft_id).map(|report| format!("{report:?}")),
+            "report": engine.cluster.last_member_report(member.raft_id)
+                .map(|report| format!("{report:?}")),
         })).collect::<Vec<_>>(),
         "running": state.running.iter().collect::<Vec<_>>(),
         "waiting": state.waiting.iter().collect::<Vec<_>>(),

@@ -47,9 +47,8 @@ pub const KEYS: &[SettingKey] = &[
         SettingKind::Text,
         false,
         &[
-            "ADDRESS:PORT where clients and other nodes connect. All traffic uses TLS on this \
-                port.",
-            "0.0.0.0 and [::] mean every address, and require `advertise` to be set.",
+            "ADDRESS:PORT where clients and other nodes connect. All traffic uses TLS on this",
+            "port. 0.0.0.0 and [::] mean every address, and require `advertise` to be set.",
         ],
     ),
     setting_key(
@@ -63,8 +62,8 @@ pub const KEYS: &[SettingKey] = &[
         SettingKind::Text,
         true,
         &[
-            "How this node handles a call while it is not the master: `redirect` answers 302",
-            "with the master's address, and `forward` passes the call on to the master.",
+            "How this node handles a call while it is not the master: `redirect` answers 302 with",
+            "the master's address, and `forward` passes the call on to the master.",
         ],
     ),
     setting_key(
@@ -86,8 +85,10 @@ pub const KEYS: &[SettingKey] = &[
         "metrics.listen",
         SettingKind::Optional,
         false,
-        &["ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback \
-            only."],
+        &[
+            "ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback",
+            "only.",
+        ],
     ),
     setting_key(
         "console.enabled",
@@ -162,8 +163,10 @@ pub const KEYS: &[SettingKey] = &[
         "history.bytes_max",
         SettingKind::Text,
         true,
-        &["Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are \
-            deleted."],
+        &[
+            "Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are",
+            "deleted.",
+        ],
     ),
     setting_key(
         "disk.free_bytes_min",
@@ -185,9 +188,9 @@ pub const KEYS: &[SettingKey] = &[
         SettingKind::Text,
         true,
         &[
-            "Size of the file `reserve` in the data directory, or 0 for none. When free space \
-                falls",
-            "below half this size, the reserve is released to finish work and truncate the log.",
+            "Size of the file `reserve` in the data directory, or 0 for none. When free space",
+            "falls below half this size, the reserve is released to finish work and truncate the",
+            "log.",
         ],
     ),
     setting_key(
@@ -221,15 +224,19 @@ pub const KEYS: &[SettingKey] = &[
         "raft.tick_ms",
         SettingKind::Number,
         false,
-        &["Length of one tick of the replicated log in milliseconds. Must be the same on all \
-            nodes."],
+        &[
+            "Length of one tick of the replicated log in milliseconds. Must be the same on all",
+            "nodes.",
+        ],
     ),
     setting_key(
         "raft.election_ticks",
         SettingKind::Number,
         false,
-        &["Ticks without hearing from the master before a node starts an election. At least 3 \
-            heartbeats."],
+        &[
+            "Ticks without hearing from the master before a node starts an election. At least 3",
+            "heartbeats.",
+        ],
     ),
     setting_key(
         "raft.heartbeat_ticks",

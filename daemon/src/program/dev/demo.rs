@@ -140,6 +140,8 @@ async fn register_simulated_machines(
         "checks": [format!("port:{}", machines.service_port)],
         "look_s": POLL_S,
         "per_day": 8,
+        // The machines have no ssh and no outlets, and a cycle takes the least time to confirm.
+        "ladder": ["cycle"],
     });
     run("device_define", json!({"what": "profile", "name": "default", "as": profile})).await?;
     let advice = json!({"when": {"state": "off"}, "do": "device_reboot"});

@@ -82,7 +82,9 @@ pub fn sample_job_record(index: u64) -> Value {
         "user": if index.is_multiple_of(2) { "admin" } else { "alice" },
         "mode": "immediate",
         "parameters": {
-            "path": format!("app/p{index}"), "value": incompressible_text(index, 2), "note": incompressible_text(index, 3),
+            "path": format!("app/p{index}"),
+            "value": incompressible_text(index, 2),
+            "note": incompressible_text(index, 3),
         },
         "request": {
             "protocol": "json-rpc", "path": "/", "headers": headers, "bytes": 320,

@@ -30,7 +30,8 @@ use tiebeam_proto::proof;
 use tiebeam_proto::record::{Archived, ChainLink};
 use tiebeam_proto::time::Time;
 
-/// Maximum bytes that one call of [`History::records_in_range`] returns, unless a single record is larger.
+/// Maximum bytes that one call of [`History::records_in_range`] returns, unless a single record is
+/// larger.
 const RANGE_BYTES_MAX: usize = 1 << 20;
 
 /// The bytes that each record counts toward the size limit of a page of chain links, in addition to

@@ -25,7 +25,8 @@
 //! Entire segments are deleted later, once a snapshot with that floor is durable.
 //!
 //! **Records of read jobs** are pruned below a second index that State sets. They are hidden
-//! immediately, and removed from sealed segments later (`read_job_pruning`). Only their hashes remain.
+//! immediately, and removed from sealed segments later (`read_job_pruning`). Only their hashes
+//! remain.
 //!
 //! Caveats: corruption in the last written group, combined with a power loss, looks like a torn
 //! tail and is truncated. The replay delivers those records again. A search scans a bounded number

@@ -6,6 +6,8 @@
 //! removes their rows from the hot index, a few blocks at a time. A write failure stops the thread,
 //! and later requests fail with that reason.
 
+mod segment_tasks;
+
 use super::backfill::Backfill;
 use super::block_format::RecordBlock;
 use super::hot_index::{IndexBatch, IndexError, drop_failed_index, watermark_key};
@@ -496,98 +498,6 @@ impl HistoryWriter {
         let (due, later): (Vec<Waiter>, _) = waiters.partition(|(index, _)| *index <= written);
         self.waiters = later;
         due.into_iter().for_each(|(_, then)| then(Ok(written)));
-        Ok(())
-    }
-
-    /// Joins a finished background task and starts the next one. Sealing a full segment takes
-    /// priority over pruning a sealed one.
-    fn poll_segment_task(&mut self) {
-        if let Some(sealing) = self.sealing.take_if(|sealing| sealing.is_finished()) {
-            self.finish_segment_task(sealing.join());
-        }
-        if self.sealing.is_some() {
-            return;
-        }
-        let is_next =
-            |segment: &Arc<Segment>| !self.tried.contains(&(SegmentTask::Seal, segment.first));
-        let unsealed = self.segments.segments_to_seal().into_iter().find(is_next);
-        let below = self.shared.reads.removable_below();
-        let prunable = if unsealed.is_none() { self.next_prunable(below) } else { None };
-        let work = if unsealed.is_some() { SegmentTask::Seal } else { SegmentTask::Prune(below) };
-        let Some(segment) = unsealed.or(prunable) else {
-            return;
-        };
-        let (shared, stop) = (Arc::clone(&self.shared), Arc::clone(&self.stop_sealing));
-        let digests_from = shared.reads.second_chain_start().0;
-        let attempt = (work, segment.first);
-        let thread = std::thread::Builder::new().name("history-seal".to_owned());
-        let started = thread.spawn(move || {
-            let result = match work {
-                SegmentTask::Seal => hot_indexer::seal_cancellable(&segment, &stop),
-                SegmentTask::Prune(_) => read_job_pruning::prune_segment(
-                    &shared.segment_set,
-                    &segment,
-                    digests_from,
-                    &stop,
-                ),
-            };
-            // Ignore the error, because the writer may already have stopped.
-            let _ = shared.queue.push_command(WriterCommand::Wake);
-            (work, result)
-        });
-        self.sealing = started.ok();
-        self.tried.extend(self.sealing.is_some().then_some(attempt));
-    }
-
-    fn finish_segment_task(
-        &mut self,
-        ended: std::thread::Result<(SegmentTask, Result<(), HistoryError>)>,
-    ) {
-        let metrics = &self.shared.metrics;
-        if matches!(ended, Ok((_, Ok(())))) {
-            self.tried.pop();
-        }
-        match ended {
-            Ok((SegmentTask::Seal, Ok(()))) => {
-                metrics.sealed.fetch_add(1, Relaxed);
-                self.prune_checked = (0, 0);
-            }
-            Ok((SegmentTask::Prune(_), Ok(()))) => drop(metrics.pruned.fetch_add(1, Relaxed)),
-            Ok((SegmentTask::Seal, Err(error))) => {
-                tracing::error!(reason = %chain(&error), "a segment cannot be sealed");
-            }
-            Ok((SegmentTask::Prune(_), Err(error))) => {
-                tracing::warn!(reason = %chain(&error), "a segment keeps its reads for now");
-            }
-            Err(_) => tracing::error!("the thread that seals and prunes panicked"),
-        }
-    }
-
-    /// The oldest sealed segment that ends before index `below`, holds records of read jobs, and
-    /// has no failed pruning attempt.
-    fn next_prunable(&mut self, below: u64) -> Option<Arc<Segment>> {
-        let segments = self.shared.visible_segments();
-        if below <= self.prune_checked.0 && segments.len() == self.prune_checked.1 {
-            return None;
-        }
-        let is_next = |segment: &&Arc<Segment>| {
-            let attempt = (SegmentTask::Prune(below), segment.first);
-            !self.tried.contains(&attempt) && read_job_pruning::needs_pruning(segment, below)
-        };
-        let found = segments.iter().find(is_next).cloned();
-        if found.is_none() {
-            self.prune_checked = (below, segments.len());
-        }
-        found
-    }
-
-    /// Removes segments below the floor, unless the sealing thread is running.
-    fn drop_segments(&mut self) -> Result<(), HistoryError> {
-        if self.drop_below > 0 && self.sealing.is_none() {
-            let dropped = self.segments.drop_below(self.drop_below)?;
-            self.shared.metrics.dropped.fetch_add(dropped, Relaxed);
-            self.drop_below = 0;
-        }
         Ok(())
     }
 

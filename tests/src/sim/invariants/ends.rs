@@ -59,7 +59,7 @@ pub(in super::super) fn check_run_at_end(ledger: &mut Ledger, state: &State) -> 
     require(unfinished.is_none(), (7, "jobs_end_in_time"), || format!("{unfinished:?}"))
 }
 
-/// Invariant 1: every acknowledged change is in the history with the same job, revision and hash.
+/// Check 1: every acknowledged change is in the history with the same job, revision and hash.
 pub(super) fn acknowledged_changes_survive(
     ledger: &Ledger,
     records: &[JobRecord],
@@ -83,7 +83,7 @@ pub(super) fn acknowledged_changes_survive(
     Ok(())
 }
 
-/// Invariant 2: the calls on a register are linearizable. Checked whenever a call on it ends and no
+/// Check 2: the calls on a register are linearizable. Checked whenever a call on it ends and no
 /// other is in flight.
 pub(in super::super) fn registers_are_linearizable(
     ledger: &mut Ledger,
@@ -98,7 +98,7 @@ fn require_linearizable(path: &str, judged: Result<(), String>) -> CheckResult {
     judged.or_else(|why| require(false, name, || format!("{path}: {why}")))
 }
 
-/// Invariant 6: an unsuccessful job changed nothing. A job may be indeterminate only if it ran
+/// Check 6: an unsuccessful job changed nothing. A job may be indeterminate only if it ran
 /// commands and the result of one was unknown.
 pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (6, "effects_happen_once");
@@ -135,7 +135,7 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
     Ok(())
 }
 
-/// Invariant 10: a job reported as `cancelled` ended so and ran nothing, a job reported as
+/// Check 10: a job reported as `cancelled` ended so and ran nothing, a job reported as
 /// `stopping` has an outcome, and no job is cancelled without a request.
 pub(super) fn cancels_match_outcomes(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (10, "cancels_are_definite");
@@ -164,7 +164,7 @@ pub(super) fn cancels_match_outcomes(ledger: &Ledger, records: &[JobRecord]) -> 
     Ok(())
 }
 
-/// Invariant 11: applied records form a chain. Checks only the records added since the last call.
+/// Check 11: applied records form a chain. Checks only the records added since the last call.
 fn chain_is_intact(ledger: &mut Ledger) -> CheckResult {
     for record in &ledger.records[ledger.verified.index as usize..] {
         let follows = ledger.verified.extend(&record.canonical) == record.link;
@@ -189,7 +189,7 @@ fn records_are_archived_once(
     require(same, name, || "the history is not what apply archived".to_owned())
 }
 
-/// Invariant 11: every job whose id was issued is in the history exactly once.
+/// Check 11: every job whose id was issued is in the history exactly once.
 fn every_job_has_one_record(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (11, "records_are_archived_once");
     let ids: BTreeSet<&str> = records.iter().map(|record| &*record.job).collect();
@@ -207,7 +207,7 @@ fn secrets_are_nowhere(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     no_secret(disk.find_file_by_content(|bytes| memmem::find(bytes, SECRET).is_some()))
 }
 
-/// Invariant 16, for data written since the last check.
+/// Check 16, for data written since the last check.
 fn no_secret_in_new_writes(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     if ledger.secrets.is_empty() {
         return Ok(());
@@ -221,7 +221,7 @@ fn no_secret(found: Option<String>) -> CheckResult {
     require(found.is_none(), (16, "secrets_are_nowhere"), || format!("a secret is in {found:?}"))
 }
 
-/// Invariant 18: replaying the full log yields the same State, byte for byte.
+/// Check 18: replaying the full log yields the same State, byte for byte.
 fn replay_matches_state(ledger: &Ledger, state: &State) -> CheckResult {
     let mut again = ledger.genesis.clone();
     for entry in &ledger.entries {

@@ -102,7 +102,7 @@ fn record_writes(ledger: &mut Ledger, applied: &Applied) {
     }
 }
 
-/// Invariant 3: revisions increase by one, and a revision's hash never changes.
+/// Check 3: revisions increase by one, and a revision's hash never changes.
 fn revisions_increase_and_keep_their_hash(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let (before, after) = (applied.before, applied.after);
     let name = (3, "revisions_increase_and_keep_their_hash");
@@ -152,7 +152,7 @@ fn effects_happen_once(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     })
 }
 
-/// Invariant 10: the response to a cancel matches what happened to the job.
+/// Check 10: the response to a cancel matches what happened to the job.
 fn cancels_are_definite(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let name = (10, "cancels_are_definite");
     if let (Some(Body::Cancel(cancel)), ApplyResult::Cancel(result)) =
@@ -202,7 +202,7 @@ fn records_follow_each_other(ledger: &mut Ledger, applied: &Applied) -> CheckRes
     Ok(())
 }
 
-/// Invariant 14: a job that took effect was authorized for its user in the preceding State.
+/// Check 14: a job that took effect was authorized for its user in the preceding State.
 fn nobody_does_what_they_may_not(applied: &Applied) -> CheckResult {
     let Some(submission) = applied.submission() else { return Ok(()) };
     let ApplyResult::Job { record: Some(record), id } = applied.answer else { return Ok(()) };
@@ -259,7 +259,7 @@ fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> CheckRes
     Ok(())
 }
 
-/// Invariant 8: no job waits for a command on a removed node. Such a command has ended, possibly
+/// Check 8: no job waits for a command on a removed node. Such a command has ended, possibly
 /// with an unknown result.
 fn no_job_waits_for_removed_node(applied: &Applied) -> CheckResult {
     let after = applied.after;
@@ -273,7 +273,7 @@ fn no_job_waits_for_removed_node(applied: &Applied) -> CheckResult {
     Ok(())
 }
 
-/// Invariant 22: a rollback never re-enables a user or restores a password.
+/// Check 22: a rollback never re-enables a user or restores a password.
 fn rollbacks_bring_no_login_back(applied: &Applied) -> CheckResult {
     let name = (22, "rollbacks_bring_no_login_back");
     if applied.submission().is_none_or(|submission| &*submission.name != "config_rollback") {

@@ -84,7 +84,7 @@ impl RunFingerprint {
     }
 }
 
-/// Invariant 19: a run has the same result with and without wall-clock jumps.
+/// Check 19: a run has the same result with and without wall-clock jumps.
 pub(super) fn wall_clocks_change_nothing(
     with: &RunFingerprint,
     without: &RunFingerprint,

@@ -16,7 +16,7 @@ use tiebeam_replica::raft_node::HaltReason;
 /// operator checked.
 const PROMOTION_LAG_MAX: u64 = 500;
 
-/// Invariant 1, when a single node starts: its log contains every acknowledged entry.
+/// Check 1, when a single node starts: its log contains every acknowledged entry.
 pub(in super::super) fn acknowledged_entries_are_there(ledger: &Ledger, last: u64) -> CheckResult {
     let acknowledged = ledger.acknowledged_index;
     require(last >= acknowledged, (1, "acknowledged_changes_survive"), || {
@@ -24,7 +24,7 @@ pub(in super::super) fn acknowledged_entries_are_there(ledger: &Ledger, last: u6
     })
 }
 
-/// Invariant 1, when any node starts: its log still has every entry that it reported as durable.
+/// Check 1, when any node starts: its log still has every entry that it reported as durable.
 /// Each response relies on a majority of such reports.
 pub(in super::super) fn durable_entries_survive(promised: u64, last: u64) -> CheckResult {
     require(last >= promised, (1, "acknowledged_changes_survive"), || {
@@ -63,7 +63,7 @@ pub(in super::super) fn jobs_end_in_time<'a>(
     Ok(())
 }
 
-/// Invariant 7: after healing, there is one master and all nodes have caught up with it.
+/// Check 7: after healing, there is one master and all nodes have caught up with it.
 pub(in super::super) fn the_cluster_comes_back(
     machines: &[&Machine],
     waited_us: u64,
@@ -82,9 +82,9 @@ pub(in super::super) fn the_cluster_comes_back(
     })
 }
 
-/// Invariant 8: a command starts once, under a logged intent, and never after its fence.
+/// Check 8: a command starts once, under a logged intent, and never after its fence.
 ///
-/// Invariant 10: the daemon that launched it had not applied a cancel. `ordered_at` is its applied
+/// Check 10: the daemon that launched it had not applied a cancel. `ordered_at` is its applied
 /// index at the launch. A later cancel does not prevent the shim from starting, but stops it
 /// afterwards.
 pub(in super::super) fn commands_start_once(
@@ -134,7 +134,7 @@ pub(in super::super) fn a_failed_disk_is_silent(may: bool, index: u64) -> CheckR
     })
 }
 
-/// Invariant 13: a node that starts from a damaged directory has a State that really existed.
+/// Check 13: a node that starts from a damaged directory has a State that really existed.
 pub(in super::super) fn damage_is_detected(
     ledger: &Ledger,
     state: &State,
@@ -148,7 +148,7 @@ pub(in super::super) fn damage_is_detected(
     )
 }
 
-/// Invariant 13: a node that starts from a damaged directory has lost no acknowledged entry.
+/// Check 13: a node that starts from a damaged directory has lost no acknowledged entry.
 pub(in super::super) fn damage_hides_nothing(
     ledger: &Ledger,
     state: &State,
@@ -192,7 +192,7 @@ pub(in super::super) fn no_assertion_fails(text: String) -> Violation {
     Violation { number: 17, invariant: "no_assertion_fails", detail: text }
 }
 
-/// Invariant 18: an installed snapshot equals the State that its entries produce.
+/// Check 18: an installed snapshot equals the State that its entries produce.
 pub(in super::super) fn installed_states_are_known(ledger: &Ledger, state: &State) -> CheckResult {
     require(
         ledger.fingerprint(state.applied) == Some(StateFingerprint::new(state)),
@@ -206,14 +206,14 @@ pub(in super::super) fn who_leads_has_the_history(process: &Process) -> CheckRes
     history_is_complete(process.identity.node, process.archive.gap().map(|gap| gap.last))
 }
 
-/// Invariant 20 for one node. `lacks` is the newest record that is missing from its history.
+/// Check 20 for one node. `lacks` is the newest record that is missing from its history.
 pub(super) fn history_is_complete(node: u32, lacks: Option<u64>) -> CheckResult {
     require(lacks.is_none(), (20, "who_leads_has_the_history"), || {
         format!("node {node} leads and lacks record {lacks:?}")
     })
 }
 
-/// Invariant 20: the records of a compacted log prefix are in the histories of a majority, back to
+/// Check 20: the records of a compacted log prefix are in the histories of a majority, back to
 /// the start of the compacting node's contiguous history.
 pub(in super::super) fn what_is_dropped_is_in_histories(
     ledger: &Ledger,
@@ -249,7 +249,7 @@ pub(in super::super) fn requests_are_answered(open: usize, waited_us: u64) -> Ch
     })
 }
 
-/// Invariant 23: a removed node answers no read that was sent after its removal was known.
+/// Check 23: a removed node answers no read that was sent after its removal was known.
 pub(in super::super) fn removed_node_is_silent(
     sent_us: u64,
     removed_us: Option<u64>,
@@ -277,7 +277,7 @@ pub(in super::super) fn membership_matches_state(state: &State, group: &Membersh
     })
 }
 
-/// Invariant 24: only a nearly caught-up node is promoted to voter. `held` is its last durable
+/// Check 24: only a nearly caught-up node is promoted to voter. `held` is its last durable
 /// index, or `None` if it has no disk.
 pub(in super::super) fn new_voter_is_caught_up(
     raft_id: u64,
@@ -290,14 +290,14 @@ pub(in super::super) fn new_voter_is_caught_up(
     })
 }
 
-/// Invariant 25: a master with a hung disk hands over to a voter with a working one.
+/// Check 25: a master with a hung disk hands over to a voter with a working one.
 pub(in super::super) fn a_master_whose_disk_hangs_goes(since_us: u64, most_us: u64) -> CheckResult {
     require(since_us <= most_us, (25, "a_master_whose_disk_hangs_goes"), || {
         format!("it has led for {since_us} µs without a disk")
     })
 }
 
-/// Invariant 26: every member learns of a commit promptly, without waiting for the next heartbeat.
+/// Check 26: every member learns of a commit promptly, without waiting for the next heartbeat.
 pub(in super::super) fn commits_are_told_to_all(since_us: u64, most_us: u64) -> CheckResult {
     require(since_us <= most_us, (26, "commits_are_told_to_all"), || {
         format!("a member that is well has not heard of a commit for {since_us} µs")

@@ -40,6 +40,8 @@ SERVICE_PORT = 2222
 MANAGEMENT_HOST = 100
 CHAT_PORT = 8080
 DELAYS_S = {"boot": 2.0, "write": 1.0, "bmc_boot": 1.0}
+# Without ssh, the cluster sees a reset only if the machine stays silent for 10 seconds.
+RESET_S = 14
 
 
 class DemoHost(Host):
@@ -49,6 +51,8 @@ class DemoHost(Host):
     _server: asyncio.AbstractServer | None = None
 
     async def on_up(self) -> None:
+        if self.resets[-1:] == ["ForceRestart"]:
+            await asyncio.sleep(RESET_S)
         self._server = await asyncio.start_server(
             lambda _, writer: writer.close(), self.address, SERVICE_PORT
         )
