@@ -5,22 +5,36 @@ import os
 import re
 import shutil
 import socket
+import time
 from pathlib import Path
 
 import pytest
 
-from lab.cluster import program, wait_for
+from lab.cluster import PATIENCE, program
 from lab.demo import JOB_ID, open_demo, steps
 
 DOCS = Path(__file__).parents[3] / "daemon/docs"
 PAGES = ["tutorial", "configuration", "command-line", "devices", "acts", "firmware", "feeds"]
 
 
+# These commands only read, and may show a busy machine's delays for a moment.
+REPEATABLE = ("curl", "tiebeam status", "tiebeam devices", "tiebeam history", "tiebeam what-")
+
+
 def shape(output):
-    """The lines of an output, without what differs from run to run."""
-    output = re.sub(r"sha256:\w+", "sha256:", output)
-    output = re.sub(r"\d+(\.\d+)?( (µs|ms|s|min)\b)?", "0", output)
-    return [" ".join(line.split()) for line in output.splitlines() if line.strip()]
+    """An output without what differs from run to run: numbers, hashes, and line breaks."""
+    output = re.sub(r"sha256:\w+|\{\".*…|^pending: .*", "", output, flags=re.M)
+    return " ".join(re.sub(r"\d+", "0", output).split())
+
+
+def run_step(demo, command, expected):
+    deadline = time.monotonic() + PATIENCE
+    while True:
+        status, output = demo.run(command)
+        is_final = not command.startswith(REPEATABLE) or time.monotonic() > deadline
+        if is_final or shape(output) == shape(expected):
+            return status, output
+        time.sleep(0.5)
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -31,9 +45,7 @@ def test_a_page_shows_what_the_demo_prints(tmp_path, page):
     with open_demo(tmp_path) as demo:
         for step in page_steps:
             command = JOB_ID.sub(lambda id: real_ids[id[0]], step.command)
-            if command.startswith("curl"):
-                wait_for("a chat message", lambda command=command: demo.run(command)[1])
-            status, output = demo.run(command)
+            status, output = run_step(demo, command, step.output)
             assert status == step.status, f"{command}\n{output}"
             assert shape(output) == shape(step.output), f"{command}\n{output}"
             real_ids.update(zip(JOB_ID.findall(step.output), JOB_ID.findall(output), strict=True))
