@@ -9,7 +9,7 @@ use crate::event_stream::{EventFilter, EventStream};
 use crate::history_pages::{HistoryPage, HistoryPages};
 use crate::job_description::JobDescription;
 use crate::request_id;
-use crate::rpc_caller::{Credentials, RpcCall, RpcCaller};
+use crate::rpc_caller::{ClientCredentials, RpcCall, RpcCaller};
 use crate::secret::Secret;
 use crate::start_options::StartOptions;
 use base64::Engine;
@@ -426,7 +426,7 @@ impl Client {
         let token =
             reply["token"].as_str().ok_or_else(|| malformed_reply("user_login", "no token"))?;
         let token = Secret::new(token);
-        self.caller.set_credentials(Credentials::Token(token.clone()));
+        self.caller.set_credentials(ClientCredentials::Token(token.clone()));
         let expires = reply["expires"].as_str().unwrap_or_default().to_owned();
         Ok(Login { token, expires })
     }

@@ -2,12 +2,12 @@
 
 use crate::async_client::Client;
 use crate::error::Error;
-use crate::http_transport::Transport;
-use crate::node_address::Address;
+use crate::http_transport::ClientHttpTransport;
+use crate::node_address::NodeAddress;
 use crate::node_discovery::NodeAddresses;
-use crate::rpc_caller::{CallTimeouts, Credentials, RpcCaller};
+use crate::rpc_caller::{CallTimeouts, ClientCredentials, RpcCaller};
 use crate::secret::Secret;
-use crate::tls_config::{self, ClientCertificate};
+use crate::tls_config::{self, ClientCertificatePaths};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub struct ClientBuilder {
     urls: Vec<String>,
     socket: Option<PathBuf>,
     ca_file: Option<PathBuf>,
-    certificate: Option<ClientCertificate>,
+    certificate: Option<ClientCertificatePaths>,
     user: Option<String>,
     password: Option<SecretSource>,
     token: Option<SecretSource>,
@@ -78,7 +78,7 @@ impl ClientBuilder {
         key: impl Into<PathBuf>,
     ) -> Self {
         self.certificate =
-            Some(ClientCertificate { certificate: certificate.into(), key: key.into() });
+            Some(ClientCertificatePaths { certificate: certificate.into(), key: key.into() });
         self
     }
 
@@ -158,10 +158,10 @@ impl ClientBuilder {
     pub fn build(self) -> Result<Client, Error> {
         let mut members = Vec::new();
         if let Some(path) = &self.socket {
-            members.push(Address::Unix(path.clone()));
+            members.push(NodeAddress::Unix(path.clone()));
         } else {
             for url in &self.urls {
-                let address = Address::parse(url)?;
+                let address = NodeAddress::parse(url)?;
                 // The same address may come from several sources.
                 if !members.contains(&address) {
                     members.push(address);
@@ -185,14 +185,14 @@ impl ClientBuilder {
             }
         };
         let credentials = match (self.token, self.user, self.password) {
-            (Some(token), _, _) => Credentials::Token(token.read("token file")?),
+            (Some(token), _, _) => ClientCredentials::Token(token.read("token file")?),
             (None, Some(user), Some(password)) => {
-                Credentials::Password { user, password: password.read("password file")? }
+                ClientCredentials::Password { user, password: password.read("password file")? }
             }
             (None, None, Some(_)) => return Err(Error::NoUser),
-            (None, _, None) => Credentials::None,
+            (None, _, None) => ClientCredentials::None,
         };
-        let transport = Transport::new(tls);
+        let transport = ClientHttpTransport::new(tls);
         // A unix socket needs no discovery, because the local node forwards calls to the master.
         let discovers = self.socket.is_none() && !self.no_discovery;
         let roster = NodeAddresses::new(members, discovers);

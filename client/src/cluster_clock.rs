@@ -32,7 +32,7 @@ impl ServerClock {
     /// Updates the offset from a response's `Date` header.
     pub(crate) fn observe_date(&self, date: &str) {
         if let Ok(server_time) = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date) {
-            let offset = server_time.as_millisecond().saturating_sub(local_ms());
+            let offset = server_time.as_millisecond().saturating_sub(local_wall_clock_ms());
             let offset = if offset.abs() <= NOISE_MS { 0 } else { offset };
             self.offset_ms.store(offset, Ordering::Relaxed);
         }
@@ -45,11 +45,11 @@ impl ServerClock {
             UNKNOWN => 0,
             offset => offset,
         };
-        u64::try_from(local_ms().saturating_add(offset)).unwrap_or(0)
+        u64::try_from(local_wall_clock_ms().saturating_add(offset)).unwrap_or(0)
     }
 }
 
-fn local_ms() -> i64 {
+fn local_wall_clock_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

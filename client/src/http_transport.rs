@@ -4,8 +4,8 @@
 //! bodies belong to `RpcCaller`. A failure reports whether the request may have arrived.
 
 use crate::error::Source;
-use crate::node_address::Address;
-use crate::tls_connector::Connector;
+use crate::node_address::NodeAddress;
+use crate::tls_connector::ClientTlsConnector;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, DATE, HOST, HeaderValue, LOCATION, RETRY_AFTER};
 use http::uri::Authority;
@@ -34,7 +34,7 @@ pub(crate) struct RawResponse {
 
 /// The reason why a request got no response.
 #[derive(Debug)]
-pub(crate) enum SendFailure {
+pub(crate) enum HttpSendFailure {
     /// The request was not sent, so it is safe to send it elsewhere.
     NotSent(Source),
     /// The request may have arrived.
@@ -42,7 +42,7 @@ pub(crate) enum SendFailure {
 }
 
 /// An HTTP request to one node.
-pub(crate) struct RawRequest<'a> {
+pub(crate) struct ClientHttpRequest<'a> {
     /// The path; `/` for RPC.
     pub(crate) path: &'a str,
     /// The body of a POST request. `None` sends a GET.
@@ -54,61 +54,63 @@ pub(crate) struct RawRequest<'a> {
 
 /// The connections of a client.
 #[derive(Debug)]
-pub(crate) struct Transport {
+pub(crate) struct ClientHttpTransport {
     https: Option<Pool>,
 }
 
-type Pool = hyper_util::client::legacy::Client<Connector, Full<Bytes>>;
+type Pool = hyper_util::client::legacy::Client<ClientTlsConnector, Full<Bytes>>;
 
-impl Transport {
+impl ClientHttpTransport {
     /// `tls` is absent for a client that only knows a unix socket.
-    pub(crate) fn new(tls: Option<rustls::ClientConfig>) -> Transport {
+    pub(crate) fn new(tls: Option<rustls::ClientConfig>) -> ClientHttpTransport {
         let mut pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
         pool.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
-        Transport {
-            https: tls.map(|tls| pool.build(Connector { tls: Arc::new(tls), dns: Arc::default() })),
+        ClientHttpTransport {
+            https: tls.map(|tls| {
+                pool.build(ClientTlsConnector { tls: Arc::new(tls), dns: Arc::default() })
+            }),
         }
     }
 
     /// Sends one request to one address.
     pub(crate) async fn send(
         &self,
-        address: &Address,
-        request: RawRequest<'_>,
-    ) -> Result<RawResponse, SendFailure> {
+        address: &NodeAddress,
+        request: ClientHttpRequest<'_>,
+    ) -> Result<RawResponse, HttpSendFailure> {
         let timeout = request.timeout;
         let sent = async {
             match address {
-                Address::Https(member) => self.send_https(member, request).await,
-                Address::Unix(path) => send_unix(path, request).await,
+                NodeAddress::Https(member) => self.send_https(member, request).await,
+                NodeAddress::Unix(path) => send_unix(path, request).await,
             }
         };
         match tokio::time::timeout(timeout, sent).await {
             Ok(answer) => answer,
-            Err(elapsed) => Err(SendFailure::Unanswered(elapsed.into())),
+            Err(elapsed) => Err(HttpSendFailure::Unanswered(elapsed.into())),
         }
     }
 
     async fn send_https(
         &self,
         member: &Authority,
-        request: RawRequest<'_>,
-    ) -> Result<RawResponse, SendFailure> {
+        request: ClientHttpRequest<'_>,
+    ) -> Result<RawResponse, HttpSendFailure> {
         let pool = self.https.as_ref().ok_or_else(|| {
-            SendFailure::NotSent("this client has no CA file, so it cannot use TLS".into())
+            HttpSendFailure::NotSent("this client has no CA file, so it cannot use TLS".into())
         })?;
         let call = request.to_http(&format!("https://{member}{}", request.path))?;
         let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
-            true => SendFailure::NotSent(error.into()),
-            false => SendFailure::Unanswered(error.into()),
+            true => HttpSendFailure::NotSent(error.into()),
+            false => HttpSendFailure::Unanswered(error.into()),
         })?;
         read_response(answer).await
     }
 }
 
-impl RawRequest<'_> {
+impl ClientHttpRequest<'_> {
     /// Converts the request to hyper's type.
-    fn to_http(&self, uri: &str) -> Result<http::Request<Full<Bytes>>, SendFailure> {
+    fn to_http(&self, uri: &str) -> Result<http::Request<Full<Bytes>>, HttpSendFailure> {
         let method = if self.body.is_some() { http::Method::POST } else { http::Method::GET };
         let mut call = http::Request::builder()
             .method(method)
@@ -119,31 +121,36 @@ impl RawRequest<'_> {
             call = call.header(AUTHORIZATION, value);
         }
         let body = Bytes::from(self.body.clone().unwrap_or_default());
-        call.body(Full::new(body)).map_err(|error| SendFailure::NotSent(error.into()))
+        call.body(Full::new(body)).map_err(|error| HttpSendFailure::NotSent(error.into()))
     }
 }
 
-async fn send_unix(path: &Path, request: RawRequest<'_>) -> Result<RawResponse, SendFailure> {
+async fn send_unix(
+    path: &Path,
+    request: ClientHttpRequest<'_>,
+) -> Result<RawResponse, HttpSendFailure> {
     let stream = tokio::net::UnixStream::connect(path)
         .await
-        .map_err(|error| SendFailure::NotSent(error.into()))?;
+        .map_err(|error| HttpSendFailure::NotSent(error.into()))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| SendFailure::NotSent(error.into()))?;
+        .map_err(|error| HttpSendFailure::NotSent(error.into()))?;
     let driver = tokio::spawn(connection);
     let mut call = request.to_http(request.path)?;
     call.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
-    let answer =
-        sender.send_request(call).await.map_err(|error| SendFailure::Unanswered(error.into()))?;
+    let answer = sender
+        .send_request(call)
+        .await
+        .map_err(|error| HttpSendFailure::Unanswered(error.into()))?;
     let answer = read_response(answer).await;
     driver.abort();
     answer
 }
 
-async fn read_response(answer: http::Response<Incoming>) -> Result<RawResponse, SendFailure> {
+async fn read_response(answer: http::Response<Incoming>) -> Result<RawResponse, HttpSendFailure> {
     let head = parse_headers(answer.status().as_u16(), answer.headers());
     let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX);
-    let body = body.collect().await.map_err(SendFailure::Unanswered)?;
+    let body = body.collect().await.map_err(HttpSendFailure::Unanswered)?;
     Ok(RawResponse { body: body.to_bytes().into(), ..head })
 }
 

@@ -13,16 +13,16 @@ const DEFAULT_PORT: u16 = 20003;
 
 /// The address of a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Address {
+pub(crate) enum NodeAddress {
     /// Over TLS, at this host and port.
     Https(Authority),
     /// The path of a local node's unix socket.
     Unix(PathBuf),
 }
 
-impl Address {
+impl NodeAddress {
     /// Reads `https://host[:port]`, `host:port` or `host`; the port is 20003 unless given.
-    pub(crate) fn parse(text: &str) -> Result<Address, Error> {
+    pub(crate) fn parse(text: &str) -> Result<NodeAddress, Error> {
         let invalid = |reason: &str| Error::Address {
             text: sanitize_for_error(text),
             reason: reason.to_owned(),
@@ -47,26 +47,26 @@ impl Address {
             if after_host.contains(':') { String::new() } else { format!(":{DEFAULT_PORT}") };
         let member = parse_authority(&format!("{host}{port}"));
         member
-            .map(Address::Https)
+            .map(NodeAddress::Https)
             .ok_or_else(|| invalid("it must be a host, and a port in numbers"))
     }
 
     /// Resolves the address to `ip:port` strings. Returns none for a unix socket or an unknown
     /// host.
     pub(crate) fn resolve_ip_addresses(&self) -> Vec<String> {
-        let Address::Https(member) = self else { return Vec::new() };
+        let NodeAddress::Https(member) = self else { return Vec::new() };
         let found = member.as_str().to_socket_addrs().into_iter().flatten();
         found.map(|address| address.to_string()).collect()
     }
 
     /// Resolves a `Location` header against this address, and returns the redirect's target.
-    pub(crate) fn redirect_target(&self, location: &str) -> Result<Address, Error> {
+    pub(crate) fn redirect_target(&self, location: &str) -> Result<NodeAddress, Error> {
         let refuse = |reason| Error::Redirect {
             address: self.to_string(),
             location: sanitize_for_error(location),
             reason,
         };
-        if !matches!(self, Address::Https(_)) {
+        if !matches!(self, NodeAddress::Https(_)) {
             return Err(refuse("a unix socket never redirects"));
         }
         let place = match location.split_once("://") {
@@ -83,7 +83,7 @@ impl Address {
         let has_port = authority.rsplit(']').next().unwrap_or(authority).contains(':');
         let port = if has_port { "" } else { ":443" };
         let target = parse_authority(&format!("{authority}{port}"));
-        target.map(Address::Https).ok_or_else(|| refuse("it is no URL"))
+        target.map(NodeAddress::Https).ok_or_else(|| refuse("it is no URL"))
     }
 }
 
@@ -161,14 +161,14 @@ fn sanitize_for_error(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(200).collect()
 }
 
-impl std::fmt::Display for Address {
+impl std::fmt::Display for NodeAddress {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Address::Https(member) => {
+            NodeAddress::Https(member) => {
                 let shown = member.as_str();
                 write!(out, "https://{}", shown.strip_suffix(":443").unwrap_or(shown))
             }
-            Address::Unix(path) => write!(out, "unix:{}", path.display()),
+            NodeAddress::Unix(path) => write!(out, "unix:{}", path.display()),
         }
     }
 }
@@ -190,27 +190,28 @@ mod tests {
             ("bücher", "https://xn--bcher-kva:20003"),
             ("例え.jp:7", "https://xn--r8jz45g.jp:7"),
         ] {
-            assert_eq!(Address::parse(text).unwrap().to_string(), means, "{text}");
+            assert_eq!(NodeAddress::parse(text).unwrap().to_string(), means, "{text}");
         }
         for text in
             ["http://n11:20003", "https://u:p@n11", "", "ftp://x", "::1", "https://fe80::1:7"]
         {
-            assert!(Address::parse(text).is_err(), "{text}");
+            assert!(NodeAddress::parse(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn no_error_shows_the_password_in_an_address() {
-        let here = Address::parse("https://n11:20003").unwrap();
+        let here = NodeAddress::parse("https://n11:20003").unwrap();
         for text in ["https://admin:secret@n11", "admin:secret@n11", "https://admin:secret/@n11"] {
-            let errors = [Address::parse(text), here.redirect_target(text)].map(Result::unwrap_err);
+            let errors =
+                [NodeAddress::parse(text), here.redirect_target(text)].map(Result::unwrap_err);
             assert!(!format!("{errors:?}").contains("secret"), "{errors:?}");
         }
     }
 
     #[test]
     fn redirects_need_https_without_credentials() {
-        let here = Address::parse("https://n11:20003").unwrap();
+        let here = NodeAddress::parse("https://n11:20003").unwrap();
         let there = here.redirect_target("https://10.0.0.2:20003/rpc2?x=1").unwrap();
         assert_eq!(there.to_string(), "https://10.0.0.2:20003");
         for location in ["http://10.0.0.2:20003/", "https://a:b@10.0.0.2/", "file:///etc/passwd"] {

@@ -4,7 +4,7 @@
 //! This module makes no calls and no retry decisions; `RpcCaller` does both. Each discovery
 //! replaces the previously discovered nodes, but never the configured nodes.
 
-use crate::node_address::Address;
+use crate::node_address::NodeAddress;
 use serde_json::Value;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,38 +19,38 @@ const DISCOVERED_MAX: usize = 71;
 /// The node addresses that a client knows, and the last known master.
 #[derive(Debug)]
 pub(crate) struct NodeAddresses {
-    configured: Vec<Address>,
+    configured: Vec<NodeAddress>,
     discovers: bool,
-    state: Mutex<DiscoveryState>,
+    state: Mutex<DiscoveredNodes>,
 }
 
 #[derive(Debug, Default)]
-struct DiscoveryState {
-    master: Option<Address>,
-    discovered: Vec<Address>,
+struct DiscoveredNodes {
+    master: Option<NodeAddress>,
+    discovered: Vec<NodeAddress>,
     refreshed_at: Option<Instant>,
 }
 
 impl NodeAddresses {
     /// Starts with the configured nodes. `discovers` enables the discovery of the others.
-    pub(crate) fn new(configured: Vec<Address>, discovers: bool) -> NodeAddresses {
+    pub(crate) fn new(configured: Vec<NodeAddress>, discovers: bool) -> NodeAddresses {
         NodeAddresses { configured, discovers, state: Mutex::default() }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, DiscoveryState> {
+    fn lock_state(&self) -> MutexGuard<'_, DiscoveredNodes> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The configured node addresses.
-    pub(crate) fn configured(&self) -> &[Address] {
+    pub(crate) fn configured(&self) -> &[NodeAddress] {
         &self.configured
     }
 
     /// The order in which to try nodes: the last known master, the configured nodes, then the
     /// discovered ones, without duplicates.
-    pub(crate) fn failover_order(&self) -> Vec<Address> {
+    pub(crate) fn failover_order(&self) -> Vec<NodeAddress> {
         let state = self.lock_state();
-        let mut order: Vec<Address> = Vec::new();
+        let mut order: Vec<NodeAddress> = Vec::new();
         for address in state.master.iter().chain(&self.configured).chain(&state.discovered) {
             if !order.contains(address) {
                 order.push(address.clone());
@@ -60,18 +60,18 @@ impl NodeAddresses {
     }
 
     /// Records the node that responded as master. `None` clears it.
-    pub(crate) fn set_master(&self, master: Option<Address>) {
+    pub(crate) fn set_master(&self, master: Option<NodeAddress>) {
         self.lock_state().master = master;
     }
 
     /// The master that answered last.
-    pub(crate) fn last_known_master(&self) -> Option<Address> {
+    pub(crate) fn last_known_master(&self) -> Option<NodeAddress> {
         self.lock_state().master.clone()
     }
 
     /// Whether a discovery is due. If so, restarts the timer, so this returns true once per
     /// [`DISCOVERY_INTERVAL`].
-    pub(crate) fn start_discovery_if_due(&self) -> bool {
+    pub(crate) fn claim_discovery_if_due(&self) -> bool {
         let mut state = self.lock_state();
         let due = state.refreshed_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL);
         if self.discovers && due {
@@ -85,7 +85,8 @@ impl NodeAddresses {
         let nodes = result["result_output"].as_object();
         let addresses =
             nodes.into_iter().flatten().filter_map(|(_, node)| node["address"].as_str());
-        let learned = addresses.filter_map(|text| Address::parse(text).ok()).take(DISCOVERED_MAX);
+        let learned =
+            addresses.filter_map(|text| NodeAddress::parse(text).ok()).take(DISCOVERED_MAX);
         self.lock_state().discovered = learned.collect();
     }
 }
@@ -97,9 +98,9 @@ mod tests {
 
     #[test]
     fn master_is_tried_first_and_discovered_nodes_last() {
-        let address = |text: &str| Address::parse(text).expect("an address");
+        let address = |text: &str| NodeAddress::parse(text).expect("an address");
         let roster = NodeAddresses::new(vec![address("a:1"), address("b:1")], true);
-        assert!(roster.start_discovery_if_due() && !roster.start_discovery_if_due());
+        assert!(roster.claim_discovery_if_due() && !roster.claim_discovery_if_due());
         let nodes = json!({"11": {"address": "b:1"}, "12": {"address": "c:1"},
             "13": {"address": "http://d:1"}, "14": {}});
         roster.set_discovered(&json!({"result_output": nodes}));
@@ -109,6 +110,6 @@ mod tests {
         roster.set_discovered(&json!({"result_output": {"11": {"address": "e:1"}}}));
         roster.set_master(None);
         assert_eq!(roster.failover_order(), [address("a:1"), address("b:1"), address("e:1")]);
-        assert!(!NodeAddresses::new(Vec::new(), false).start_discovery_if_due());
+        assert!(!NodeAddresses::new(Vec::new(), false).claim_discovery_if_due());
     }
 }

@@ -8,8 +8,8 @@
 
 use crate::cluster_clock::ServerClock;
 use crate::error::Error;
-use crate::http_transport::{RawRequest, RawResponse, SendFailure, Transport};
-use crate::node_address::Address;
+use crate::http_transport::{ClientHttpRequest, ClientHttpTransport, HttpSendFailure, RawResponse};
+use crate::node_address::NodeAddress;
 use crate::node_discovery::NodeAddresses;
 use crate::secret::Secret;
 use base64::Engine;
@@ -36,7 +36,7 @@ const BATCH: &str = "batch";
 
 /// The credentials that the client sends. A client certificate belongs to the TLS settings instead.
 #[derive(Clone, Debug)]
-pub(crate) enum Credentials {
+pub(crate) enum ClientCredentials {
     /// No `Authorization` header: the client uses a certificate or a unix socket, or is anonymous.
     None,
     /// HTTP Basic.
@@ -91,8 +91,8 @@ impl RpcCall<'_> {
 #[derive(Debug)]
 pub(crate) struct RpcCaller {
     roster: NodeAddresses,
-    transport: Transport,
-    credentials: RwLock<Credentials>,
+    transport: ClientHttpTransport,
+    credentials: RwLock<ClientCredentials>,
     timeouts: CallTimeouts,
     pub(crate) clock: ServerClock,
 }
@@ -105,14 +105,14 @@ enum CallRetryAction {
     /// Try another node. `pause` is the delay that the response asked for, if any.
     Next { error: Error, pause: Option<Duration> },
     /// Resend the request to this address.
-    Redirect(Address),
+    Redirect(NodeAddress),
 }
 
 impl RpcCaller {
     pub(crate) fn new(
         roster: NodeAddresses,
-        transport: Transport,
-        credentials: Credentials,
+        transport: ClientHttpTransport,
+        credentials: ClientCredentials,
         timeouts: CallTimeouts,
     ) -> RpcCaller {
         RpcCaller {
@@ -125,12 +125,12 @@ impl RpcCaller {
     }
 
     /// The configured node addresses, without discovered ones.
-    pub(crate) fn configured_addresses(&self) -> &[Address] {
+    pub(crate) fn configured_addresses(&self) -> &[NodeAddress] {
         self.roster.configured()
     }
 
     /// Replaces the credentials for all later calls.
-    pub(crate) fn set_credentials(&self, credentials: Credentials) {
+    pub(crate) fn set_credentials(&self, credentials: ClientCredentials) {
         *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
     }
 
@@ -139,7 +139,7 @@ impl RpcCaller {
         let value = self.send_with_retries(call, request_body(call.method, &call.params)).await?;
         // Skip discovery after a logout. The token is revoked, so the request would count as a
         // failed login.
-        if call.login && call.method != "user_logout" && self.roster.start_discovery_if_due() {
+        if call.login && call.method != "user_logout" && self.roster.claim_discovery_if_due() {
             self.discover_nodes().await;
         }
         Ok(value)
@@ -206,13 +206,13 @@ impl RpcCaller {
     /// `/master`.
     pub(crate) async fn http_get(
         &self,
-        member: &Address,
+        member: &NodeAddress,
         path: &str,
     ) -> Result<(u16, String), Error> {
         let timeout = self.timeouts.response_timeout.min(Duration::from_secs(10));
-        let request = RawRequest { path, body: None, authorization: None, timeout };
+        let request = ClientHttpRequest { path, body: None, authorization: None, timeout };
         let answer = self.transport.send(member, request).await.map_err(|failure| {
-            let (SendFailure::NotSent(source) | SendFailure::Unanswered(source)) = failure;
+            let (HttpSendFailure::NotSent(source) | HttpSendFailure::Unanswered(source)) = failure;
             Error::Unreachable { address: member.to_string(), source }
         })?;
         if let Some(date) = &answer.date {
@@ -263,7 +263,7 @@ impl RpcCaller {
                     }
                     Err(CallRetryAction::Final(error)) => {
                         return Err(in_doubt
-                            .filter(|_| !is_conclusive_error(&error))
+                            .filter(|_| !proves_job_never_started(&error))
                             .unwrap_or(error));
                     }
                     Err(CallRetryAction::Redirect(_)) => {}
@@ -285,13 +285,13 @@ impl RpcCaller {
     /// Sends the call to one node and follows its redirects.
     async fn send_with_redirects(
         &self,
-        first: Address,
+        first: NodeAddress,
         call: &RpcCall<'_>,
         body: &[u8],
     ) -> Result<Value, CallRetryAction> {
         let mut address = first;
         for _ in 0..HOPS_MAX {
-            let request = RawRequest {
+            let request = ClientHttpRequest {
                 path: "/",
                 body: Some(body.to_vec()),
                 authorization: if call.login { self.authorization_header()? } else { None },
@@ -321,11 +321,11 @@ impl RpcCaller {
 
     fn authorization_header(&self) -> Result<Option<HeaderValue>, CallRetryAction> {
         let text = match &*self.credentials.read().unwrap_or_else(PoisonError::into_inner) {
-            Credentials::None => return Ok(None),
-            Credentials::Token(token) => {
+            ClientCredentials::None => return Ok(None),
+            ClientCredentials::Token(token) => {
                 zeroize::Zeroizing::new(format!("Bearer {}", token.expose()))
             }
-            Credentials::Password { user, password } => {
+            ClientCredentials::Password { user, password } => {
                 let pair = zeroize::Zeroizing::new(format!("{user}:{}", password.expose()));
                 let engine = base64::engine::general_purpose::STANDARD;
                 zeroize::Zeroizing::new(format!("Basic {}", engine.encode(pair.as_bytes())))
@@ -352,31 +352,33 @@ fn request_body(method: &str, params: &Value) -> Vec<u8> {
 /// Returns the result of an attempt, or decides whether to fail, retry or follow a redirect. A
 /// request that may have arrived is resent only if the call is idempotent.
 fn classify_attempt(
-    sent: Result<RawResponse, SendFailure>,
-    address: &Address,
+    sent: Result<RawResponse, HttpSendFailure>,
+    address: &NodeAddress,
     call: &RpcCall<'_>,
 ) -> Result<Value, CallRetryAction> {
     let name = || address.to_string();
     let answer = match sent {
         Ok(answer) => answer,
-        Err(SendFailure::Unanswered(source)) if !call.repeatable || call.request_id().is_some() => {
+        Err(HttpSendFailure::Unanswered(source))
+            if !call.repeatable || call.request_id().is_some() =>
+        {
             let (method, request_id) =
                 (call.method.to_owned(), call.request_id().map(str::to_owned));
             let error = Error::AnswerLost { method, address: name(), request_id, source };
             return Err(if call.repeatable {
-                try_next_node(error)
+                next_node_retry_action(error)
             } else {
                 CallRetryAction::Final(error)
             });
         }
         // A read can always be repeated, so it is never in doubt.
-        Err(SendFailure::NotSent(source) | SendFailure::Unanswered(source)) => {
-            return Err(try_next_node(Error::Unreachable { address: name(), source }));
+        Err(HttpSendFailure::NotSent(source) | HttpSendFailure::Unanswered(source)) => {
+            return Err(next_node_retry_action(Error::Unreachable { address: name(), source }));
         }
     };
     match answer.status {
         200 => match parse_response(&answer.body, call, address) {
-            Err(error) if is_transient_error(&error, call) => Err(try_next_node(error)),
+            Err(error) if is_transient_error(&error, call) => Err(next_node_retry_action(error)),
             other => other.map_err(CallRetryAction::Final),
         },
         302 | 307 | 308 => {
@@ -407,14 +409,14 @@ fn classify_attempt(
     }
 }
 
-fn try_next_node(error: Error) -> CallRetryAction {
+fn next_node_retry_action(error: Error) -> CallRetryAction {
     CallRetryAction::Next { error, pause: None }
 }
 
 /// Whether this error proves that earlier attempts did not start the job either. The job may still
 /// exist after an expired login, a missing right (which the job itself may have revoked), a busy
 /// master or an expired request id.
-fn is_conclusive_error(error: &Error) -> bool {
+fn proves_job_never_started(error: &Error) -> bool {
     let Error::Rpc(known) = error else { return false };
     let inconclusive = [ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];
     !inconclusive.contains(&known.code) && !error.is_expired_request_id()
@@ -432,7 +434,7 @@ fn is_transient_error(error: &Error, call: &RpcCall<'_>) -> bool {
     }
 }
 
-fn parse_response(body: &[u8], call: &RpcCall<'_>, address: &Address) -> Result<Value, Error> {
+fn parse_response(body: &[u8], call: &RpcCall<'_>, address: &NodeAddress) -> Result<Value, Error> {
     let answer: Value = serde_json::from_slice(body).map_err(|error| Error::Answer {
         address: address.to_string(),
         method: call.method.to_owned(),
@@ -489,15 +491,15 @@ mod tests {
         }
     }
 
-    fn node_address() -> Address {
-        Address::parse("n11").unwrap()
+    fn node_address() -> NodeAddress {
+        NodeAddress::parse("n11").unwrap()
     }
 
-    fn response(status: u16, body: &str) -> Result<RawResponse, SendFailure> {
+    fn response(status: u16, body: &str) -> Result<RawResponse, HttpSendFailure> {
         Ok(RawResponse { status, body: body.into(), ..RawResponse::default() })
     }
 
-    fn decision(sent: Result<RawResponse, SendFailure>, repeatable: bool) -> &'static str {
+    fn decision(sent: Result<RawResponse, HttpSendFailure>, repeatable: bool) -> &'static str {
         match classify_attempt(sent, &node_address(), &call(repeatable)) {
             Ok(_) => "value",
             Err(CallRetryAction::Final(_)) => "final",
@@ -508,8 +510,8 @@ mod tests {
 
     #[test]
     fn unanswered_call_is_resent_only_if_repeatable() {
-        let lost = || Err(SendFailure::Unanswered("reset".into()));
-        let unsent = || Err(SendFailure::NotSent("refused".into()));
+        let lost = || Err(HttpSendFailure::Unanswered("reset".into()));
+        let unsent = || Err(HttpSendFailure::NotSent("refused".into()));
         assert_eq!((decision(lost(), true), decision(lost(), false)), ("next", "final"));
         assert_eq!((decision(unsent(), true), decision(unsent(), false)), ("next", "next"));
         assert_eq!(decision(response(503, ""), false), "next");

@@ -19,7 +19,7 @@ use tiebeam_proto::pem;
 
 /// A client certificate and its key, as PEM files.
 #[derive(Clone, Debug)]
-pub(crate) struct ClientCertificate {
+pub(crate) struct ClientCertificatePaths {
     pub(crate) certificate: std::path::PathBuf,
     pub(crate) key: std::path::PathBuf,
 }
@@ -28,7 +28,7 @@ pub(crate) struct ClientCertificate {
 /// offers HTTP/2 and HTTP/1.1.
 pub(crate) fn client_config(
     ca_file: &Path,
-    certificate: Option<&ClientCertificate>,
+    certificate: Option<&ClientCertificatePaths>,
 ) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = CaFileVerifier::new(ca_file, provider.clone())?;

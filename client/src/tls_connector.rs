@@ -1,6 +1,6 @@
 //! Connects to a node: TCP to whichever of its IP addresses accepts first, then TLS.
 //!
-//! The connect timeout does not cover the DNS lookup. `Transport` passes the connector to hyper,
+//! The connect timeout does not cover the DNS lookup. `ClientHttpTransport` passes the connector to hyper,
 //! which pools the connections.
 
 use crate::dns_resolver::FallbackResolver;
@@ -31,15 +31,15 @@ const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Makes connections with one TLS configuration.
 #[derive(Clone, Debug)]
-pub(crate) struct Connector {
+pub(crate) struct ClientTlsConnector {
     pub(crate) tls: Arc<ClientConfig>,
     pub(crate) dns: Arc<FallbackResolver>,
 }
 
-impl tower_service::Service<Uri> for Connector {
-    type Response = NodeStream;
+impl tower_service::Service<Uri> for ClientTlsConnector {
+    type Response = ClientTlsStream;
     type Error = Source;
-    type Future = Pin<Box<dyn Future<Output = Result<NodeStream, Source>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<ClientTlsStream, Source>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Source>> {
         Poll::Ready(Ok(()))
@@ -63,13 +63,13 @@ async fn connect_tls(
     host: &str,
     found: Vec<SocketAddr>,
     tls: Arc<ClientConfig>,
-) -> Result<(NodeStream, SocketAddr), Source> {
+) -> Result<(ClientTlsStream, SocketAddr), Source> {
     let stream = race_tcp_connections(found.into_iter()).await?;
     stream.set_nodelay(true)?;
     let peer = stream.peer_addr()?;
     let name = ServerName::try_from(host.to_owned())?;
     let secured = TlsConnector::from(tls).connect(name, stream).await?;
-    Ok((NodeStream(TokioIo::new(secured)), peer))
+    Ok((ClientTlsStream(TokioIo::new(secured)), peer))
 }
 
 /// Races connections to `addresses`, staggered by `HEAD_START`, and returns the first that
@@ -96,9 +96,9 @@ async fn race_tcp_connections(
 
 /// A TLS connection, adapted for hyper.
 #[derive(Debug)]
-pub(crate) struct NodeStream(TokioIo<TlsStream<TcpStream>>);
+pub(crate) struct ClientTlsStream(TokioIo<TlsStream<TcpStream>>);
 
-impl Connection for NodeStream {
+impl Connection for ClientTlsStream {
     fn connected(&self) -> Connected {
         let (_, session) = self.0.inner().get_ref();
         match session.alpn_protocol() {
@@ -108,7 +108,7 @@ impl Connection for NodeStream {
     }
 }
 
-impl Read for NodeStream {
+impl Read for ClientTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -118,7 +118,7 @@ impl Read for NodeStream {
     }
 }
 
-impl Write for NodeStream {
+impl Write for ClientTlsStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -15,7 +15,7 @@
 
 mod hash_chain_segments;
 
-use hash_chain_segments::{ChainRuns, JoinedChain};
+use hash_chain_segments::{ChainRuns, MergedHashChain};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -112,7 +112,7 @@ struct FileAddendum {
 }
 
 #[derive(Default)]
-struct FolderVerifier {
+struct JobFileFolderVerifier {
     report: FolderReport,
     /// The valid job files, by record index.
     files: BTreeMap<u64, CheckedJobFile>,
@@ -144,7 +144,7 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
     paths.sort();
-    let mut check = FolderVerifier::default();
+    let mut check = JobFileFolderVerifier::default();
     let named = |path: &Path, name: &str| path.file_name().is_some_and(|own| own == name);
     for path in paths.iter().filter(|path| path.extension().is_some_and(|e| e == "yaml")) {
         check.check_job_file(path)?;
@@ -193,7 +193,7 @@ fn collect_files(folder: &Path, depth: usize, paths: &mut Vec<PathBuf>) -> io::R
     Ok(())
 }
 
-impl FolderVerifier {
+impl JobFileFolderVerifier {
     fn add_problem(&mut self, index: Option<u64>, path: &Path, line: u64, what: impl Into<String>) {
         self.report.problem_count += 1;
         let problem = FolderProblem { index, path: path.to_owned(), line, what: what.into() };
@@ -283,7 +283,7 @@ impl FolderVerifier {
     }
 
     fn check_chain_file(&mut self, path: &Path) -> io::Result<()> {
-        self.chain.begin_file();
+        self.chain.start_new_run_for_file();
         for_each_line(path, |number, bytes| {
             let line = ChainLine::parse(bytes);
             let hashes = line.as_ref().and_then(|line| {
@@ -293,7 +293,7 @@ impl FolderVerifier {
                 return self.add_problem(None, path, number, "it is no line of a chain");
             };
             self.report.lines += 1;
-            self.check_chain_line(path, number, &line, hashes);
+            self.check_line_against_job_file(path, number, &line, hashes);
             let is_before = |(first, _): &(u64, Hash)| first.checked_sub(1) == Some(line.index);
             if let Some((first, _)) =
                 self.proof_start.filter(|one| is_before(one) && one.1 != hashes.1)
@@ -314,7 +314,7 @@ impl FolderVerifier {
     /// Recomputes the links in one `proof.jsonl` file (the second hash chain), and compares its
     /// digests with the job files.
     fn check_proof_file(&mut self, path: &Path) -> io::Result<()> {
-        self.second.begin_file();
+        self.second.start_new_run_for_file();
         for_each_line(path, |number, bytes| {
             let Some((index, previous, digest)) = ProofLine::parse(bytes) else {
                 return self.add_problem(None, path, number, "it is no line of the second chain");
@@ -356,7 +356,7 @@ impl FolderVerifier {
     }
 
     /// Compares a chain line with the job file that it refers to.
-    fn check_chain_line(
+    fn check_line_against_job_file(
         &mut self,
         path: &Path,
         number: u64,
@@ -403,7 +403,7 @@ impl FolderVerifier {
 
     /// Checks that the lines of all days are one chain.
     fn check_chain_continuity(&mut self) {
-        let JoinedChain { from, to, head, findings } =
+        let MergedHashChain { from, to, head, findings } =
             std::mem::take(&mut self.chain).join_and_verify();
         (self.report.from, self.report.to, self.report.head) = (from, to, chain::to_text(&head));
         for (index, path, line, what) in findings {
@@ -605,7 +605,7 @@ mod tests {
     #[test]
     fn a_file_that_was_pruned_meanwhile_is_no_error() {
         let (folder, ..) = write_history();
-        let mut check = FolderVerifier::default();
+        let mut check = JobFileFolderVerifier::default();
         check.check_job_file(&folder.path().join("2026/11/20/11.5.yaml")).unwrap();
         assert_eq!((check.report.problem_count, check.files.len()), (0, 0));
     }

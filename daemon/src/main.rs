@@ -13,7 +13,7 @@ use tiebeamd::local::self_restart;
 use tiebeamd::program::init::InitOptions;
 use tiebeamd::program::join::enroll::{self, JoinOptions};
 use tiebeamd::program::new_node_args::NewNodeArgs;
-use tiebeamd::program::node_error::NodeError;
+use tiebeamd::program::node_error::DaemonRunError;
 use tiebeamd::program::{dev, init, offline_commands, run};
 
 /// Under load, the system allocator takes a third of the daemon's CPU time. mimalloc halves that.
@@ -25,11 +25,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(name = "tiebeamd", version, max_term_width = 100)]
 struct DaemonArguments {
     #[command(subcommand)]
-    command: Command,
+    command: DaemonSubcommand,
 }
 
 #[derive(Subcommand)]
-enum Command {
+enum DaemonSubcommand {
     /// Create a one-node cluster in an empty data directory
     Init {
         #[command(flatten)]
@@ -74,7 +74,7 @@ enum Command {
         demo: bool,
     },
     /// Verify log, snapshots, history and chain of a stopped node
-    Check(offline_commands::CheckArguments),
+    Check(offline_commands::DataDirCheckArguments),
     /// Back up the state and history of a running or stopped node to one file
     Backup(offline_commands::BackupArguments),
     /// Create a new one-node cluster from a backup; other nodes join it afterwards
@@ -119,7 +119,7 @@ fn main() -> ExitCode {
         _ => {}
     }
     let arguments = DaemonArguments::parse();
-    if matches!(arguments.command, Command::Run { .. }) {
+    if matches!(arguments.command, DaemonSubcommand::Run { .. }) {
         reexec_with_mimalloc_purge();
     }
     if rustls::crypto::ring::default_provider().install_default().is_err() {
@@ -127,7 +127,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     match arguments.command {
-        Command::Init { node, cluster, admin_password_file } => {
+        DaemonSubcommand::Init { node, cluster, admin_password_file } => {
             let NewNodeArgs { data, node_id, name, listen, advertise } = node;
             let options = InitOptions {
                 data,
@@ -140,9 +140,9 @@ fn main() -> ExitCode {
             };
             run_init(&options)
         }
-        Command::Join(args) => run_join(args),
-        Command::Run { data, settings } => exit_code(run::run_daemon(&data, &settings)),
-        Command::Dev { nodes, data, listen, exec, console, demo } => {
+        DaemonSubcommand::Join(args) => run_join(args),
+        DaemonSubcommand::Run { data, settings } => exit_code(run::run_daemon(&data, &settings)),
+        DaemonSubcommand::Dev { nodes, data, listen, exec, console, demo } => {
             match dev::run_dev_cluster(&dev::DevOptions {
                 nodes,
                 data,
@@ -155,11 +155,11 @@ fn main() -> ExitCode {
                 Err(error) => report_failure(&error),
             }
         }
-        Command::Check(args) => offline_commands::check_main(&args),
-        Command::Backup(args) => offline_commands::backup_main(args),
-        Command::Restore(args) => offline_commands::restore_main(args),
-        Command::Recover(args) => offline_commands::recover_main(args),
-        Command::Completion { shell } => {
+        DaemonSubcommand::Check(args) => offline_commands::check_main(&args),
+        DaemonSubcommand::Backup(args) => offline_commands::backup_main(args),
+        DaemonSubcommand::Restore(args) => offline_commands::restore_main(args),
+        DaemonSubcommand::Recover(args) => offline_commands::recover_main(args),
+        DaemonSubcommand::Completion { shell } => {
             clap_complete::generate(
                 shell,
                 &mut DaemonArguments::command(),
@@ -168,7 +168,7 @@ fn main() -> ExitCode {
             );
             ExitCode::SUCCESS
         }
-        Command::ManPages { folder } => {
+        DaemonSubcommand::ManPages { folder } => {
             clap_mangen::generate_to(DaemonArguments::command(), folder)
                 .map_or_else(|error| report_failure(&error), |()| ExitCode::SUCCESS)
         }
@@ -266,7 +266,7 @@ fn read_join_token(
     Ok(Secret::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 
-fn exit_code(result: Result<(), NodeError>) -> ExitCode {
+fn exit_code(result: Result<(), DaemonRunError>) -> ExitCode {
     match result {
         Ok(()) if self_restart::is_restart_requested() => ExitCode::from(self_restart::EXIT_STATUS),
         Ok(()) => ExitCode::SUCCESS,

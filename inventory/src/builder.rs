@@ -2,7 +2,9 @@
 //! valid names, input that is skipped with a warning, and the size of the result.
 
 use crate::device_fields::merge_missing_fields;
-use crate::{DeviceLines, Inventory, InventoryFormat, hostlist, name_validation};
+use crate::{
+    InventoryFormat, InventoryLineByDevice, ParsedDeviceInventory, hostlist, name_validation,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::limits::CONFIG_LIMITS;
@@ -19,7 +21,7 @@ const WARNINGS_MAX: usize = 20;
 pub type InventoryResult<T = ()> = Result<T, String>;
 
 pub struct InventoryBuilder {
-    inventory: Inventory,
+    inventory: ParsedDeviceInventory,
     /// The line that is being read, from 1.
     pub line: usize,
     /// The line number at which each warning first occurred.
@@ -31,8 +33,12 @@ pub struct InventoryBuilder {
 impl InventoryBuilder {
     pub fn new(format: InventoryFormat) -> InventoryBuilder {
         let devices = BTreeMap::new();
-        let inventory =
-            Inventory { format, devices, lines: DeviceLines::default(), warnings: Vec::new() };
+        let inventory = ParsedDeviceInventory {
+            format,
+            devices,
+            lines: InventoryLineByDevice::default(),
+            warnings: Vec::new(),
+        };
         InventoryBuilder { inventory, line: 1, warnings: BTreeMap::new(), mentions: 0, bytes: 0 }
     }
 
@@ -79,7 +85,7 @@ impl InventoryBuilder {
         Ok(())
     }
 
-    fn add_size(&mut self, bytes: usize) -> InventoryResult {
+    fn count_bytes_against_limit(&mut self, bytes: usize) -> InventoryResult {
         self.bytes += bytes;
         self.check_size(self.bytes)
     }
@@ -90,7 +96,7 @@ impl InventoryBuilder {
         if !self.inventory.lines.0.contains_key(device) {
             name_validation::validate_name(device)
                 .map_err(|why| self.error_at_line(format!("`{device:.63}`: {why}")))?;
-            self.add_size(device.len() + r#""":{},"#.len())?;
+            self.count_bytes_against_limit(device.len() + r#""":{},"#.len())?;
             self.inventory.lines.0.insert(device.to_owned(), self.line);
         }
         Ok(self.inventory.devices.entry(device.to_owned()).or_insert_with(|| json!({})))
@@ -128,7 +134,7 @@ impl InventoryBuilder {
             return Ok(());
         }
         self.count_mentions(known / 64)?;
-        self.add_size(group.len() + r#""","#.len())?;
+        self.count_bytes_against_limit(group.len() + r#""","#.len())?;
         self.set_fields(device, &json!({"groups": [group]}))
     }
 
@@ -144,12 +150,12 @@ impl InventoryBuilder {
             return Ok(());
         }
         if self.get_or_add_device(device)?["labels"].get(label).is_none() {
-            self.add_size(label.len() + value.len() + r#""":"","#.len())?;
+            self.count_bytes_against_limit(label.len() + value.len() + r#""":"","#.len())?;
         }
         self.set_fields(device, &json!({"labels": {label: value}}))
     }
 
-    pub fn finish(mut self) -> InventoryResult<Inventory> {
+    pub fn finish(mut self) -> InventoryResult<ParsedDeviceInventory> {
         if self.inventory.devices.is_empty() {
             return Err("the file has no device".to_owned());
         }

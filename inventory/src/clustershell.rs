@@ -15,7 +15,7 @@ type GroupKey = (String, String);
 type Members = Rc<BTreeSet<String>>;
 
 #[derive(Default)]
-struct GroupResolver {
+struct ClusterShellGroupResolver {
     /// The line and the expression of each group.
     defined: BTreeMap<GroupKey, (usize, String)>,
     resolved: BTreeMap<GroupKey, Members>,
@@ -58,7 +58,7 @@ fn node_set_expression(node: &Node) -> Option<String> {
 }
 
 pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
-    let mut groups = GroupResolver::default();
+    let mut groups = ClusterShellGroupResolver::default();
     let mut lines = text.lines().enumerate();
     let is_empty = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
     if lines.clone().any(|(_, line)| !is_empty(line) && line.starts_with([' ', '{'])) {
@@ -84,7 +84,7 @@ pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> Inventor
     Ok(())
 }
 
-impl GroupResolver {
+impl ClusterShellGroupResolver {
     fn read_yaml(&mut self, text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
         let form = "write a source, and below it each group with its nodes: compute: n[1-9]";
         let document = yaml::read(text).map_err(|error| error.to_string())?;

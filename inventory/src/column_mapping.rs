@@ -38,7 +38,7 @@ const SECRET_WORDS: [&str; 9] = [
 
 /// The field that a column fills.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DeviceField {
+pub enum ColumnTargetDeviceField {
     /// A string, by its path among the device's fields.
     Text(&'static [&'static str]),
     SshPort,
@@ -76,26 +76,26 @@ pub fn may_hold_secret(text: &str) -> bool {
         || text.split(|c: char| !c.is_ascii_alphabetic()).any(is_short_form)
 }
 
-impl DeviceField {
-    pub fn from_header(header: &str) -> DeviceField {
+impl ColumnTargetDeviceField {
+    pub fn from_header(header: &str) -> ColumnTargetDeviceField {
         let simple = normalize_header(header);
-        if let Some(field) = DeviceField::from_bmc_name(header) {
+        if let Some(field) = ColumnTargetDeviceField::from_bmc_name(header) {
             return field;
         }
         match simple.as_str() {
-            word if ADDRESS_WORDS.contains(&word) => DeviceField::Text(&["address"]),
-            "profile" => DeviceField::Text(&["profile"]),
-            "scheduler" => DeviceField::Text(&["scheduler"]),
-            "sshuser" => DeviceField::Text(&["ssh", "user"]),
-            "sshcredential" => DeviceField::Text(&["ssh", "credential"]),
-            "sshport" => DeviceField::SshPort,
-            "group" | "groups" => DeviceField::Groups,
-            "also" | "alias" | "aliases" => DeviceField::List("also"),
-            "outlet" | "outlets" => DeviceField::List("outlets"),
+            word if ADDRESS_WORDS.contains(&word) => ColumnTargetDeviceField::Text(&["address"]),
+            "profile" => ColumnTargetDeviceField::Text(&["profile"]),
+            "scheduler" => ColumnTargetDeviceField::Text(&["scheduler"]),
+            "sshuser" => ColumnTargetDeviceField::Text(&["ssh", "user"]),
+            "sshcredential" => ColumnTargetDeviceField::Text(&["ssh", "credential"]),
+            "sshport" => ColumnTargetDeviceField::SshPort,
+            "group" | "groups" => ColumnTargetDeviceField::Groups,
+            "also" | "alias" | "aliases" => ColumnTargetDeviceField::List("also"),
+            "outlet" | "outlets" => ColumnTargetDeviceField::List("outlets"),
             _ => {
                 let lower = header.to_lowercase();
                 let words = lower.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c));
-                DeviceField::label_or_secret(
+                ColumnTargetDeviceField::label_or_secret(
                     &Vec::from_iter(words.filter(|word| !word.is_empty())).join("_"),
                 )
             }
@@ -103,23 +103,25 @@ impl DeviceField {
     }
 
     /// Maps a name such as `idrac_ip` or `BMC system` to its field under `bmc`.
-    pub fn from_bmc_name(name: &str) -> Option<DeviceField> {
+    pub fn from_bmc_name(name: &str) -> Option<ColumnTargetDeviceField> {
         let simple = normalize_header(name);
         match BMC_WORDS.iter().find_map(|word| simple.strip_prefix(word))? {
-            "" | "host" | "hostname" => Some(DeviceField::Text(&["bmc", "address"])),
-            rest if ADDRESS_WORDS.contains(&rest) => Some(DeviceField::Text(&["bmc", "address"])),
-            "kind" => Some(DeviceField::Text(&["bmc", "kind"])),
-            "credential" => Some(DeviceField::Text(&["bmc", "credential"])),
-            "system" => Some(DeviceField::Text(&["bmc", "system"])),
+            "" | "host" | "hostname" => Some(ColumnTargetDeviceField::Text(&["bmc", "address"])),
+            rest if ADDRESS_WORDS.contains(&rest) => {
+                Some(ColumnTargetDeviceField::Text(&["bmc", "address"]))
+            }
+            "kind" => Some(ColumnTargetDeviceField::Text(&["bmc", "kind"])),
+            "credential" => Some(ColumnTargetDeviceField::Text(&["bmc", "credential"])),
+            "system" => Some(ColumnTargetDeviceField::Text(&["bmc", "system"])),
             _ => None,
         }
     }
 
-    pub fn label_or_secret(name: &str) -> DeviceField {
+    pub fn label_or_secret(name: &str) -> ColumnTargetDeviceField {
         if may_hold_secret(name) {
-            DeviceField::Secret(name.to_owned())
+            ColumnTargetDeviceField::Secret(name.to_owned())
         } else {
-            DeviceField::Label(name.to_owned())
+            ColumnTargetDeviceField::Label(name.to_owned())
         }
     }
 
@@ -132,7 +134,7 @@ impl DeviceField {
     ) -> InventoryResult {
         let words = || value.split([',', ';', ' ', '\n']).filter(|word| !word.is_empty());
         match self {
-            DeviceField::Text(path) => {
+            ColumnTargetDeviceField::Text(path) => {
                 let value = match path.last() {
                     Some(&"address") => without_prefix_length(value).to_owned(),
                     Some(&("kind" | "scheduler")) => value.to_lowercase(),
@@ -141,20 +143,20 @@ impl DeviceField {
                 let nest = |inner: Value, name: &&str| json!({*name: inner});
                 builder.set_fields(device, &path.iter().rev().fold(json!(value), nest))
             }
-            DeviceField::SshPort => match value.parse::<u16>() {
+            ColumnTargetDeviceField::SshPort => match value.parse::<u16>() {
                 Ok(port) => builder.set_fields(device, &json!({"ssh": {"port": port}})),
                 Err(_) => {
                     Err(builder.error_at_line(format!("the ssh port of {device} is no number")))
                 }
             },
-            DeviceField::Groups => {
+            ColumnTargetDeviceField::Groups => {
                 words().try_for_each(|group| builder.add_to_group(device, group))
             }
-            DeviceField::List(field) => {
+            ColumnTargetDeviceField::List(field) => {
                 builder.set_fields(device, &json!({*field: Vec::from_iter(words())}))
             }
-            DeviceField::Label(label) => builder.set_label(device, label, value),
-            DeviceField::Secret(name) => {
+            ColumnTargetDeviceField::Label(label) => builder.set_label(device, label, value),
+            ColumnTargetDeviceField::Secret(name) => {
                 builder.warn(format!("`{name:.63}` is left out: store secrets by credential_set"));
                 Ok(())
             }

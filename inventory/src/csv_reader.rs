@@ -1,7 +1,7 @@
 //! CSV as spreadsheets save it. The header row decides the separator, and rows above it are titles.
 
 use crate::builder::{InventoryBuilder, InventoryResult};
-use crate::column_mapping::{self, DeviceField};
+use crate::column_mapping::{self, ColumnTargetDeviceField};
 use csv::{ReaderBuilder, StringRecord};
 use std::net::IpAddr;
 
@@ -74,8 +74,9 @@ impl CsvHeader {
             return false;
         }
         let rank = column_mapping::name_header_rank(&self.cells[self.name_column]);
-        let is_known =
-            |cell: &String| !matches!(DeviceField::from_header(cell), DeviceField::Label(_));
+        let is_known = |cell: &String| {
+            !matches!(ColumnTargetDeviceField::from_header(cell), ColumnTargetDeviceField::Label(_))
+        };
         let has_blanks = before.iter().any(|cell| cell.contains([' ', '\t']));
         rank.is_some_and(column_mapping::is_unambiguous_name_header)
             || !has_blanks && self.cells.iter().any(is_known)
@@ -85,13 +86,15 @@ impl CsvHeader {
     fn column_fields(
         &self,
         builder: &InventoryBuilder,
-    ) -> InventoryResult<Vec<Option<DeviceField>>> {
-        let mut fields: Vec<Option<DeviceField>> = Vec::new();
+    ) -> InventoryResult<Vec<Option<ColumnTargetDeviceField>>> {
+        let mut fields: Vec<Option<ColumnTargetDeviceField>> = Vec::new();
         for (at, cell) in self.cells.iter().enumerate() {
             let has_header = cell.contains(char::is_alphanumeric) && at != self.name_column;
-            let field = has_header.then(|| DeviceField::from_header(cell));
-            let is_single =
-                !matches!(field, None | Some(DeviceField::Groups | DeviceField::List(_)));
+            let field = has_header.then(|| ColumnTargetDeviceField::from_header(cell));
+            let is_single = !matches!(
+                field,
+                None | Some(ColumnTargetDeviceField::Groups | ColumnTargetDeviceField::List(_))
+            );
             if let Some(other) = fields.iter().position(|other| is_single && *other == field) {
                 return Err(builder.error_at_line(format!(
                     "the columns `{:.63}` and `{cell:.63}` mean the same; rename one",
@@ -133,7 +136,7 @@ pub fn parse_csv_inventory(text: &str, builder: &mut InventoryBuilder) -> Invent
 fn read_row(
     cells: &[&str],
     header: &CsvHeader,
-    fields: &[Option<DeviceField>],
+    fields: &[Option<ColumnTargetDeviceField>],
     builder: &mut InventoryBuilder,
 ) -> InventoryResult {
     if cells.iter().skip(fields.len()).any(|cell| !cell.is_empty()) {

@@ -78,25 +78,25 @@ impl fmt::Display for InventoryFormat {
 
 /// The content of an inventory file.
 #[derive(Clone, Debug)]
-pub struct Inventory {
+pub struct ParsedDeviceInventory {
     /// The format as which the file was read.
     pub format: InventoryFormat,
     /// The fields of each device.
     pub devices: BTreeMap<String, Value>,
     /// The line that first names each device.
-    pub lines: DeviceLines,
+    pub lines: InventoryLineByDevice,
     /// One warning for each part of the input that was skipped.
     pub warnings: Vec<String>,
 }
 
 /// Line numbers by device.
 #[derive(Clone, Debug, Default)]
-pub struct DeviceLines(BTreeMap<String, usize>);
+pub struct InventoryLineByDevice(BTreeMap<String, usize>);
 
-impl DeviceLines {
+impl InventoryLineByDevice {
     /// Prefixes a message that starts with a device's name with that device's line number,
     /// replacing any existing line number.
-    pub fn add_line_number(&self, message: &str) -> String {
+    pub fn prefix_with_device_line(&self, message: &str) -> String {
         let numbered = message.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
         let bare = numbered.map_or(message, |(_, rest)| rest);
         // The device's name may follow a field name in backticks.
@@ -140,7 +140,10 @@ pub fn decode_inventory_text(bytes: &[u8]) -> Result<String, String> {
 ///
 /// # Errors
 /// The error names the invalid line, or the file's actual format.
-pub fn parse_inventory(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
+pub fn parse_inventory(
+    format: Option<&str>,
+    text: &str,
+) -> Result<ParsedDeviceInventory, RpcError> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let found = format_detection::detect_format(&text);
     let Some(named) = format.map(InventoryFormat::from_name).transpose()? else {
@@ -171,7 +174,7 @@ pub fn parse_inventory(format: Option<&str>, text: &str) -> Result<Inventory, Rp
     Ok(inventory)
 }
 
-fn parse_as_format(format: InventoryFormat, text: &str) -> Result<Inventory, RpcError> {
+fn parse_as_format(format: InventoryFormat, text: &str) -> Result<ParsedDeviceInventory, RpcError> {
     let mut builder = InventoryBuilder::new(format);
     let read = match format {
         InventoryFormat::Ansible => ansible::parse_ansible_inventory(text, &mut builder),

@@ -45,7 +45,7 @@ pub enum JobFileError {
 /// The section of a record that is being written. It decides the order of keys, and which strings
 /// may be times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RecordSection {
+enum JobFileSection {
     Top,
     Request,
     Tls,
@@ -61,24 +61,24 @@ enum RecordSection {
     Foreign,
 }
 
-impl RecordSection {
-    fn section_for_key(self, key: &str) -> RecordSection {
+impl JobFileSection {
+    fn section_for_key(self, key: &str) -> JobFileSection {
         match (self, key) {
-            (RecordSection::Top, "request") => RecordSection::Request,
-            (RecordSection::Top, "scheduling") => RecordSection::Scheduling,
-            (RecordSection::Top, "stages") => RecordSection::Stages,
-            (RecordSection::Top, "commands") | (RecordSection::Addenda, "command") => {
-                RecordSection::Commands
+            (JobFileSection::Top, "request") => JobFileSection::Request,
+            (JobFileSection::Top, "scheduling") => JobFileSection::Scheduling,
+            (JobFileSection::Top, "stages") => JobFileSection::Stages,
+            (JobFileSection::Top, "commands") | (JobFileSection::Addenda, "command") => {
+                JobFileSection::Commands
             }
-            (RecordSection::Top, "result") => RecordSection::Result,
-            (RecordSection::Top, "change") => RecordSection::Change,
-            (RecordSection::Top, "nodes") => RecordSection::Nodes,
-            (RecordSection::Top, "parameters")
-            | (RecordSection::Request, "headers")
-            | (RecordSection::Result, _)
-            | (RecordSection::Change, "old" | "value")
-            | (RecordSection::Foreign, _) => RecordSection::Foreign,
-            (RecordSection::Request, "tls") => RecordSection::Tls,
+            (JobFileSection::Top, "result") => JobFileSection::Result,
+            (JobFileSection::Top, "change") => JobFileSection::Change,
+            (JobFileSection::Top, "nodes") => JobFileSection::Nodes,
+            (JobFileSection::Top, "parameters")
+            | (JobFileSection::Request, "headers")
+            | (JobFileSection::Result, _)
+            | (JobFileSection::Change, "old" | "value")
+            | (JobFileSection::Foreign, _) => JobFileSection::Foreign,
+            (JobFileSection::Request, "tls") => JobFileSection::Tls,
             (part, _) => part,
         }
     }
@@ -86,7 +86,7 @@ impl RecordSection {
     /// The keys that are written first, in this order. All other keys follow in byte order.
     const fn key_order(self) -> &'static [&'static str] {
         match self {
-            RecordSection::Top => &[
+            JobFileSection::Top => &[
                 "format",
                 "job",
                 "audit",
@@ -105,23 +105,25 @@ impl RecordSection {
                 "change",
                 "nodes",
             ],
-            RecordSection::Request => {
+            JobFileSection::Request => {
                 &["protocol", "path", "peer", "tls", "user_agent", "headers", "request_id", "bytes"]
             }
-            RecordSection::Tls => &["version", "cipher", "client_certificate"],
-            RecordSection::Scheduling => &["master", "term", "locks", "base_revision", "waited_us"],
-            RecordSection::Stages => {
+            JobFileSection::Tls => &["version", "cipher", "client_certificate"],
+            JobFileSection::Scheduling => {
+                &["master", "term", "locks", "base_revision", "waited_us"]
+            }
+            JobFileSection::Stages => {
                 &["submitted", "scheduled", "executed", "finished", "committed"]
             }
-            RecordSection::Commands => {
+            JobFileSection::Commands => {
                 &["name", "node", "started", "ended", "result", "status", "evidence", "output"]
             }
-            RecordSection::Result => &["result_code", "result_desc", "result_revision"],
-            RecordSection::Change => &["op", "path", "old", "value"],
-            RecordSection::Nodes => &["applied", "pending"],
-            RecordSection::Chain => &["index", "previous", "this"],
-            RecordSection::Addenda => &["format", "addendum", "time", "command", "note"],
-            RecordSection::Foreign => &[],
+            JobFileSection::Result => &["result_code", "result_desc", "result_revision"],
+            JobFileSection::Change => &["op", "path", "old", "value"],
+            JobFileSection::Nodes => &["applied", "pending"],
+            JobFileSection::Chain => &["index", "previous", "this"],
+            JobFileSection::Addenda => &["format", "addendum", "time", "command", "note"],
+            JobFileSection::Foreign => &[],
         }
     }
 
@@ -138,12 +140,12 @@ impl RecordSection {
 pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> String {
     let mut emitter = JobYamlEmitter { out: String::with_capacity(4096), columns: COLUMNS };
     if let Value::Object(map) = record {
-        for (key, value) in RecordSection::Top.sorted_entries(map) {
+        for (key, value) in JobFileSection::Top.sorted_entries(map) {
             emitter.write_pair(
                 0,
                 key,
                 value,
-                (RecordSection::Top.section_for_key(key), SECTIONS.contains(&key)),
+                (JobFileSection::Top.section_for_key(key), SECTIONS.contains(&key)),
             );
         }
     }
@@ -152,12 +154,12 @@ pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> St
             0,
             "addenda",
             &Value::Array(addenda.to_vec()),
-            (RecordSection::Addenda, true),
+            (JobFileSection::Addenda, true),
         );
     }
     if let Some(link) = link {
         emitter.out.push_str("chain: ");
-        emitter.write_flow_style(&chain_link_json(link), RecordSection::Chain, usize::MAX);
+        emitter.write_flow_style(&chain_link_json(link), JobFileSection::Chain, usize::MAX);
         emitter.out.push('\n');
     }
     emitter.out

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 use tiebeam::cli::args::{example_command_line, job_params};
-use tiebeam_core::job_declaration::{Declaration, Param, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, Secrecy};
 use tiebeam_proto::Kind;
 
 const PAGE: &str = "../daemon/docs/job-reference.md";
@@ -25,7 +25,7 @@ explains, or by the [API](api.md).
 |---|---|
 ";
 
-fn declarations() -> impl Iterator<Item = &'static Declaration> {
+fn declarations() -> impl Iterator<Item = &'static JobDeclaration> {
     tiebeam_jobs::JOBS.iter().map(|job| &job.declaration)
 }
 
@@ -51,7 +51,7 @@ fn parameter_row(param: &Param) -> String {
     format!("| `{}` | {} | {about} |\n", param.name, notes.join(", "))
 }
 
-fn rights(job: &Declaration) -> String {
+fn rights(job: &JobDeclaration) -> String {
     if job.everyone {
         return "every user".to_owned();
     }
@@ -61,7 +61,7 @@ fn rights(job: &Declaration) -> String {
     holders.join(", ")
 }
 
-fn job_section(job: &Declaration) -> String {
+fn job_section(job: &JobDeclaration) -> String {
     let effect = match job.kind {
         Kind::Read => "Only reads",
         Kind::Modify => "Changes the cluster's state",
@@ -83,7 +83,7 @@ fn job_section(job: &Declaration) -> String {
 }
 
 fn page() -> String {
-    let mut groups: BTreeMap<&str, BTreeMap<&str, &Declaration>> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, BTreeMap<&str, &JobDeclaration>> = BTreeMap::new();
     for job in declarations() {
         groups.entry(job.group).or_default().insert(job.name, job);
     }

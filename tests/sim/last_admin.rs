@@ -10,11 +10,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tiebeam_core::fixture;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::{ApplyResult, State, Tree, config_validation, job_call_validation};
+use tiebeam_core::raft_proposal::{
+    Body, JobPlan, Proposal, RaftProposalHeader, SingleEntryJobProposal, Submission,
+};
+use tiebeam_core::{ApplyResult, ConfigTree, State, config_validation, job_call_validation};
 use tiebeam_jobs::world_traits::DerivedSecret;
 use tiebeam_jobs::world_traits::stub;
-use tiebeam_jobs::world_traits::{Cluster, History, Secrets};
+use tiebeam_jobs::world_traits::{ClusterAccess, HistoryAccess, SecretsAccess};
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
@@ -25,15 +27,15 @@ type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 struct PasswordOnlyWorld;
 
 impl stub::StubWorld for PasswordOnlyWorld {
-    fn secrets(&self) -> &dyn Secrets {
+    fn secrets(&self) -> &dyn SecretsAccess {
         self
     }
 
-    fn history(&self) -> &dyn History {
+    fn history(&self) -> &dyn HistoryAccess {
         self
     }
 
-    fn cluster(&self) -> &dyn Cluster {
+    fn cluster(&self) -> &dyn ClusterAccess {
         self
     }
 
@@ -57,7 +59,7 @@ impl stub::StubSecrets for PasswordOnlyWorld {
 }
 
 impl stub::StubHistory for PasswordOnlyWorld {
-    fn config_at_revision(&self, _: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, _: u64) -> Result<ConfigTree, JobError> {
         // The configuration before the second administrator existed. A rollback to it removes that
         // user.
         Ok(fixture::single_node_state().config)
@@ -88,7 +90,7 @@ fn poll_ready<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Plans the job against `state`, as the master does with its latest State.
-fn plan(state: &State, ask: &AdminJobCall) -> (Params, Plan) {
+fn plan(state: &State, ask: &AdminJobCall) -> (Params, JobPlan) {
     let job = tiebeam_jobs::find_job(ask.job).expect("a job");
     let given = ask.params.as_object().expect("parameters");
     let params = job_call_validation::check_params(&job.declaration, given).expect("well formed");
@@ -103,7 +105,7 @@ fn apply(
     state: &mut State,
     admitted: &State,
     ask: &AdminJobCall,
-    planned: &(Params, Plan),
+    planned: &(Params, JobPlan),
 ) -> bool {
     let declaration = &tiebeam_jobs::find_job(ask.job).expect("a job").declaration;
     let (params, plan) = planned;
@@ -112,7 +114,7 @@ fn apply(
         name: declaration.name.into(),
         kind: declaration.kind,
         user: ask.user.into(),
-        credential_revision: admitted.credential_revision(ask.user).unwrap_or(0),
+        credential_revision: admitted.user_entry_revision(ask.user).unwrap_or(0),
         reason: None,
         mode: Mode::Immediate,
         parameters: Arc::default(),
@@ -128,8 +130,9 @@ fn apply(
         submitted: Time::default(),
     };
     let times = Stages::default();
-    let body = Body::RunOnce(Box::new(RunOnce { submission, plan: plan.clone(), times }));
-    let header = Header { wall: Time::default(), elapsed_us: 1, proposer: 11 };
+    let body =
+        Body::RunOnce(Box::new(SingleEntryJobProposal { submission, plan: plan.clone(), times }));
+    let header = RaftProposalHeader { wall: Time::default(), elapsed_us: 1, proposer: 11 };
     let (answer, _) = state.apply(state.applied + 1, 2, Some(&Proposal { header, body }));
     assert!(matches!(answer, ApplyResult::Job { .. } | ApplyResult::Stale), "{answer:?}");
     matches!(answer, ApplyResult::Stale)
@@ -199,7 +202,7 @@ fn interleavings() -> Vec<[Step; 4]> {
 /// Runs the two calls in this order; a stale plan is made again at once, as the master does.
 fn race(asks: &[AdminJobCall; 2], order: &[Step; 4]) -> State {
     let mut state = two_administrators();
-    let mut planned: [Option<(State, (Params, Plan))>; 2] = [None, None];
+    let mut planned: [Option<(State, (Params, JobPlan))>; 2] = [None, None];
     for step in order {
         match *step {
             Step::Plan(who) => planned[who] = Some((state.clone(), plan(&state, &asks[who]))),

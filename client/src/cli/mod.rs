@@ -3,7 +3,7 @@
 //! Each command has its own file, with its arguments (a clap derive, whose doc comments are the
 //! manual), its calls to the cluster, and the rendering of the responses. Rendering is a separate
 //! function, so that it can be tested against golden files without a network. All standard output
-//! goes through [`Screen`], which escapes control characters on a terminal. [`commands::COMMANDS`]
+//! goes through [`OutputSettings`], which escapes control characters on a terminal. [`commands::COMMANDS`]
 //! is the only list of commands.
 
 // The doc comments of commands are help text, so their brackets are not links.
@@ -16,11 +16,11 @@ pub mod session;
 
 use args::{global_options, normalise_argv};
 use clap::error::{ContextKind, ContextValue};
-use output::cli_error::Failure;
-use output::exit_status::Exit;
-use output::screen::{Screen, print_stderr};
+use output::cli_error::CliError;
+use output::exit_status::CliExitStatus;
+use output::screen::{OutputSettings, print_stderr};
 use output::{list_formats, progress_bar};
-use session::Session;
+use session::CliSession;
 use std::process::ExitCode;
 use tiebeam_proto::nearest::nearest;
 
@@ -38,17 +38,21 @@ pub fn main() -> ExitCode {
         Err(error) => {
             let _ = error.print();
             suggest_job_name(&error);
-            return if error.use_stderr() { Exit::Usage.into() } else { Exit::Ok.into() };
+            return if error.use_stderr() {
+                CliExitStatus::Usage.into()
+            } else {
+                CliExitStatus::Ok.into()
+            };
         }
     };
-    let options = global_options::Options::from_matches(&matches);
-    let json = options.json || options.output == Some(list_formats::ListingFormat::Json);
-    let mut screen = Screen::for_stdout(json);
+    let options = global_options::GlobalCliOptions::from_matches(&matches);
+    let json = options.json || options.output == Some(list_formats::CliOutputFormat::Json);
+    let mut screen = OutputSettings::for_stdout(json);
     // These commands print a job's output, and apply `--output` themselves.
     if !matches!(matches.subcommand_name(), Some("exec" | "result" | "follow")) {
         screen = screen.with_format(options.output);
     }
-    let mut session = Session::new(options, screen);
+    let mut session = CliSession::new(options, screen);
     match commands::dispatch_subcommand(&matches, &mut session) {
         Ok(exit) => {
             session.refresh_member_cache();
@@ -67,8 +71,11 @@ fn suggest_job_name(error: &clap::Error) {
     if !progress_bar::is_stderr_interactive() {
         return;
     }
-    let options = global_options::Options { retry_for: 1, ..global_options::Options::default() };
-    let mut session = Session::new(options, Screen::for_stderr(false));
+    let options = global_options::GlobalCliOptions {
+        retry_for: 1,
+        ..global_options::GlobalCliOptions::default()
+    };
+    let mut session = CliSession::new(options, OutputSettings::for_stderr(false));
     let jobs = session.client().ok().and_then(|client| client.job_list().ok()).unwrap_or_default();
     // Skip job names that are much longer than the word. A short word such as `get` occurs in many
     // job names and identifies none of them.
@@ -78,9 +85,9 @@ fn suggest_job_name(error: &clap::Error) {
     }
 }
 
-fn report_failure(failure: &Failure, json: bool) -> ExitCode {
+fn report_failure(failure: &CliError, json: bool) -> ExitCode {
     if !failure.is_broken_pipe() {
-        print_stderr(&failure.render(&Screen::for_stderr(json)));
+        print_stderr(&failure.render(&OutputSettings::for_stderr(json)));
     }
     failure.exit_status().into()
 }

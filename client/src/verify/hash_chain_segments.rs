@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 /// Lines of one file with consecutive record indexes.
-struct ChainRun {
+struct ConsecutiveHashChainLines {
     path: PathBuf,
     first_line: u64,
     first: u64,
@@ -16,7 +16,7 @@ struct ChainRun {
 /// All lines of a hash chain, grouped into runs of consecutive records.
 #[derive(Default)]
 pub(super) struct ChainRuns {
-    runs: Vec<ChainRun>,
+    runs: Vec<ConsecutiveHashChainLines>,
     /// Whether the next line is in the same file as the one before it.
     same_file: bool,
 }
@@ -25,7 +25,7 @@ pub(super) struct ChainRuns {
 pub(super) type ChainBreak = (u64, PathBuf, u64, String);
 
 /// The range, head and breaks of a hash chain, after its segments from all files were joined.
-pub(super) struct JoinedChain {
+pub(super) struct MergedHashChain {
     /// The index of the first record, or 0 if the chain is empty.
     pub(super) from: u64,
     /// The index of the last record.
@@ -38,7 +38,7 @@ pub(super) struct JoinedChain {
 
 impl ChainRuns {
     /// Marks the start of a new file, so that the next line opens a new run.
-    pub(super) fn begin_file(&mut self) {
+    pub(super) fn start_new_run_for_file(&mut self) {
         self.same_file = false;
     }
 
@@ -63,14 +63,21 @@ impl ChainRuns {
         }
         self.same_file = true;
         let (path, first_line) = (path.to_owned(), line);
-        self.runs.push(ChainRun { path, first_line, first: index, previous, last: index, this });
+        self.runs.push(ConsecutiveHashChainLines {
+            path,
+            first_line,
+            first: index,
+            previous,
+            last: index,
+            this,
+        });
         None
     }
 
     /// Checks that the lines of all files are one chain.
-    pub(super) fn join_and_verify(mut self) -> JoinedChain {
+    pub(super) fn join_and_verify(mut self) -> MergedHashChain {
         self.runs.sort_by_key(|run| run.first);
-        let (mut findings, mut before) = (Vec::new(), None::<&ChainRun>);
+        let (mut findings, mut before) = (Vec::new(), None::<&ConsecutiveHashChainLines>);
         for run in &self.runs {
             let wrong = before
                 .map_or_else(|| check_genesis_link(run), |before| check_runs_connect(before, run));
@@ -81,7 +88,7 @@ impl ChainRuns {
                 before = Some(run);
             }
         }
-        JoinedChain {
+        MergedHashChain {
             from: self.runs.first().map_or(0, |run| run.first),
             to: before.map_or(0, |run| run.last),
             head: before.map_or(GENESIS, |run| run.this),
@@ -90,12 +97,15 @@ impl ChainRuns {
     }
 }
 
-fn check_genesis_link(run: &ChainRun) -> Option<(u64, String)> {
+fn check_genesis_link(run: &ConsecutiveHashChainLines) -> Option<(u64, String)> {
     let wrong = run.first == 1 && run.previous != GENESIS;
     wrong.then(|| (1, "record 1 does not begin a chain".to_owned()))
 }
 
-fn check_runs_connect(before: &ChainRun, run: &ChainRun) -> Option<(u64, String)> {
+fn check_runs_connect(
+    before: &ConsecutiveHashChainLines,
+    run: &ConsecutiveHashChainLines,
+) -> Option<(u64, String)> {
     if run.first <= before.last {
         return Some((run.first, format!("record {} has a second line", run.first)));
     }

@@ -9,20 +9,22 @@ use tiebeam::cli::commands::{
     cancel, completion, config, devices, file, follow, help, history, jobs, login, result_printer,
     show, start, status, verify, wait, what_happened,
 };
-use tiebeam::cli::output::screen::Screen;
+use tiebeam::cli::output::screen::OutputSettings;
 use tiebeam::cli::output::{config_diff, job_status};
 use tiebeam::{Cancelled, Error, ErrorCode, RpcError};
 
-type Rendering = fn(&Screen) -> String;
+type Rendering = fn(&OutputSettings) -> String;
 
 /// Renders standard output, then a separator line, then standard error.
-fn render_both_streams(result: &tiebeam::ResultObject, screen: &Screen) -> String {
-    let notes =
-        result_printer::render_warnings_and_error(result, &Screen { json: false, ..*screen });
+fn render_both_streams(result: &tiebeam::ResultObject, screen: &OutputSettings) -> String {
+    let notes = result_printer::render_warnings_and_error(
+        result,
+        &OutputSettings { json: false, ..*screen },
+    );
     format!("{}-- standard error --\n{notes}", result_printer::render_job_output(result, screen))
 }
 
-fn render_follow(screen: &Screen) -> String {
+fn render_follow(screen: &OutputSettings) -> String {
     let facts = job_status::updates_since_poll(&Value::Null, &replies::record());
     let mut text: String = facts.iter().map(|fact| fact.render("11.42", screen)).collect();
     text.push_str("-- events --\n");
@@ -32,11 +34,11 @@ fn render_follow(screen: &Screen) -> String {
     text
 }
 
-fn render_failure(screen: &Screen) -> String {
+fn render_failure(screen: &OutputSettings) -> String {
     let error = RpcError::new(ErrorCode::InvalidParameter, "`grp` \u{1b}[1m is unknown")
         .field("grp")
         .hint("did you mean `group`?");
-    tiebeam::cli::output::cli_error::Failure::Call(Error::Rpc(error)).render(screen)
+    tiebeam::cli::output::cli_error::CliError::Call(Error::Rpc(error)).render(screen)
 }
 
 const GOLDEN: &[(&str, Rendering)] = &[
@@ -115,9 +117,9 @@ fn output_is_as_in_the_golden_files() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
     let kinds = [
-        ("terminal", Screen::for_colour_terminal()),
-        ("pipe", Screen::for_plain_pipe()),
-        ("json", Screen::for_json_pipe()),
+        ("terminal", OutputSettings::for_colour_terminal()),
+        ("pipe", OutputSettings::for_plain_pipe()),
+        ("json", OutputSettings::for_json_pipe()),
     ];
     for (name, render) in GOLDEN {
         for (kind, screen) in &kinds {
@@ -159,7 +161,8 @@ fn every_command_has_golden_files_and_every_file_a_command() {
 #[test]
 fn terminal_output_has_no_control_characters_from_the_server() {
     for (name, render) in GOLDEN {
-        let text = render(&Screen { colour: false, ..Screen::for_colour_terminal() });
+        let text =
+            render(&OutputSettings { colour: false, ..OutputSettings::for_colour_terminal() });
         let foreign = text.chars().find(|c| c.is_control() && !matches!(c, '\n' | '\t'));
         assert_eq!(foreign, None, "{name}");
     }

@@ -4,9 +4,9 @@
 //! new account inherits nothing from the former one. An account begins with the revision that wrote
 //! its user id, which no job changes afterwards.
 
-use crate::config_tree::Tree;
+use crate::config_tree::ConfigTree;
 use crate::live_job::{Job, parse_job_id};
-use crate::replicated_state::{AccessDenied, AccessRule, State};
+use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
 use std::sync::Arc;
 
 /// A caller's identity, for deciding which jobs the caller may see.
@@ -39,7 +39,7 @@ impl JobViewer {
 }
 
 /// The config revision that created the current account with this user name.
-pub fn account_creation_revision(config: &Tree, user: &str) -> Option<u64> {
+pub fn account_creation_revision(config: &ConfigTree, user: &str) -> Option<u64> {
     config.get_by_segments(&["users", user, "id"]).map(|id| id.revision())
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct AccountChanges {
 }
 
 impl AccountChanges {
-    pub(crate) fn from_config_diff(old: &Tree, new: &Tree) -> AccountChanges {
+    pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> AccountChanges {
         let mut changes = AccountChanges::default();
         let old = old.get_by_segments(&["users"]).and_then(|users| users.as_map());
         let new = new.get_by_segments(&["users"]).and_then(|users| users.as_map());
@@ -71,7 +71,7 @@ impl AccountChanges {
 
 impl State {
     /// Checks the rights of a live job's user again.
-    pub fn reauthorize_job<'a>(&self, job: &'a Job) -> Result<AccessRule<'a>, AccessDenied> {
+    pub fn reauthorize_job<'a>(&self, job: &'a Job) -> Result<MatchedAccessRule<'a>, AccessDenied> {
         if job.is_account_deleted {
             return Err(AccessDenied::NoSuchUser(job.record.user.to_string()));
         }
@@ -110,15 +110,18 @@ mod tests {
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
     use crate::initial_state::user_config_entry;
     use crate::membership::JoinToken;
-    use crate::raft_proposal::{Body, Submission, Write};
+    use crate::raft_proposal::{Body, PlannedStateWrite, Submission};
 
-    fn write(state: &mut State, writes: &[Write]) {
+    fn write(state: &mut State, writes: &[PlannedStateWrite]) {
         let tried = state.evaluate_writes(writes).unwrap();
         state.commit_writes(&tried);
     }
 
-    fn kim(id: i64) -> Write {
-        Write::Set { path: "users/kim".into(), value: user_config_entry(id, "exaadm", &[]) }
+    fn kim(id: i64) -> PlannedStateWrite {
+        PlannedStateWrite::Set {
+            path: "users/kim".into(),
+            value: user_config_entry(id, "exaadm", &[]),
+        }
     }
 
     /// Builds a state in which the user `kim` has a password, a permit, a join token and a waiting
@@ -131,12 +134,16 @@ mod tests {
             &mut state,
             &[
                 kim(4001),
-                Write::Credential { user: "kim".into(), hash: Some("h".into()), one_time: None },
-                Write::Permit { id: 1, permit: Box::new(permit) },
-                Write::JoinToken { id: "t".into(), token },
+                PlannedStateWrite::Credential {
+                    user: "kim".into(),
+                    hash: Some("h".into()),
+                    one_time: None,
+                },
+                PlannedStateWrite::Permit { id: 1, permit: Box::new(permit) },
+                PlannedStateWrite::JoinToken { id: "t".into(), token },
             ],
         );
-        let credential_revision = state.credential_revision("kim").unwrap();
+        let credential_revision = state.user_entry_revision("kim").unwrap();
         let call =
             Submission { user: "kim".into(), credential_revision, ..config_set_submission(&state) };
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
@@ -156,7 +163,7 @@ mod tests {
     fn a_new_account_inherits_nothing_from_its_namesake() {
         let mut recreated = with_kim(feature_level::ACCOUNTS);
         assert_eq!(remaining(&recreated), [true; 4]);
-        write(&mut recreated, &[Write::Remove { path: "users/kim".into() }]);
+        write(&mut recreated, &[PlannedStateWrite::Remove { path: "users/kim".into() }]);
         write(&mut recreated, &[kim(4001)]);
         assert_eq!(remaining(&recreated), [false; 4]);
         assert_eq!(recreated.first_jobs["kim"], 2);
@@ -177,7 +184,10 @@ mod tests {
     fn a_change_of_an_account_keeps_it() {
         let mut state = with_kim(feature_level::ACCOUNTS);
         let created = account_creation_revision(&state.config, "kim");
-        write(&mut state, &[Write::Set { path: "users/kim/group".into(), value: "root".into() }]);
+        write(
+            &mut state,
+            &[PlannedStateWrite::Set { path: "users/kim/group".into(), value: "root".into() }],
+        );
         assert_eq!(remaining(&state), [true; 4]);
         assert_eq!(account_creation_revision(&state.config, "kim"), created);
     }

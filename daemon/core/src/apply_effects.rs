@@ -9,7 +9,7 @@ use tiebeam_proto::{Outcome, RpcError, Stage, time::Time};
 
 /// A side effect for the daemon to perform.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Effect {
+pub enum RaftApplyEffect {
     /// A record is final: append it to the history.
     Archive(Archived, Option<Arc<JobRecord>>),
     /// Publish a new revision. Several revisions may be coalesced.
@@ -26,12 +26,12 @@ pub enum Effect {
 pub struct Event {
     /// The log index of the entry that caused the event, and the event's number within that entry.
     pub cursor: (u64, u32),
-    pub body: EventBody,
+    pub body: ClusterEventBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-pub enum EventBody {
+pub enum ClusterEventBody {
     /// A job reached a stage.
     Stage {
         /// The job's id.
@@ -94,10 +94,10 @@ pub enum EventBody {
     },
 }
 
-impl EventBody {
+impl ClusterEventBody {
     /// Creates an event about a node.
-    pub fn node_event(node: u32, change: &str, detail: Option<String>) -> EventBody {
-        EventBody::Node { node, change: change.into(), detail: detail.map(Arc::from) }
+    pub fn node_event(node: u32, change: &str, detail: Option<String>) -> ClusterEventBody {
+        ClusterEventBody::Node { node, change: change.into(), detail: detail.map(Arc::from) }
     }
 }
 
@@ -112,20 +112,24 @@ impl Event {
     /// The user whom the event is about.
     pub fn user(&self) -> &str {
         match &self.body {
-            EventBody::Stage { user, .. }
-            | EventBody::Command { user, .. }
-            | EventBody::Config { user, .. } => user,
-            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. } => "",
+            ClusterEventBody::Stage { user, .. }
+            | ClusterEventBody::Command { user, .. }
+            | ClusterEventBody::Config { user, .. } => user,
+            ClusterEventBody::Node { .. }
+            | ClusterEventBody::Cluster { .. }
+            | ClusterEventBody::Master { .. } => "",
         }
     }
 
     /// The id of the event's job, or an empty string if there is none.
     pub fn job_id(&self) -> &str {
         match &self.body {
-            EventBody::Stage { job, .. }
-            | EventBody::Command { job, .. }
-            | EventBody::Config { job, .. } => job,
-            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. } => "",
+            ClusterEventBody::Stage { job, .. }
+            | ClusterEventBody::Command { job, .. }
+            | ClusterEventBody::Config { job, .. } => job,
+            ClusterEventBody::Node { .. }
+            | ClusterEventBody::Cluster { .. }
+            | ClusterEventBody::Master { .. } => "",
         }
     }
 }

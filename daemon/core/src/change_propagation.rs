@@ -15,7 +15,7 @@ pub struct MemberProgress {
 /// The nodes that must apply a configuration change, split into those that have applied it and
 /// those that have not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CommitStatus {
+pub struct ConfigPropagationStatus {
     /// The ids of the nodes that have applied the change.
     pub applied: Vec<u32>,
     /// The other nodes, each with `offline` or `lagging`.
@@ -32,8 +32,8 @@ impl State {
         own: u32,
         index: u64,
         progress_of: impl Fn(u64) -> MemberProgress,
-    ) -> CommitStatus {
-        let mut status = CommitStatus::default();
+    ) -> ConfigPropagationStatus {
+        let mut status = ConfigPropagationStatus::default();
         for (node, member) in &self.members {
             if member.joining || member.since > index {
                 continue;

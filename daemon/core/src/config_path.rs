@@ -32,10 +32,10 @@ pub(crate) fn can_round_trip_json(value: &Value, levels: usize) -> bool {
 /// A validated path in the configuration tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Path(String);
+pub struct ConfigPath(String);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PathError {
+pub enum ConfigPathError {
     /// The path is longer than [`PATH_BYTES_MAX`].
     #[error("the path has {0} bytes; at most {PATH_BYTES_MAX} are allowed")]
     TooLong(usize),
@@ -54,56 +54,56 @@ pub enum PathError {
 }
 
 /// Checks that a path segment is not reserved and is escaped correctly.
-fn validate_segment(name: &str) -> Result<(), PathError> {
+fn validate_segment(name: &str) -> Result<(), ConfigPathError> {
     if name == UNREADABLE {
-        return Err(PathError::Reserved);
+        return Err(ConfigPathError::Reserved);
     }
     let mut rest = name;
     while let Some(at) = rest.find('~') {
         rest = &rest[at + 1..];
         if !rest.starts_with(['0', '1']) {
-            return Err(PathError::Tilde);
+            return Err(ConfigPathError::Tilde);
         }
     }
     Ok(())
 }
 
-impl Path {
+impl ConfigPath {
     /// The whole tree.
-    pub const fn root() -> Path {
-        Path(String::new())
+    pub const fn root() -> ConfigPath {
+        ConfigPath(String::new())
     }
 
     /// Parses a path from user input. A single leading slash is ignored.
-    pub fn parse(text: &str) -> Result<Path, PathError> {
+    pub fn parse(text: &str) -> Result<ConfigPath, ConfigPathError> {
         let text = text.strip_prefix('/').unwrap_or(text);
         if text.len() > PATH_BYTES_MAX {
-            return Err(PathError::TooLong(text.len()));
+            return Err(ConfigPathError::TooLong(text.len()));
         }
         if text.is_empty() {
-            return Ok(Path::root());
+            return Ok(ConfigPath::root());
         }
         // Fast path for plain ASCII. Apply parses several paths per job, and nearly all are plain.
         let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'~' | b'$');
         let special = !text.bytes().all(is_plain);
         if special && text.chars().any(char::is_control) {
-            return Err(PathError::Control);
+            return Err(ConfigPathError::Control);
         }
         for name in text.split('/') {
             if name.is_empty() {
-                return Err(PathError::EmptyName);
+                return Err(ConfigPathError::EmptyName);
             }
             if special {
                 validate_segment(name)?;
             }
         }
-        Ok(Path(text.to_owned()))
+        Ok(ConfigPath(text.to_owned()))
     }
 
     /// Wraps a path from a configuration diff without validation. Such a path is built from the
     /// tree's keys, so it may exceed the length limit for user input.
-    pub fn from_unchecked(text: &str) -> Path {
-        Path(text.to_owned())
+    pub fn from_unchecked(text: &str) -> ConfigPath {
+        ConfigPath(text.to_owned())
     }
 
     /// The path's text.
@@ -118,16 +118,16 @@ impl Path {
 
     /// The child `name` (unescaped) of this path.
     #[must_use]
-    pub fn child(&self, name: &str) -> Path {
+    pub fn child(&self, name: &str) -> ConfigPath {
         let name = escape_segment(name);
         if self.0.is_empty() {
-            return Path(name.into_owned());
+            return ConfigPath(name.into_owned());
         }
         let mut below = String::with_capacity(self.0.len() + 1 + name.len());
         below.push_str(&self.0);
         below.push('/');
         below.push_str(&name);
-        Path(below)
+        ConfigPath(below)
     }
 
     /// The unescaped path segments, starting at the root.
@@ -146,20 +146,20 @@ impl Path {
     }
 
     /// Whether `self` equals `other` or is an ancestor of `other`.
-    pub fn covers(&self, other: &Path) -> bool {
+    pub fn covers(&self, other: &ConfigPath) -> bool {
         is_path_prefix(&self.0, &other.0)
     }
 }
 
-impl fmt::Display for Path {
+impl fmt::Display for ConfigPath {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.0)
     }
 }
 
 /// Builds a path from trusted segments. Panics on an empty segment, which is a programming error.
-pub fn path(names: &[&str]) -> Path {
-    names.iter().fold(Path::root(), |at, name| {
+pub fn path(names: &[&str]) -> ConfigPath {
+    names.iter().fold(ConfigPath::root(), |at, name| {
         assert!(!name.is_empty(), "a path of the program's own has no empty names");
         at.child(name)
     })
@@ -194,13 +194,16 @@ mod tests {
 
     #[test]
     fn good_and_bad_paths() {
-        assert_eq!(Path::parse("/users/alice").unwrap().as_str(), "users/alice");
-        assert_eq!(Path::parse("").unwrap(), Path::root());
-        assert_eq!(Path::parse("a//b"), Err(PathError::EmptyName));
-        assert_eq!(Path::parse("a/b/"), Err(PathError::EmptyName));
-        assert_eq!(Path::parse("a\nb"), Err(PathError::Control));
-        assert_eq!(Path::parse("a~2"), Err(PathError::Tilde));
-        assert_eq!(Path::parse(&format!("app/{UNREADABLE}/a")), Err(PathError::Reserved));
+        assert_eq!(ConfigPath::parse("/users/alice").unwrap().as_str(), "users/alice");
+        assert_eq!(ConfigPath::parse("").unwrap(), ConfigPath::root());
+        assert_eq!(ConfigPath::parse("a//b"), Err(ConfigPathError::EmptyName));
+        assert_eq!(ConfigPath::parse("a/b/"), Err(ConfigPathError::EmptyName));
+        assert_eq!(ConfigPath::parse("a\nb"), Err(ConfigPathError::Control));
+        assert_eq!(ConfigPath::parse("a~2"), Err(ConfigPathError::Tilde));
+        assert_eq!(
+            ConfigPath::parse(&format!("app/{UNREADABLE}/a")),
+            Err(ConfigPathError::Reserved)
+        );
         let odd = path(&["app", "a/b~c"]);
         assert_eq!(odd.as_str(), "app/a~1b~0c");
         assert_eq!(odd.segments().collect::<Vec<_>>(), ["app", "a/b~c"]);
@@ -208,9 +211,9 @@ mod tests {
 
     #[test]
     fn prefix_matches_only_entire_segments() {
-        let p = |text: &str| Path::parse(text).unwrap();
+        let p = |text: &str| ConfigPath::parse(text).unwrap();
         assert!(p("users").covers(&p("users/alice")));
         assert!(!p("users/al").covers(&p("users/alice")));
-        assert!(Path::root().covers(&p("users")));
+        assert!(ConfigPath::root().covers(&p("users")));
     }
 }

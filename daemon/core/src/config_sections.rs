@@ -7,7 +7,7 @@ use crate::feature_level;
 
 /// A top-level key of the configuration tree.
 #[derive(Debug)]
-pub struct Section {
+pub struct ConfigSectionSpec {
     /// The key.
     pub name: &'static str,
     /// The feature level from which apply accepts the section.
@@ -16,12 +16,12 @@ pub struct Section {
     /// "use".
     pub changed_by: Option<&'static str>,
     /// The rule for `config_rollback` and `config_undo`.
-    pub rollback: Rollback,
+    pub rollback: ConfigRollbackRule,
 }
 
 /// The rule for rolling a section back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rollback {
+pub enum ConfigRollbackRule {
     /// Rollback is allowed if the caller may run all of these jobs.
     With(&'static [&'static str]),
     /// Never rolled back, because the section mirrors raft's membership.
@@ -39,55 +39,85 @@ const fn define_section(
     name: &'static str,
     since_level: u32,
     jobs: &'static str,
-    rollback: Rollback,
-) -> Section {
-    Section { name, since_level, changed_by: Some(jobs), rollback }
+    rollback: ConfigRollbackRule,
+) -> ConfigSectionSpec {
+    ConfigSectionSpec { name, since_level, changed_by: Some(jobs), rollback }
 }
 
 /// All configuration sections. A rollback restores them in this order, so a schema is restored
 /// before the values that it covers.
-pub static SECTIONS: &[Section] = &[
-    define_section("settings", 0, "general_settings", Rollback::With(&["general_settings"])),
+pub static SECTIONS: &[ConfigSectionSpec] = &[
+    define_section(
+        "settings",
+        0,
+        "general_settings",
+        ConfigRollbackRule::With(&["general_settings"]),
+    ),
     define_section(
         "ssl",
         0,
         "cert_update or general_settings",
-        Rollback::With(&["general_settings", "cert_update"]),
+        ConfigRollbackRule::With(&["general_settings", "cert_update"]),
     ),
     define_section(
         "groups",
         0,
         "group_create or group_delete",
-        Rollback::With(&["group_create", "group_delete"]),
+        ConfigRollbackRule::With(&["group_create", "group_delete"]),
     ),
     define_section(
         "users",
         0,
         "user_create, user_modify, user_passwd or user_delete",
-        Rollback::With(&["user_create", "user_modify", "user_delete"]),
+        ConfigRollbackRule::With(&["user_create", "user_modify", "user_delete"]),
     ),
-    define_section("schemas", 0, "config_schema_set", Rollback::With(&["config_schema_set"])),
-    define_section("app", 0, "config_set", Rollback::With(&["config_set", "config_delete"])),
-    Section { name: "cluster", since_level: 0, changed_by: None, rollback: Rollback::Membership },
-    define_section("nodes", 0, "the jobs of the group cluster", Rollback::Membership),
-    define_section("advice", feature_level::ACTS, DEVICE_JOBS, Rollback::Devices),
-    define_section("credentials", feature_level::DEVICES, DEVICE_JOBS, Rollback::Devices),
-    define_section("devices", feature_level::DEVICES, DEVICE_JOBS, Rollback::Devices),
-    define_section("profiles", feature_level::DEVICES, DEVICE_JOBS, Rollback::Devices),
-    define_section("programs", feature_level::DEVICES, DEVICE_JOBS, Rollback::Devices),
-    define_section("feeds", feature_level::FEEDS, "feed_set", Rollback::External),
-    define_section("firmware", feature_level::FIRMWARE, FIRMWARE_JOBS, Rollback::External),
+    define_section(
+        "schemas",
+        0,
+        "config_schema_set",
+        ConfigRollbackRule::With(&["config_schema_set"]),
+    ),
+    define_section(
+        "app",
+        0,
+        "config_set",
+        ConfigRollbackRule::With(&["config_set", "config_delete"]),
+    ),
+    ConfigSectionSpec {
+        name: "cluster",
+        since_level: 0,
+        changed_by: None,
+        rollback: ConfigRollbackRule::Membership,
+    },
+    define_section("nodes", 0, "the jobs of the group cluster", ConfigRollbackRule::Membership),
+    define_section("advice", feature_level::ACTS, DEVICE_JOBS, ConfigRollbackRule::Devices),
+    define_section("credentials", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
+    define_section("devices", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
+    define_section("profiles", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
+    define_section("programs", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
+    define_section("feeds", feature_level::FEEDS, "feed_set", ConfigRollbackRule::External),
+    define_section(
+        "firmware",
+        feature_level::FIRMWARE,
+        FIRMWARE_JOBS,
+        ConfigRollbackRule::External,
+    ),
     define_section(
         "remote_volumes",
         feature_level::FIRMWARE,
         "remote_volume_add",
-        Rollback::External,
+        ConfigRollbackRule::External,
     ),
-    define_section("vcenters", feature_level::FIRMWARE, FIRMWARE_JOBS, Rollback::External),
+    define_section(
+        "vcenters",
+        feature_level::FIRMWARE,
+        FIRMWARE_JOBS,
+        ConfigRollbackRule::External,
+    ),
 ];
 
 /// The section with this name, at any feature level.
-pub fn find_section(name: &str) -> Option<&'static Section> {
+pub fn find_section(name: &str) -> Option<&'static ConfigSectionSpec> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 
@@ -95,13 +125,14 @@ pub fn find_section(name: &str) -> Option<&'static Section> {
 /// run.
 pub fn restorable_sections() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
     SECTIONS.iter().filter_map(|section| match section.rollback {
-        Rollback::With(jobs) => Some((section.name, jobs)),
+        ConfigRollbackRule::With(jobs) => Some((section.name, jobs)),
         _ => None,
     })
 }
 
 /// The names of the sections that describe devices.
 pub fn device_sections() -> impl Iterator<Item = &'static str> {
-    let sections = SECTIONS.iter().filter(|section| section.rollback == Rollback::Devices);
+    let sections =
+        SECTIONS.iter().filter(|section| section.rollback == ConfigRollbackRule::Devices);
     sections.map(|section| section.name)
 }

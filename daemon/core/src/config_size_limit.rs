@@ -4,8 +4,8 @@
 //! fields may use a reserve above the limit, because they must still be writable when the
 //! configuration is full.
 
-use crate::config_path::Path;
-use crate::config_tree::{Tree, TreeError};
+use crate::config_path::ConfigPath;
+use crate::config_tree::{ConfigTree, TreeError};
 use crate::feature_level;
 use crate::replicated_state::State;
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub const FULL_CONFIG_HINT: &str =
 /// The percentage of the size limit from which the configuration's size is reported as a problem.
 pub const WARN_PERCENT: usize = 80;
 
-fn may_use_reserve(path: &Path) -> bool {
+fn may_use_reserve(path: &ConfigPath) -> bool {
     let names: Vec<_> = path.segments().collect();
     let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
     match names[..] {
@@ -33,12 +33,12 @@ fn may_use_reserve(path: &Path) -> bool {
 impl State {
     /// Returns `config` with `value` set at `path` under the next revision, unless that exceeds the
     /// size limit.
-    pub(crate) fn set_config_within_limit(
+    pub(crate) fn config_with_value_if_fits(
         &self,
-        config: &Tree,
-        path: &Path,
+        config: &ConfigTree,
+        path: &ConfigPath,
         value: &Value,
-    ) -> Result<Tree, TreeError> {
+    ) -> Result<ConfigTree, TreeError> {
         let changed = config.set(path, value, self.revision + 1)?;
         let bytes = changed.size_bytes();
         if bytes <= CONFIG_LIMITS.1 || changed.hash() == config.hash() {
@@ -66,8 +66,8 @@ mod tests {
         for size in [60_000, 600, 1] {
             let value = json!("x".repeat(size));
             loop {
-                let at = Path::parse(&format!("app/k{count}")).unwrap();
-                let Ok(config) = state.set_config_within_limit(&state.config, &at, &value) else {
+                let at = ConfigPath::parse(&format!("app/k{count}")).unwrap();
+                let Ok(config) = state.config_with_value_if_fits(&state.config, &at, &value) else {
                     break;
                 };
                 state.config = config;
@@ -86,7 +86,11 @@ mod tests {
             let state = full_state(level);
             let fits = |path: &str| {
                 state
-                    .set_config_within_limit(&state.config, &Path::parse(path).unwrap(), &long)
+                    .config_with_value_if_fits(
+                        &state.config,
+                        &ConfigPath::parse(path).unwrap(),
+                        &long,
+                    )
                     .is_ok()
             };
             for path in ["devices/n1/held", "nodes/12", "nodes/11/suspended", "users/a/credential"]
@@ -102,12 +106,12 @@ mod tests {
     #[test]
     fn above_the_limit_a_value_may_still_shrink() {
         let mut state = full_state(feature_level::ACCOUNTS);
-        let held = Path::parse("devices/n1/held").unwrap();
+        let held = ConfigPath::parse("devices/n1/held").unwrap();
         let hold = json!("y".repeat(60_000));
-        state.config = state.set_config_within_limit(&state.config, &held, &hold).unwrap();
+        state.config = state.config_with_value_if_fits(&state.config, &held, &hold).unwrap();
         let set = |bytes: usize| {
-            let at = Path::parse("app/k0").unwrap();
-            state.set_config_within_limit(&state.config, &at, &json!("z".repeat(bytes)))
+            let at = ConfigPath::parse("app/k0").unwrap();
+            state.config_with_value_if_fits(&state.config, &at, &json!("z".repeat(bytes)))
         };
         assert!(set(60_000).is_ok());
         assert!(set(60_001).is_err());

@@ -1,11 +1,11 @@
 //! A job function's transaction on the configuration. It records reads and buffers writes, and
 //! yields a [`Plan`].
 
-use crate::config_path::Path;
-use crate::config_tree::{self, Tree, TreeError};
+use crate::config_path::ConfigPath;
+use crate::config_tree::{self, ConfigTree, TreeError};
 use crate::config_validation::ConfigViolation;
 use crate::membership::MemberChange;
-use crate::raft_proposal::{DerivedSecretRef, Plan, PlanRead, Write};
+use crate::raft_proposal::{ConfigPathRead, DerivedSecretRef, JobPlan, PlannedStateWrite};
 use crate::replicated_state::State;
 use crate::tree_diff;
 use serde_json::Value;
@@ -18,9 +18,9 @@ use tiebeam_proto::record::Change;
 #[derive(Clone, Debug)]
 pub struct ConfigDraft {
     base: Arc<State>,
-    config: Tree,
+    config: ConfigTree,
     reads: BTreeMap<String, Option<u64>>,
-    writes: Vec<Write>,
+    writes: Vec<PlannedStateWrite>,
     derived: Vec<DerivedSecretRef>,
     warnings: Vec<String>,
     member: Option<MemberChange>,
@@ -54,7 +54,7 @@ impl ConfigDraft {
     }
 
     /// The configuration with the draft's own changes.
-    pub fn config(&self) -> &Tree {
+    pub fn config(&self) -> &ConfigTree {
         &self.config
     }
 
@@ -68,48 +68,48 @@ impl ConfigDraft {
         self.writes.is_empty()
     }
 
-    fn record_read(&mut self, path: &Path) {
+    fn record_read(&mut self, path: &ConfigPath) {
         let revision = self.base.config.revision_at(path);
         self.reads.entry(path.as_str().to_owned()).or_insert(revision);
     }
 
     /// Returns the value at `path`, with secrets replaced by their hashes (commitments), and
     /// records the read.
-    pub fn get(&mut self, path: &Path) -> Option<Value> {
+    pub fn get(&mut self, path: &ConfigPath) -> Option<Value> {
         self.record_read(path);
         self.config.redacted_value(path)
     }
 
     /// Returns whether `path` exists, and records the read.
-    pub fn has_path(&mut self, path: &Path) -> bool {
+    pub fn has_path(&mut self, path: &ConfigPath) -> bool {
         self.record_read(path);
         self.config.get(path).is_some()
     }
 
     /// Returns the revision of the last change at or below `path` before this transaction, and
     /// records the read.
-    pub fn revision_at(&mut self, path: &Path) -> Option<u64> {
+    pub fn revision_at(&mut self, path: &ConfigPath) -> Option<u64> {
         self.record_read(path);
         self.base.config.revision_at(path)
     }
 
     /// Sets the value at `path`. A `$sealed` key (an encrypted secret) in the value may only come
     /// from [`tree::sealed_value`].
-    pub fn set(&mut self, path: &Path, value: Value) -> Result<(), TreeError> {
-        self.config = self.base.set_config_within_limit(&self.config, path, &value)?;
-        self.writes.push(Write::Set { path: path.as_str().to_owned(), value });
+    pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), TreeError> {
+        self.config = self.base.config_with_value_if_fits(&self.config, path, &value)?;
+        self.writes.push(PlannedStateWrite::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }
 
     /// Removes `path` from the configuration.
-    pub fn remove(&mut self, path: &Path) -> Result<(), TreeError> {
-        self.config = self.config.remove(path, self.base.revision + 1)?;
-        self.writes.push(Write::Remove { path: path.as_str().to_owned() });
+    pub fn remove(&mut self, path: &ConfigPath) -> Result<(), TreeError> {
+        self.config = self.config.without_path(path, self.base.revision + 1)?;
+        self.writes.push(PlannedStateWrite::Remove { path: path.as_str().to_owned() });
         Ok(())
     }
 
     /// Adds a write to State outside the configuration tree.
-    pub fn add_state_write(&mut self, write: Write) {
+    pub fn add_state_write(&mut self, write: PlannedStateWrite) {
         self.writes.push(write);
     }
 
@@ -125,7 +125,7 @@ impl ConfigDraft {
 
     /// The configuration diff of the draft, at the topmost paths that changed.
     pub fn changes(&self) -> Vec<Change> {
-        tree_diff::diff_trees(&self.base.config, &self.config, &Path::root())
+        tree_diff::diff_trees(&self.base.config, &self.config, &ConfigPath::root())
     }
 
     /// Runs apply's validation in advance: the schema and the rules that span sections.
@@ -135,19 +135,22 @@ impl ConfigDraft {
         }
         // Sets and removals are already in the draft's own tree.
         let written = self.writes.iter().map(|write| match write {
-            Write::Set { path, .. } | Write::Remove { path } => Path::parse(path).ok(),
+            PlannedStateWrite::Set { path, .. } | PlannedStateWrite::Remove { path } => {
+                ConfigPath::parse(path).ok()
+            }
             _ => None,
         });
-        match written.collect::<Option<Vec<Path>>>() {
+        match written.collect::<Option<Vec<ConfigPath>>>() {
             Some(paths) => self.base.validate_changed_paths(&self.config, &paths),
             None => self.base.evaluate_writes(&self.writes).map(drop),
         }
     }
 
-    fn into_plan(self, outcome: Outcome, error: Option<String>, output: Option<Value>) -> Plan {
-        let reads = self.reads.into_iter().map(|(path, seen)| PlanRead { path, seen }).collect();
+    fn into_plan(self, outcome: Outcome, error: Option<String>, output: Option<Value>) -> JobPlan {
+        let reads =
+            self.reads.into_iter().map(|(path, seen)| ConfigPathRead { path, seen }).collect();
         let ok = outcome == Outcome::Ok;
-        Plan {
+        JobPlan {
             base_revision: self.base.revision,
             reads,
             writes: if ok { self.writes } else { Vec::new() },
@@ -163,12 +166,12 @@ impl ConfigDraft {
     }
 
     /// Converts the draft into the plan of a successful job.
-    pub fn into_ok_plan(self, output: Option<Value>) -> Plan {
+    pub fn into_ok_plan(self, output: Option<Value>) -> JobPlan {
         self.into_plan(Outcome::Ok, None, output)
     }
 
     /// Converts the draft into the plan of an unsuccessful job, and discards the writes.
-    pub fn into_failed_plan(self, outcome: Outcome, error: String) -> Plan {
+    pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobPlan {
         self.into_plan(outcome, Some(error), None)
     }
 }

@@ -14,11 +14,11 @@ mod error;
 mod redacted;
 mod stored_form;
 
-use crate::config_path::{Path, can_round_trip_json};
+use crate::config_path::{ConfigPath, can_round_trip_json};
 pub use error::TreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-pub(crate) use redacted::RedactedNode;
+pub(crate) use redacted::RedactedConfigNode;
 use redacted::redact;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -41,15 +41,15 @@ pub type Name = Arc<str>;
 
 /// A node of the configuration tree. Nodes are equal if their hashes and revisions are equal.
 #[derive(Clone, Debug)]
-pub enum Node {
+pub enum ConfigNode {
     Map(MapNode),
     /// Any value other than a map.
-    Leaf(Leaf),
+    Leaf(ConfigLeaf),
 }
 
 /// A leaf of the configuration tree: any value other than a map.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Leaf {
+pub struct ConfigLeaf {
     /// The value; a sealed secret keeps its `{"$sealed": …}` form here.
     pub value: Value,
     /// The revision that wrote the value.
@@ -70,60 +70,60 @@ pub struct MapNode {
 
 #[derive(Clone, Debug, PartialEq)]
 enum MapChildren {
-    Narrow(OrdMap<Name, Arc<Node>>),
-    Wide { buckets: OrdMap<u8, ChildBucket>, count: usize },
+    Narrow(OrdMap<Name, Arc<ConfigNode>>),
+    Wide { buckets: OrdMap<u8, ConfigChildBucket>, count: usize },
 }
 
 #[derive(Clone, Debug, Default)]
-struct ChildBucket {
-    children: OrdMap<Name, Arc<Node>>,
+struct ConfigChildBucket {
+    children: OrdMap<Name, Arc<ConfigNode>>,
     hash: Hash,
 }
 
-impl PartialEq for ChildBucket {
-    fn eq(&self, other: &ChildBucket) -> bool {
+impl PartialEq for ConfigChildBucket {
+    fn eq(&self, other: &ConfigChildBucket) -> bool {
         self.hash == other.hash
     }
 }
 
-impl PartialEq for Node {
-    fn eq(&self, other: &Node) -> bool {
+impl PartialEq for ConfigNode {
+    fn eq(&self, other: &ConfigNode) -> bool {
         self.hash() == other.hash() && self.revision() == other.revision()
     }
 }
 
 /// A child that differs between two maps: its name, its old node and its new node.
-pub type ChildDiff = (Name, Option<Arc<Node>>, Option<Arc<Node>>);
+pub type ChildDiff = (Name, Option<Arc<ConfigNode>>, Option<Arc<ConfigNode>>);
 
-impl Node {
+impl ConfigNode {
     /// The hash of the content.
     pub fn hash(&self) -> Hash {
         match self {
-            Node::Map(map) => map.hash,
-            Node::Leaf(leaf) => leaf.hash,
+            ConfigNode::Map(map) => map.hash,
+            ConfigNode::Leaf(leaf) => leaf.hash,
         }
     }
 
     /// The revision of the last change at or below this node.
     pub fn revision(&self) -> u64 {
         match self {
-            Node::Map(map) => map.revision,
-            Node::Leaf(leaf) => leaf.revision,
+            ConfigNode::Map(map) => map.revision,
+            ConfigNode::Leaf(leaf) => leaf.revision,
         }
     }
 
     fn size_bytes(&self) -> usize {
         match self {
-            Node::Map(map) => map.bytes,
-            Node::Leaf(leaf) => leaf.bytes,
+            ConfigNode::Map(map) => map.bytes,
+            ConfigNode::Leaf(leaf) => leaf.bytes,
         }
     }
 
     /// The value as users see it: sealed secrets as `{"secret": digest}`.
     pub fn to_redacted_value(&self) -> Value {
         match self {
-            Node::Leaf(leaf) => redact(&leaf.value),
-            Node::Map(map) => Value::Object(
+            ConfigNode::Leaf(leaf) => redact(&leaf.value),
+            ConfigNode::Map(map) => Value::Object(
                 map.iter()
                     .map(|(name, node)| (name.to_string(), node.to_redacted_value()))
                     .collect(),
@@ -134,8 +134,8 @@ impl Node {
     /// The value with sealed secrets as they are stored.
     pub fn to_sealed_value(&self) -> Value {
         match self {
-            Node::Leaf(leaf) => leaf.value.clone(),
-            Node::Map(map) => Value::Object(
+            ConfigNode::Leaf(leaf) => leaf.value.clone(),
+            ConfigNode::Map(map) => Value::Object(
                 map.iter().map(|(name, node)| (name.to_string(), node.to_sealed_value())).collect(),
             ),
         }
@@ -144,8 +144,8 @@ impl Node {
     /// The value of the child `name`, if that child is a leaf.
     pub fn leaf_child_value(&self, name: &str) -> Option<&Value> {
         match &**self.as_map()?.get(name)? {
-            Node::Leaf(leaf) => Some(&leaf.value),
-            Node::Map(_) => None,
+            ConfigNode::Leaf(leaf) => Some(&leaf.value),
+            ConfigNode::Map(_) => None,
         }
     }
 
@@ -156,8 +156,8 @@ impl Node {
 
     pub fn as_map(&self) -> Option<&MapNode> {
         match self {
-            Node::Map(map) => Some(map),
-            Node::Leaf(_) => None,
+            ConfigNode::Map(map) => Some(map),
+            ConfigNode::Leaf(_) => None,
         }
     }
 }
@@ -181,7 +181,7 @@ pub fn encode_sealed_secret(text: &str, digest: &str) -> Value {
 
 impl MapNode {
     /// The children in the order of their names.
-    pub fn iter(&self) -> Box<dyn Iterator<Item = (&Name, &Arc<Node>)> + '_> {
+    pub fn iter(&self) -> Box<dyn Iterator<Item = (&Name, &Arc<ConfigNode>)> + '_> {
         match &self.children {
             MapChildren::Narrow(children) => Box::new(children.iter()),
             MapChildren::Wide { buckets, .. } => {
@@ -223,7 +223,7 @@ impl MapNode {
     }
 
     /// The child of this name.
-    pub fn get(&self, name: &str) -> Option<&Arc<Node>> {
+    pub fn get(&self, name: &str) -> Option<&Arc<ConfigNode>> {
         match &self.children {
             MapChildren::Narrow(children) => children.get(name),
             MapChildren::Wide { buckets, .. } => {
@@ -245,7 +245,7 @@ impl MapNode {
         self.len() == 0
     }
 
-    fn from_children(children: OrdMap<Name, Arc<Node>>, revision: u64) -> MapNode {
+    fn from_children(children: OrdMap<Name, Arc<ConfigNode>>, revision: u64) -> MapNode {
         let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.size_bytes()).sum::<usize>();
         let children = if children.len() > NARROW_MAX {
             split_into_buckets(children)
@@ -257,7 +257,7 @@ impl MapNode {
     }
 
     /// This map with `name` set to `child` or removed.
-    fn with_child(&self, name: &str, child: Option<Arc<Node>>, revision: u64) -> MapNode {
+    fn with_child(&self, name: &str, child: Option<Arc<ConfigNode>>, revision: u64) -> MapNode {
         let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
         let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.size_bytes());
         let children = self.children.with_child(name, child);
@@ -267,7 +267,7 @@ impl MapNode {
 }
 
 impl MapChildren {
-    fn with_child(&self, name: &str, child: Option<Arc<Node>>) -> MapChildren {
+    fn with_child(&self, name: &str, child: Option<Arc<ConfigNode>>) -> MapChildren {
         match self {
             MapChildren::Narrow(children) => {
                 let children = set_child(children, name, child);
@@ -292,7 +292,7 @@ impl MapChildren {
                 } else {
                     buckets.insert(
                         key,
-                        ChildBucket { hash: hash_children(b"bucket\0", &children), children },
+                        ConfigChildBucket { hash: hash_children(b"bucket\0", &children), children },
                     );
                 }
                 if count <= NARROW_MAX {
@@ -320,8 +320,8 @@ impl MapChildren {
 }
 
 fn diff_children(
-    old: &OrdMap<Name, Arc<Node>>,
-    new: &OrdMap<Name, Arc<Node>>,
+    old: &OrdMap<Name, Arc<ConfigNode>>,
+    new: &OrdMap<Name, Arc<ConfigNode>>,
     found: &mut Vec<ChildDiff>,
 ) {
     found.extend(old.diff(new).map(|item| match item {
@@ -334,10 +334,10 @@ fn diff_children(
 }
 
 fn set_child(
-    children: &OrdMap<Name, Arc<Node>>,
+    children: &OrdMap<Name, Arc<ConfigNode>>,
     name: &str,
-    child: Option<Arc<Node>>,
-) -> OrdMap<Name, Arc<Node>> {
+    child: Option<Arc<ConfigNode>>,
+) -> OrdMap<Name, Arc<ConfigNode>> {
     let mut children = children.clone();
     match child {
         Some(node) => match children.get_mut(name) {
@@ -351,22 +351,23 @@ fn set_child(
     children
 }
 
-fn split_into_buckets(children: OrdMap<Name, Arc<Node>>) -> MapChildren {
+fn split_into_buckets(children: OrdMap<Name, Arc<ConfigNode>>) -> MapChildren {
     let count = children.len();
-    let mut parts: std::collections::BTreeMap<u8, OrdMap<Name, Arc<Node>>> = Default::default();
+    let mut parts: std::collections::BTreeMap<u8, OrdMap<Name, Arc<ConfigNode>>> =
+        Default::default();
     for (name, node) in children {
         parts.entry(bucket_index(&name)).or_default().insert(name, node);
     }
     let buckets = parts
         .into_iter()
         .map(|(key, children)| {
-            (key, ChildBucket { hash: hash_children(b"bucket\0", &children), children })
+            (key, ConfigChildBucket { hash: hash_children(b"bucket\0", &children), children })
         })
         .collect();
     MapChildren::Wide { buckets, count }
 }
 
-fn merge_buckets(buckets: &OrdMap<u8, ChildBucket>) -> MapChildren {
+fn merge_buckets(buckets: &OrdMap<u8, ConfigChildBucket>) -> MapChildren {
     MapChildren::Narrow(
         buckets
             .values()
@@ -386,7 +387,7 @@ fn bucket_index(name: &str) -> u8 {
     (folded ^ (folded >> 8)) as u8
 }
 
-fn hash_children(prefix: &[u8], children: &OrdMap<Name, Arc<Node>>) -> Hash {
+fn hash_children(prefix: &[u8], children: &OrdMap<Name, Arc<ConfigNode>>) -> Hash {
     let mut hasher = Sha256::new_with_prefix(prefix);
     for (name, node) in children {
         hasher.update((name.len() as u64).to_le_bytes());
@@ -396,28 +397,28 @@ fn hash_children(prefix: &[u8], children: &OrdMap<Name, Arc<Node>>) -> Hash {
     hasher.finalize().into()
 }
 
-fn new_leaf(value: Value, revision: u64) -> Leaf {
+fn new_leaf(value: Value, revision: u64) -> ConfigLeaf {
     let canonical = canonical::to_vec(&value);
     let hash = Sha256::new_with_prefix(b"leaf\0").chain_update(&canonical).finalize().into();
-    Leaf { value, revision, hash, bytes: canonical.len() }
+    ConfigLeaf { value, revision, hash, bytes: canonical.len() }
 }
 
 /// The configuration at one revision.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Tree {
-    root: Arc<Node>,
+pub struct ConfigTree {
+    root: Arc<ConfigNode>,
 }
 
-impl Default for Tree {
-    fn default() -> Tree {
-        Tree::new()
+impl Default for ConfigTree {
+    fn default() -> ConfigTree {
+        ConfigTree::new()
     }
 }
 
-impl Tree {
+impl ConfigTree {
     /// The empty tree.
-    pub fn new() -> Tree {
-        Tree { root: Arc::new(Node::Map(MapNode::from_children(OrdMap::new(), 0))) }
+    pub fn new() -> ConfigTree {
+        ConfigTree { root: Arc::new(ConfigNode::Map(MapNode::from_children(OrdMap::new(), 0))) }
     }
 
     /// The root's hash, which identifies the configuration's content.
@@ -430,33 +431,38 @@ impl Tree {
         self.root.size_bytes()
     }
 
-    pub fn root(&self) -> &Arc<Node> {
+    pub fn root(&self) -> &Arc<ConfigNode> {
         &self.root
     }
 
     /// The node at `path`.
-    pub fn get(&self, path: &Path) -> Option<&Arc<Node>> {
+    pub fn get(&self, path: &ConfigPath) -> Option<&Arc<ConfigNode>> {
         path.segments().try_fold(&self.root, |node, name| node.as_map()?.get(&name))
     }
 
     /// The node at the path that consists of these unescaped segments.
-    pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<Node>> {
+    pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<ConfigNode>> {
         names.iter().try_fold(&self.root, |node, name| node.as_map()?.get(name))
     }
 
     /// The value at `path`, with each encrypted secret replaced by its digest.
-    pub fn redacted_value(&self, path: &Path) -> Option<Value> {
+    pub fn redacted_value(&self, path: &ConfigPath) -> Option<Value> {
         self.get(path).map(|node| node.to_redacted_value())
     }
 
     /// The revision of the last change at or below `path`; `None` if the path does not exist.
-    pub fn revision_at(&self, path: &Path) -> Option<u64> {
+    pub fn revision_at(&self, path: &ConfigPath) -> Option<u64> {
         self.get(path).map(|node| node.revision())
     }
 
     /// Returns the tree with `value` at `path`, creating missing parent maps. Unchanged nodes keep
     /// their revisions.
-    pub fn set(&self, path: &Path, value: &Value, revision: u64) -> Result<Tree, TreeError> {
+    pub fn set(
+        &self,
+        path: &ConfigPath,
+        value: &Value,
+        revision: u64,
+    ) -> Result<ConfigTree, TreeError> {
         let names: Vec<_> = path.segments().collect();
         let old = self.get(path);
         let node = build_node(path, names.len(), value, old, revision)?;
@@ -466,22 +472,26 @@ impl Tree {
         if names.is_empty() && node.as_map().is_none() {
             return Err(TreeError::Root);
         }
-        Ok(Tree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
+        Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
     }
 
     /// Returns the tree with the revision of the map at `path` set to `revision`. The content is
     /// unchanged.
-    pub(crate) fn bump_revision_at(&self, path: &Path, revision: u64) -> Result<Tree, TreeError> {
+    pub(crate) fn bump_revision_at(
+        &self,
+        path: &ConfigPath,
+        revision: u64,
+    ) -> Result<ConfigTree, TreeError> {
         let Some(map) = self.get(path).and_then(|node| node.as_map()) else {
             return Ok(self.clone());
         };
-        let node = Arc::new(Node::Map(MapNode { revision, ..map.clone() }));
+        let node = Arc::new(ConfigNode::Map(MapNode { revision, ..map.clone() }));
         let names: Vec<_> = path.segments().collect();
-        Ok(Tree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
+        Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
     }
 
     /// Returns the tree without `path`, or the same tree if the path does not exist.
-    pub fn remove(&self, path: &Path, revision: u64) -> Result<Tree, TreeError> {
+    pub fn without_path(&self, path: &ConfigPath, revision: u64) -> Result<ConfigTree, TreeError> {
         let names: Vec<_> = path.segments().collect();
         if names.is_empty() {
             return Err(TreeError::Root);
@@ -489,18 +499,18 @@ impl Tree {
         if self.get(path).is_none() {
             return Ok(self.clone());
         }
-        Ok(Tree { root: replace_subtree(&self.root, &names, 0, None, revision)? })
+        Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, None, revision)? })
     }
 }
 
 /// Builds the node for `value`, reusing the unchanged subtrees of `old`.
 fn build_node(
-    at: &Path,
+    at: &ConfigPath,
     depth: usize,
     value: &Value,
-    old: Option<&Arc<Node>>,
+    old: Option<&Arc<ConfigNode>>,
     revision: u64,
-) -> Result<Arc<Node>, TreeError> {
+) -> Result<Arc<ConfigNode>, TreeError> {
     // Nesting inside a list counts too, because a snapshot that is too deep cannot be read back.
     let in_list = |levels| value.is_array() && !can_round_trip_json(value, levels);
     if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
@@ -512,7 +522,7 @@ fn build_node(
         if leaf.bytes > CONFIG_LIMITS.0 {
             return Err(TreeError::ValueTooLarge(at.clone(), leaf.bytes));
         }
-        return Ok(reuse_if_equal(Node::Leaf(leaf), old));
+        return Ok(reuse_if_equal(ConfigNode::Leaf(leaf), old));
     };
     let mut children = OrdMap::new();
     for (name, value) in object {
@@ -528,10 +538,10 @@ fn build_node(
             build_node(&at.child(name), depth + 1, value, old, revision)?,
         );
     }
-    Ok(reuse_if_equal(Node::Map(MapNode::from_children(children, revision)), old))
+    Ok(reuse_if_equal(ConfigNode::Map(MapNode::from_children(children, revision)), old))
 }
 
-fn reuse_if_equal(node: Node, old: Option<&Arc<Node>>) -> Arc<Node> {
+fn reuse_if_equal(node: ConfigNode, old: Option<&Arc<ConfigNode>>) -> Arc<ConfigNode> {
     match old {
         Some(old) if old.hash() == node.hash() => old.clone(),
         _ => Arc::new(node),
@@ -539,27 +549,27 @@ fn reuse_if_equal(node: Node, old: Option<&Arc<Node>>) -> Arc<Node> {
 }
 
 fn replace_subtree(
-    node: &Arc<Node>,
+    node: &Arc<ConfigNode>,
     names: &[Cow<'_, str>],
     depth: usize,
-    child: Option<Arc<Node>>,
+    child: Option<Arc<ConfigNode>>,
     revision: u64,
-) -> Result<Arc<Node>, TreeError> {
+) -> Result<Arc<ConfigNode>, TreeError> {
     let Some((first, rest)) = names[depth..].split_first() else {
         return Ok(child.expect("only a set replaces the root"));
     };
-    let Node::Map(map) = &**node else {
-        let at = names[..depth].iter().fold(Path::root(), |at, name| at.child(name));
+    let ConfigNode::Map(map) = &**node else {
+        let at = names[..depth].iter().fold(ConfigPath::root(), |at, name| at.child(name));
         return Err(TreeError::NotAMap(at));
     };
     let below = if rest.is_empty() {
         child
     } else {
-        let empty = || Arc::new(Node::Map(MapNode::from_children(OrdMap::new(), revision)));
+        let empty = || Arc::new(ConfigNode::Map(MapNode::from_children(OrdMap::new(), revision)));
         let next = map.get(first).cloned().unwrap_or_else(empty);
         Some(replace_subtree(&next, names, depth + 1, child, revision)?)
     };
-    Ok(Arc::new(Node::Map(map.with_child(first, below, revision))))
+    Ok(Arc::new(ConfigNode::Map(map.with_child(first, below, revision))))
 }
 
 /// `patch` merged into `target` as RFC 7396 says: maps merge, `null` removes, the rest replaces.
@@ -584,13 +594,13 @@ pub fn merge_patch(target: Option<Value>, patch: &Value) -> Value {
 mod tests {
     use super::*;
 
-    fn p(text: &str) -> Path {
-        Path::parse(text).unwrap()
+    fn p(text: &str) -> ConfigPath {
+        ConfigPath::parse(text).unwrap()
     }
 
     #[test]
     fn untouched_nodes_keep_their_revisions() {
-        let one = Tree::new().set(&p("app"), &json!({"a": 1, "b": {"c": 2}}), 1).unwrap();
+        let one = ConfigTree::new().set(&p("app"), &json!({"a": 1, "b": {"c": 2}}), 1).unwrap();
         let two = one.set(&p("app"), &json!({"a": 1, "b": {"c": 3}}), 2).unwrap();
         assert_eq!(two.revision_at(&p("app/a")), Some(1));
         assert_eq!(two.revision_at(&p("app/b/c")), Some(2));
@@ -602,34 +612,34 @@ mod tests {
     #[test]
     fn the_hash_depends_on_content_only_however_wide_the_map() {
         let names: Vec<String> = (0..200).map(|n| format!("name{n}")).collect();
-        let mut forward = Tree::new();
+        let mut forward = ConfigTree::new();
         for (n, name) in names.iter().enumerate() {
             forward = forward.set(&p(&format!("app/{name}")), &json!(n), n as u64).unwrap();
         }
         let all: Map<String, Value> =
             names.iter().enumerate().map(|(n, name)| (name.clone(), json!(n))).collect();
-        let at_once = Tree::new().set(&p("app"), &Value::Object(all), 9).unwrap();
+        let at_once = ConfigTree::new().set(&p("app"), &Value::Object(all), 9).unwrap();
         assert_eq!(forward.hash(), at_once.hash());
         let mut shrunk = forward;
         for name in &names[60..] {
-            shrunk = shrunk.remove(&p(&format!("app/{name}")), 300).unwrap();
+            shrunk = shrunk.without_path(&p(&format!("app/{name}")), 300).unwrap();
         }
         let few: Map<String, Value> =
             names[..60].iter().enumerate().map(|(n, name)| (name.clone(), json!(n))).collect();
-        let few = Tree::new().set(&p("app"), &Value::Object(few), 9).unwrap();
+        let few = ConfigTree::new().set(&p("app"), &Value::Object(few), 9).unwrap();
         assert_eq!(shrunk.hash(), few.hash());
         assert_eq!(shrunk.size_bytes(), few.size_bytes());
     }
 
     #[test]
     fn a_snapshot_keeps_hash_and_revisions() {
-        let tree = Tree::new()
+        let tree = ConfigTree::new()
             .set(&p("app"), &json!({"list": [1, {"m": 2}], "m": {}, "v": 1.5}), 4)
             .unwrap()
             .set(&p("ssl/key"), &encode_sealed_secret("sealed1.x", "sha256:00"), 5)
             .unwrap();
         let text = serde_json::to_string(&tree).unwrap();
-        let back: Tree = serde_json::from_str(&text).unwrap();
+        let back: ConfigTree = serde_json::from_str(&text).unwrap();
         assert_eq!((back.hash(), back.revision_at(&p("app/v"))), (tree.hash(), Some(4)));
         assert_eq!(back, tree);
         assert_eq!(back.redacted_value(&p("ssl")), Some(json!({"key": {"secret": "sha256:00"}})));
@@ -637,9 +647,9 @@ mod tests {
 
     #[test]
     fn each_limit_has_its_own_error() {
-        let tree = Tree::new().set(&p("app/a"), &json!(1), 1).unwrap();
+        let tree = ConfigTree::new().set(&p("app/a"), &json!(1), 1).unwrap();
         assert_eq!(tree.set(&p("app/a/b"), &json!(1), 2), Err(TreeError::NotAMap(p("app/a"))));
-        assert_eq!(tree.set(&Path::root(), &json!(1), 2), Err(TreeError::Root));
+        assert_eq!(tree.set(&ConfigPath::root(), &json!(1), 2), Err(TreeError::Root));
         let long = json!("x".repeat(70_000));
         assert!(matches!(tree.set(&p("app/b"), &long, 2), Err(TreeError::ValueTooLarge(..))));
         let deep = "a/".repeat(40) + "b";

@@ -4,9 +4,9 @@
 //! Validation runs before a change is proposed, to fail early, and again in apply, which is
 //! authoritative. Only the changed sections are validated. Violations are found in path order.
 
-use crate::config_path::{Path, path};
+use crate::config_path::{ConfigPath, path};
 use crate::config_sections;
-use crate::config_tree::{Node, Tree};
+use crate::config_tree::{ConfigNode, ConfigTree};
 use crate::replicated_state::Credential;
 use imbl::OrdMap;
 use serde_json::Value;
@@ -35,7 +35,7 @@ pub struct ConfigViolation {
     pub why: String,
 }
 
-fn violation(at: &Path, why: impl Into<String>) -> ConfigViolation {
+fn violation(at: &ConfigPath, why: impl Into<String>) -> ConfigViolation {
     ConfigViolation { at: at.as_str().to_owned(), why: why.into() }
 }
 
@@ -52,7 +52,7 @@ pub fn is_account_name(text: &str) -> bool {
 
 /// Validates the sections of `new` that `changes` touched, by the rules of feature level `level`.
 pub fn validate_config(
-    new: &Tree,
+    new: &ConfigTree,
     changes: &[Change],
     credentials: &OrdMap<Arc<str>, Credential>,
     level: u32,
@@ -61,7 +61,7 @@ pub fn validate_config(
         changes.iter().flat_map(|change| changed_sections(&change.path, new)).collect();
     for name in &touched {
         if config_sections::find_section(name).is_none_or(|section| level < section.since_level) {
-            return Err(violation(&Path::root(), format!("there is no section {name:?}")));
+            return Err(violation(&ConfigPath::root(), format!("there is no section {name:?}")));
         }
     }
     if touched.contains("users") || touched.contains("groups") {
@@ -75,7 +75,7 @@ pub fn validate_config(
     Ok(())
 }
 
-fn changed_sections(changed: &str, new: &Tree) -> Vec<String> {
+fn changed_sections(changed: &str, new: &ConfigTree) -> Vec<String> {
     if changed.is_empty() {
         let root = new.root().as_map().map(|map| map.iter().map(|(n, _)| n.to_string()).collect());
         return root.unwrap_or_default();
@@ -83,7 +83,7 @@ fn changed_sections(changed: &str, new: &Tree) -> Vec<String> {
     changed.split('/').next().map(str::to_owned).into_iter().collect()
 }
 
-fn section_entries(tree: &Tree, section: &str) -> BTreeMap<String, Arc<Node>> {
+fn section_entries(tree: &ConfigTree, section: &str) -> BTreeMap<String, Arc<ConfigNode>> {
     tree.get_by_segments(&[section])
         .and_then(|node| {
             node.as_map().map(|map| {
@@ -93,7 +93,7 @@ fn section_entries(tree: &Tree, section: &str) -> BTreeMap<String, Arc<Node>> {
         .unwrap_or_default()
 }
 
-fn check_users(tree: &Tree) -> Result<(), ConfigViolation> {
+fn check_users(tree: &ConfigTree) -> Result<(), ConfigViolation> {
     let mut ids = BTreeMap::new();
     let groups = section_entries(tree, "groups");
     for (name, node) in &groups {
@@ -120,7 +120,11 @@ fn check_users(tree: &Tree) -> Result<(), ConfigViolation> {
     Ok(())
 }
 
-fn validated_account_id(at: &Path, name: &str, entry: &Node) -> Result<i64, ConfigViolation> {
+fn validated_account_id(
+    at: &ConfigPath,
+    name: &str,
+    entry: &ConfigNode,
+) -> Result<i64, ConfigViolation> {
     if !is_account_name(name) {
         return Err(violation(at, "a name is ^[a-z_][a-z0-9_-]{0,31}$"));
     }
@@ -131,9 +135,9 @@ fn validated_account_id(at: &Path, name: &str, entry: &Node) -> Result<i64, Conf
 }
 
 fn check_user(
-    at: &Path,
-    user: &Node,
-    groups: &BTreeMap<String, Arc<Node>>,
+    at: &ConfigPath,
+    user: &ConfigNode,
+    groups: &BTreeMap<String, Arc<ConfigNode>>,
 ) -> Result<(), ConfigViolation> {
     let known = |group: &Value| group.as_str().is_some_and(|name| groups.contains_key(name));
     if !user.leaf_child_value("group").is_some_and(known) {
@@ -158,8 +162,11 @@ fn check_user(
 ///
 /// `root` gets no special treatment. Without a password it is usable only as uid 0 on a node, which
 /// does not give an operator a way to log in.
-pub fn administrators(tree: &Tree, credentials: &OrdMap<Arc<str>, Credential>) -> Vec<String> {
-    let in_exaadm = |user: &Node| {
+pub fn administrators(
+    tree: &ConfigTree,
+    credentials: &OrdMap<Arc<str>, Credential>,
+) -> Vec<String> {
+    let in_exaadm = |user: &ConfigNode| {
         let more = user.leaf_child_value("additional_groups").and_then(Value::as_array);
         user.string_field("group") == Some("exaadm")
             || more.is_some_and(|more| more.iter().any(|g| g == "exaadm"))
@@ -177,7 +184,7 @@ pub fn administrators(tree: &Tree, credentials: &OrdMap<Arc<str>, Credential>) -
 }
 
 fn check_administrators(
-    tree: &Tree,
+    tree: &ConfigTree,
     credentials: &OrdMap<Arc<str>, Credential>,
 ) -> Result<(), ConfigViolation> {
     let root = path(&["users", "root"]);
@@ -193,10 +200,10 @@ fn check_administrators(
 }
 
 /// The schemas registered at, above or below `at`, each with its path.
-pub fn overlapping_schemas(tree: &Tree, at: &Path) -> Vec<(Path, Value)> {
+pub fn overlapping_schemas(tree: &ConfigTree, at: &ConfigPath) -> Vec<(ConfigPath, Value)> {
     section_entries(tree, "schemas")
         .into_iter()
-        .filter_map(|(name, node)| Some((Path::parse(&name).ok()?, node.to_redacted_value())))
+        .filter_map(|(name, node)| Some((ConfigPath::parse(&name).ok()?, node.to_redacted_value())))
         .filter(|(covered, _)| covered.covers(at) || at.covers(covered))
         .map(|(covered, text)| {
             let schema = text.as_str().and_then(|text| serde_json::from_str(text).ok());
@@ -205,13 +212,13 @@ pub fn overlapping_schemas(tree: &Tree, at: &Path) -> Vec<(Path, Value)> {
         .collect()
 }
 
-fn has_schemas(tree: &Tree) -> bool {
+fn has_schemas(tree: &ConfigTree) -> bool {
     tree.get_by_segments(&["schemas"])
         .and_then(|node| node.as_map())
         .is_some_and(|map| !map.is_empty())
 }
 
-fn check_app_section(tree: &Tree, changes: &[Change]) -> Result<(), ConfigViolation> {
+fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), ConfigViolation> {
     if tree.get_by_segments(&["app"]).is_some_and(|node| node.as_map().is_none()) {
         return Err(violation(&path(&["app"]), "the section must be a map"));
     }
@@ -220,9 +227,9 @@ fn check_app_section(tree: &Tree, changes: &[Change]) -> Result<(), ConfigViolat
     }
     let mut schemas = BTreeMap::new();
     for change in changes {
-        let at = Path::parse(&change.path).unwrap_or_default();
+        let at = ConfigPath::parse(&change.path).unwrap_or_default();
         if at.section() == "schemas" || at.is_root() {
-            schemas.extend(overlapping_schemas(tree, &Path::root()));
+            schemas.extend(overlapping_schemas(tree, &ConfigPath::root()));
         } else if at.section() == "app" {
             schemas.extend(overlapping_schemas(tree, &at));
         }
@@ -235,7 +242,7 @@ fn check_app_section(tree: &Tree, changes: &[Change]) -> Result<(), ConfigViolat
 }
 
 /// Checks that a schema is valid JSON Schema, both as given and with its secret subschemas relaxed.
-pub fn check_schema(at: &Path, schema: &Value) -> Result<(), ConfigViolation> {
+pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), ConfigViolation> {
     let checked = tiebeam_schema::check_schema(schema);
     checked
         .and_then(|()| tiebeam_schema::check_schema(&relax_secret_subschemas(schema)))
@@ -243,7 +250,7 @@ pub fn check_schema(at: &Path, schema: &Value) -> Result<(), ConfigViolation> {
 }
 
 fn invalid_schema_error(
-    at: &Path,
+    at: &ConfigPath,
 ) -> impl Fn(tiebeam_schema::InvalidJsonSchema) -> ConfigViolation {
     move |_| violation(at, "its schema is not a valid JSON Schema")
 }
@@ -251,11 +258,11 @@ fn invalid_schema_error(
 /// Checks one value against one schema. Sealed secrets appear as `{"secret": …}`, so a schema
 /// that marks a path as secret is relaxed there before it is compiled.
 pub fn check_against_schema(
-    at: &Path,
+    at: &ConfigPath,
     schema: &Value,
     value: &Value,
 ) -> Result<(), ConfigViolation> {
-    let found = tiebeam_schema::first_violation(&relax_secret_subschemas(schema), value);
+    let found = tiebeam_schema::first_schema_violation(&relax_secret_subschemas(schema), value);
     match found.map_err(invalid_schema_error(at))? {
         None => Ok(()),
         Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
@@ -267,7 +274,11 @@ pub fn check_against_schema(
 
 /// Validates a secret for the path `place` against the schemas that mark that path as secret. Call
 /// this before sealing, because not even apply can validate a sealed secret.
-pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), ConfigViolation> {
+pub fn check_secret(
+    tree: &ConfigTree,
+    place: &ConfigPath,
+    secret: &Value,
+) -> Result<(), ConfigViolation> {
     for (covered, schema) in overlapping_schemas(tree, place) {
         let pointer = covered
             .covers(place)
@@ -282,7 +293,11 @@ pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), Con
 
 /// Returns the JSON pointer to the subschema that marks the configuration path `place` as secret.
 /// `covered` is the path for which `schema` is registered.
-fn secret_schema_pointer(schema: &Value, covered: &Path, place: &Path) -> Option<String> {
+fn secret_schema_pointer(
+    schema: &Value,
+    covered: &ConfigPath,
+    place: &ConfigPath,
+) -> Option<String> {
     let (mut part, mut pointer) = (schema, String::new());
     for name in place.segments().skip(covered.depth()) {
         match part["properties"].get(&*name) {
@@ -302,7 +317,7 @@ fn secret_schema_pointer(schema: &Value, covered: &Path, place: &Path) -> Option
 /// Validates a value against the subschema at `pointer`. References resolve against the entire
 /// schema.
 fn check_subschema(
-    at: &Path,
+    at: &ConfigPath,
     schema: &Value,
     pointer: &str,
     value: &Value,
@@ -324,7 +339,12 @@ pub fn is_secret(schema: &Value) -> bool {
 
 /// Appends to `out` the paths at or below `at` that exist in `value` and that `schema` marks as
 /// secret.
-pub fn collect_secret_paths(schema: &Value, value: &Value, at: &Path, out: &mut Vec<Path>) {
+pub fn collect_secret_paths(
+    schema: &Value,
+    value: &Value,
+    at: &ConfigPath,
+    out: &mut Vec<ConfigPath>,
+) {
     if is_secret(schema) {
         out.push(at.clone());
         return;
@@ -394,7 +414,7 @@ mod tests {
         });
         check_schema(&path(&["app"]), &schema).unwrap();
         let stored = Value::String(schema.to_string());
-        let tree = Tree::new().set(&path(&["schemas", "app"]), &stored, 1).unwrap();
+        let tree = ConfigTree::new().set(&path(&["schemas", "app"]), &stored, 1).unwrap();
         let at = |names: &[&str]| path(names);
         for (place, secret, wrong) in [
             (at(&["app", "my key~/é"]), json!("canary-canary"), None),

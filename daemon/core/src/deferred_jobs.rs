@@ -15,7 +15,7 @@ pub const DEFERRED_MAX: usize = 1000;
 
 /// The time window in which a job may start, and the time that it may then run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartCondition {
+pub struct JobStartWindow {
     /// The job does not enter the queue before this wall-clock time.
     pub not_before: Option<Time>,
     /// Microseconds for which the job may wait in the queue.
@@ -34,7 +34,7 @@ pub struct StartCondition {
 /// The master's proposal to queue a deferred job that is due. The master decides this because apply
 /// must not read the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Enqueue {
+pub struct EnqueueDeferredJob {
     /// The job's sequence number.
     pub job: u64,
     /// Microseconds that have passed since `not_before`.
@@ -50,10 +50,13 @@ impl Job {
 
 impl State {
     /// The deferred jobs that are due at the wall time `now`, earliest first.
-    pub fn due_deferred_jobs(&self, now: Time) -> Vec<Enqueue> {
+    pub fn due_deferred_jobs(&self, now: Time) -> Vec<EnqueueDeferredJob> {
         let due = self.deferred.iter().filter_map(|job| {
             let time = self.jobs[job].start?.not_before?;
-            Some(Enqueue { job: *job, late_us: now.0.checked_sub(time.0)?.try_into().ok()? })
+            Some(EnqueueDeferredJob {
+                job: *job,
+                late_us: now.0.checked_sub(time.0)?.try_into().ok()?,
+            })
         });
         let mut due = Vec::from_iter(due);
         due.sort_by_key(|one| std::cmp::Reverse(one.late_us));

@@ -1,8 +1,8 @@
 //! The replicated state of jobs that perform device actions. These fields require feature level
 //! [`level::ACTS`](crate::level::ACTS), and older log entries do not have them.
 
-use crate::live_job::{Command, Job};
-use crate::path_lock::Lock;
+use crate::live_job::{Job, JobNodeCommand};
+use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -27,12 +27,12 @@ pub const EXPIRED: &str = "expired";
 pub const ADVICE_KEY: &str = "advice";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceScope {
+pub struct JobDeviceAuthorization {
     /// The ids of the caller's permits (rights to perform device actions) that cover the call.
     pub permits: Vec<u64>,
     /// The device action that the job performs itself. `None` if the job only reads, or leaves the
     /// actions to its child jobs.
-    pub aim: Option<ActTarget>,
+    pub aim: Option<ActionOnDevice>,
     /// The permit that an earlier child job of the same parent has already charged for this device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paid: Option<u64>,
@@ -40,7 +40,7 @@ pub struct DeviceScope {
 
 /// One action on one device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ActTarget {
+pub struct ActionOnDevice {
     /// The device's canonical name.
     pub device: String,
     /// The action, such as `reboot`, `off` or the name of a program.
@@ -52,7 +52,7 @@ pub struct ActTarget {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestPolicy {
+pub struct DeviceRequestPolicy {
     /// The command cannot be stopped once it has started, and it sends nothing after its deadline.
     pub expires: bool,
     /// The command is sent to the device itself. The job's first such command consumes a use of a
@@ -62,20 +62,20 @@ pub struct RequestPolicy {
     pub restores: bool,
 }
 
-impl RequestPolicy {
+impl DeviceRequestPolicy {
     pub(crate) fn is_default(&self) -> bool {
-        *self == RequestPolicy::default()
+        *self == DeviceRequestPolicy::default()
     }
 }
 
 /// A device action that has ended after sending at least one request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PastAct {
+pub struct PastDeviceAction {
     /// The job's id.
     pub job: Arc<str>,
     /// The job's user.
     pub user: Arc<str>,
-    pub aim: ActTarget,
+    pub aim: ActionOnDevice,
     pub outcome: Outcome,
     /// Cluster time of the end.
     pub ended_us: u64,
@@ -85,7 +85,7 @@ pub struct PastAct {
     pub advice: Option<String>,
 }
 
-impl PastAct {
+impl PastDeviceAction {
     /// The cluster node that this device action may still take down.
     pub fn member_at_risk(&self, clock_us: u64) -> Option<u32> {
         let is_recent = clock_us.saturating_sub(self.ended_us) < RISK_WINDOW_US;
@@ -99,11 +99,11 @@ impl PastAct {
 }
 
 /// The lock that a job holds while it acts on a device.
-pub fn device_action_lock(device: &str) -> Lock {
-    Lock::write(format!("acts/{device}"))
+pub fn device_action_lock(device: &str) -> JobPathLock {
+    JobPathLock::write(format!("acts/{device}"))
 }
 
-impl Command {
+impl JobNodeCommand {
     /// Cluster time at which a request without a known end counts as expired.
     pub fn expiry_us(&self) -> u64 {
         self.deadline_us.saturating_add(EXPIRY_MARGIN_US)
@@ -112,7 +112,7 @@ impl Command {
 
 impl Job {
     /// The action that this job performs itself, not through a child job.
-    pub fn own_device_action(&self) -> Option<&ActTarget> {
+    pub fn own_device_action(&self) -> Option<&ActionOnDevice> {
         self.needs.scope.as_ref()?.aim.as_ref()
     }
 
@@ -129,7 +129,7 @@ impl Job {
 
 impl State {
     /// The most recent actions on a device, oldest first.
-    pub fn past_device_actions(&self, device: &str) -> &[PastAct] {
+    pub fn past_device_actions(&self, device: &str) -> &[PastDeviceAction] {
         self.acts.get(device).map_or(&[], Vec::as_slice)
     }
 

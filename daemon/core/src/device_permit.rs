@@ -1,11 +1,11 @@
 //! Permits, which authorize specific actions on specific devices.
 //!
-//! Admission finds the permits that cover a call and stores them in the call's [`DeviceScope`]. A
+//! Admission finds the permits that cover a call and stores them in the call's [`JobDeviceAuthorization`]. A
 //! permit's coverage never changes. Apply checks that one of those permits is still valid and
 //! counts the use, so two masters cannot consume the same use twice.
 
-use crate::credential_expiry::Now;
-use crate::device_action::DeviceScope;
+use crate::credential_expiry::ClusterAndWallTime;
+use crate::device_action::JobDeviceAuthorization;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ pub struct Permit {
 
 /// The permits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Permits {
+pub struct DevicePermitTable {
     /// The number of the last issued permit. Numbers are never reused, because records refer to
     /// them.
     pub last: u64,
@@ -43,7 +43,7 @@ pub struct Permits {
     pub issued: OrdMap<u64, Permit>,
 }
 
-impl Permits {
+impl DevicePermitTable {
     pub(crate) fn never_had_any(&self) -> bool {
         self.last == 0
     }
@@ -69,7 +69,7 @@ impl Permits {
 
 impl Permit {
     /// Whether the permit is neither expired nor used up.
-    pub fn is_valid(&self, now: Now) -> bool {
+    pub fn is_valid(&self, now: ClusterAndWallTime) -> bool {
         self.uses != Some(0)
             && self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
     }
@@ -82,7 +82,7 @@ impl Permit {
 
 impl State {
     /// Whether a user may issue permits and run device actions without a permit.
-    pub fn is_permit_issuer(&self, user: &str) -> bool {
+    pub fn may_issue_permits(&self, user: &str) -> bool {
         self.is_user_enabled(user) && (user == "root" || self.is_in_any_group(user, ISSUERS))
     }
 
@@ -90,7 +90,7 @@ impl State {
     pub fn valid_user_permits<'a>(
         &'a self,
         user: &str,
-        now: Now,
+        now: ClusterAndWallTime,
     ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
         let is_held = move |permit: &Permit| match permit.holder_config_path() {
             ["groups", group] => self.is_in_any_group(user, &[group]),
@@ -101,7 +101,11 @@ impl State {
 
     /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited
     /// ones.
-    pub(crate) fn find_covering_permit(&self, user: &str, scope: &DeviceScope) -> Option<u64> {
+    pub(crate) fn find_covering_permit(
+        &self,
+        user: &str,
+        scope: &JobDeviceAuthorization,
+    ) -> Option<u64> {
         let covering = self.valid_user_permits(user, self.last_entry_time());
         let covering = covering.filter(|(id, _)| scope.permits.contains(id));
         scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))
@@ -111,10 +115,10 @@ impl State {
     /// with the same name must not inherit a permit.
     pub(crate) fn prune_permits(&mut self) {
         // A wall clock that is ahead for a moment must not destroy a permit.
-        let now = Now::from_cluster_time(self.clock_us);
+        let now = ClusterAndWallTime::from_cluster_time(self.clock_us);
         let ended = self.permits.issued.iter().filter(|(_, permit)| {
             let has_holder = self.config.get_by_segments(&permit.holder_config_path()).is_some();
-            !(permit.is_valid(now) && has_holder && self.is_permit_issuer(&permit.by))
+            !(permit.is_valid(now) && has_holder && self.may_issue_permits(&permit.by))
         });
         for id in ended.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.permits.issued.remove(&id);

@@ -6,9 +6,9 @@
 //! holds the schema rules that are newer than level 1.
 
 use crate::config_path::path;
-use crate::config_tree::Tree;
+use crate::config_tree::ConfigTree;
 use crate::config_validation::ConfigViolation;
-use crate::path_lock::Lock;
+use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 
 /// From this level on, an indeterminate job keeps a service lock only on the nodes whose result is
@@ -57,7 +57,11 @@ impl State {
     }
 
     /// The locks that a job keeps while the results of its commands on `nodes` are unknown.
-    pub(crate) fn locks_kept_in_doubt(&self, locks: &[Lock], nodes: &[u32]) -> Vec<Lock> {
+    pub(crate) fn locks_kept_in_doubt(
+        &self,
+        locks: &[JobPathLock],
+        nodes: &[u32],
+    ) -> Vec<JobPathLock> {
         if self.feature_level < PER_NODE {
             return locks.to_vec();
         }
@@ -67,7 +71,7 @@ impl State {
 
 /// Validates the configuration's `app` section with a test-only rule, which simulates a rule of the
 /// next version.
-pub(crate) fn check_next_level_rule(tree: &Tree, level: u32) -> Result<(), ConfigViolation> {
+pub(crate) fn check_next_level_rule(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
     if !cfg!(feature = "next-level") || level < NEXT {
         return Ok(());
     }

@@ -2,10 +2,10 @@
 //! through the feature `fixture`. A workspace build enables that feature for all crates, but no
 //! production code calls this module.
 
-use crate::apply_effects::{ApplyResult, Effect};
+use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::initial_state::Genesis;
 use crate::raft_proposal::{
-    Body, CommandEnded, Header, Intent, Proposal, RequiredRights, Submission,
+    Body, CommandEnded, CommandRunIntent, Proposal, RaftProposalHeader, RequiredRights, Submission,
 };
 use crate::replicated_state::State;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub fn config_set_submission(state: &State) -> Submission {
         name: "config_set".into(),
         kind: Kind::Modify,
         user: "admin".into(),
-        credential_revision: state.credential_revision("admin").expect("there is an admin"),
+        credential_revision: state.user_entry_revision("admin").expect("there is an admin"),
         reason: None,
         mode: Mode::Immediate,
         parameters: Arc::default(),
@@ -74,8 +74,8 @@ pub fn command_ended_entry(result: &str) -> Body {
 
 /// The intent entry of job 1 for the command `run-n<node>` on this node.
 pub fn command_intent_entry(node: u32) -> Body {
-    Body::Intent(Intent {
-        terms: crate::device_action::RequestPolicy::default(),
+    Body::Intent(CommandRunIntent {
+        terms: crate::device_action::DeviceRequestPolicy::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,
@@ -87,15 +87,15 @@ pub fn command_intent_entry(node: u32) -> Body {
 }
 
 /// Applies one entry at the next index of term 1.
-pub fn apply_next_entry(state: &mut State, body: Body) -> (ApplyResult, Vec<Effect>) {
-    let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
+pub fn apply_next_entry(state: &mut State, body: Body) -> (ApplyResult, Vec<RaftApplyEffect>) {
+    let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
     state.apply(state.applied + 1, 1, Some(&Proposal { header, body }))
 }
 
 /// The records among the effects, in their order.
-pub fn archived_records(effects: Vec<Effect>) -> Vec<Archived> {
+pub fn archived_records(effects: Vec<RaftApplyEffect>) -> Vec<Archived> {
     let archived = |effect| match effect {
-        Effect::Archive(archived, _) => Some(archived),
+        RaftApplyEffect::Archive(archived, _) => Some(archived),
         _ => None,
     };
     effects.into_iter().filter_map(archived).collect()

@@ -2,8 +2,8 @@
 //! `general_settings` changes and `settings_list` shows. Per-node settings are in `tiebeamd.yaml`
 //! instead. A setting that is not set has its default.
 
-use crate::config_path::{Path, path};
-use crate::config_tree::Tree;
+use crate::config_path::{ConfigPath, path};
+use crate::config_tree::ConfigTree;
 use serde_json::{Value, json};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +106,7 @@ impl Setting {
     }
 
     /// The setting's path in the configuration.
-    pub fn config_path(&self) -> Path {
+    pub fn config_path(&self) -> ConfigPath {
         match self.section {
             "ssl" => path(&["ssl", self.key]),
             section => path(&["settings", section, self.key]),
@@ -118,7 +118,7 @@ impl Setting {
     }
 
     /// The setting's value in `config`, or its default if it is not set.
-    pub fn value_in(&self, config: &Tree) -> Value {
+    pub fn value_in(&self, config: &ConfigTree) -> Value {
         config.redacted_value(&self.config_path()).unwrap_or_else(|| self.default_value())
     }
 
@@ -151,7 +151,7 @@ impl Setting {
     }
 
     /// The setting's row in `settings_list`.
-    pub fn to_listing_row(&self, config: &Tree) -> Value {
+    pub fn to_listing_row(&self, config: &ConfigTree) -> Value {
         json!({
             "value": self.value_in(config),
             "default": self.default_value(),
@@ -163,14 +163,14 @@ impl Setting {
 }
 
 /// An integer setting's value, in a configuration that was validated.
-pub fn integer_setting(config: &Tree, section: &str, key: &str) -> u64 {
+pub fn integer_setting(config: &ConfigTree, section: &str, key: &str) -> u64 {
     let setting = Setting::find(section, key).expect("the program asks for its own settings");
     let value = setting.value_in(config).as_u64();
     value.or_else(|| setting.default_value().as_u64()).unwrap_or(0)
 }
 
 /// The value of a setting of type `SettingType::Word`.
-pub fn string_setting(config: &Tree, section: &str, key: &str) -> String {
+pub fn string_setting(config: &ConfigTree, section: &str, key: &str) -> String {
     let setting = Setting::find(section, key).expect("the program asks for its own settings");
     setting.value_in(config).as_str().unwrap_or_default().to_owned()
 }
@@ -183,7 +183,7 @@ mod tests {
     fn every_default_passes_its_own_check() {
         for setting in &SETTINGS {
             setting.validate_value(&setting.default_value()).unwrap();
-            assert_eq!(setting.value_in(&Tree::new()), setting.default_value());
+            assert_eq!(setting.value_in(&ConfigTree::new()), setting.default_value());
         }
         assert!(Setting::find("jobs", "nonsense").is_err());
     }

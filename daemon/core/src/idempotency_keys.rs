@@ -4,7 +4,7 @@
 //! the time of the newest evicted key. An unknown UUIDv7 from before that time may have been used
 //! already, so it is refused. A temporarily wrong wall clock cannot leave that time in the future.
 
-use crate::raft_proposal::RequestKey;
+use crate::raft_proposal::IdempotencyKeyAndDigest;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ struct UsedRequestId {
 
 /// The table of used keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct RequestIds {
+pub struct UsedRequestIdTable {
     used: OrdMap<Arc<str>, UsedRequestId>,
     order: OrdMap<u64, Arc<str>>,
     next: u64,
@@ -45,9 +45,9 @@ pub enum RequestIdLookup {
     Other,
 }
 
-impl RequestIds {
+impl UsedRequestIdTable {
     /// Looks up `user`'s key.
-    pub fn look_up(&self, user: &str, key: &RequestKey) -> RequestIdLookup {
+    pub fn look_up(&self, user: &str, key: &IdempotencyKeyAndDigest) -> RequestIdLookup {
         match self.used.get(table_key(user, &key.key).as_str()) {
             Some(used) if used.digest == key.digest => RequestIdLookup::Same(used.job.clone()),
             Some(_) => RequestIdLookup::Other,
@@ -68,7 +68,14 @@ impl RequestIds {
     }
 
     /// Records that the key was used, and evicts keys that are too old or exceed the limit.
-    pub fn insert(&mut self, user: &str, key: &RequestKey, job: String, clock_us: u64, wall: Time) {
+    pub fn insert(
+        &mut self,
+        user: &str,
+        key: &IdempotencyKeyAndDigest,
+        job: String,
+        clock_us: u64,
+        wall: Time,
+    ) {
         let name: Arc<str> = Arc::from(table_key(user, &key.key));
         let number = self.next;
         self.next += 1;
@@ -135,13 +142,13 @@ fn uuid_v7_ms(text: &str) -> Option<i64> {
 mod tests {
     use super::*;
 
-    fn key(text: &str, digest: &str) -> RequestKey {
-        RequestKey { key: text.into(), digest: digest.into() }
+    fn key(text: &str, digest: &str) -> IdempotencyKeyAndDigest {
+        IdempotencyKeyAndDigest { key: text.into(), digest: digest.into() }
     }
 
     #[test]
     fn a_key_is_the_same_other_new_or_expired() {
-        let mut ids = RequestIds::default();
+        let mut ids = UsedRequestIdTable::default();
         let old = "01900000-0000-7000-8000-000000000000";
         ids.insert("a", &key(old, "d"), "11.1".into(), 0, Time(0x0190_0000_0000 * 1000));
         assert_eq!(ids.look_up("a", &key(old, "d")), RequestIdLookup::Same("11.1".into()));
@@ -162,7 +169,7 @@ mod tests {
         let begun_ms = 0x0190_0000_0000;
         let clock_us = 2 * REQUEST_ID_AGE_US;
         for off_ms in [-3_650 * DAY_MS, 0, 3_650 * DAY_MS] {
-            let mut ids = RequestIds::default();
+            let mut ids = UsedRequestIdTable::default();
             ids.insert("a", &key("x", "d"), "11.1".into(), 0, Time((begun_ms + off_ms) * 1000));
             let now_ms = begun_ms + 2 * DAY_MS;
             let wall = Time(now_ms * 1000);
@@ -173,7 +180,7 @@ mod tests {
             let wall = Time(behind_ms * 1000);
             assert!(!ids.is_expired(&made(behind_ms), clock_us, wall), "{off_ms}");
         }
-        let mut ids = RequestIds::default();
+        let mut ids = UsedRequestIdTable::default();
         let ahead_ms = begun_ms + 10_000;
         ids.insert("a", &key("x", "d"), "11.1".into(), 0, Time(ahead_ms * 1000));
         let wall = Time((begun_ms + 2 * DAY_MS) * 1000);

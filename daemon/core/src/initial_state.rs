@@ -1,9 +1,9 @@
 //! The initial State of a cluster, which `tiebeamd init` creates.
 
 use crate::config_path::path;
-use crate::config_tree::{Tree, TreeError};
+use crate::config_tree::{ConfigTree, TreeError};
 use crate::config_validation::BUILT_IN_GROUPS;
-use crate::replicated_state::{Cluster, Credential, FEATURE_LEVEL, FORMAT, Member, State};
+use crate::replicated_state::{ClusterIdentity, Credential, FEATURE_LEVEL, FORMAT, Member, State};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::time::Time;
@@ -49,7 +49,7 @@ impl State {
             .iter()
             .map(|(name, id)| ((*name).to_owned(), json!({"id": id})))
             .collect();
-        let mut config = Tree::new();
+        let mut config = ConfigTree::new();
         for (at, value) in [
             (path(&["cluster"]), json!({"id": g.cluster_id, "name": g.cluster_name})),
             (path(&["groups"]), Value::Object(groups)),
@@ -82,7 +82,7 @@ impl State {
         Ok(State {
             format: FORMAT,
             feature_level: FEATURE_LEVEL,
-            cluster: Cluster {
+            cluster: ClusterIdentity {
                 id: g.cluster_id.clone(),
                 name: g.cluster_name.clone(),
                 incarnation: 1,

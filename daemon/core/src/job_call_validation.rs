@@ -3,9 +3,9 @@
 //! The checks run once, at submission. Every error names the field and suggests a fix. No error
 //! repeats a parameter's value, because it may be a misplaced secret.
 
-use crate::config_path::{Path, UNREADABLE, can_round_trip_json};
+use crate::config_path::{ConfigPath, UNREADABLE, can_round_trip_json};
 use crate::config_validation::is_account_name;
-use crate::job_declaration::{Declaration, Param, ParamType, Params};
+use crate::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use serde_json::{Map, Value, json};
 use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::{NESTING_MAX, REASON_BYTES_MAX, REQUEST_ID_CHARS_MAX};
@@ -15,7 +15,7 @@ use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
 /// The options of a job call, beside its parameters.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Kwargs {
+pub struct JobCallOptions {
     /// The job's parameters, not yet checked.
     pub params: Map<String, Value>,
     /// Whether to only compute the job's changes without applying them.
@@ -49,12 +49,12 @@ fn invalid_parameter_error(field: &str, message: impl Into<String>) -> RpcError 
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
 }
 
-impl Kwargs {
+impl JobCallOptions {
     /// Parses the second argument of `job_start` and `job_exec`. Null is treated as an omitted
     /// argument.
-    pub fn parse(value: &Value) -> Result<Kwargs, RpcError> {
+    pub fn parse(value: &Value) -> Result<JobCallOptions, RpcError> {
         let object = match value {
-            _ if is_absent_map(value) => return Ok(Kwargs::default()),
+            _ if is_absent_map(value) => return Ok(JobCallOptions::default()),
             Value::Object(object) => object,
             _ => {
                 return Err(RpcError::new(ErrorCode::InvalidArguments, "kwargs must be a map")
@@ -62,7 +62,7 @@ impl Kwargs {
                     .hint("parameters go into {\"params\": {…}}"));
             }
         };
-        let mut kwargs = Kwargs::default();
+        let mut kwargs = JobCallOptions::default();
         for (key, value) in object {
             kwargs.parse_option(key, value)?;
         }
@@ -195,7 +195,7 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
 }
 
 /// Checks the kwargs that depend on the job's kind and declaration.
-pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), RpcError> {
+pub fn check_kwargs(declaration: &JobDeclaration, kwargs: &JobCallOptions) -> Result<(), RpcError> {
     if kwargs.volatile && declaration.kind != Kind::Read {
         return Err(invalid_parameter_error("volatile", "only read jobs can be volatile")
             .hint("leave `volatile` out: every change has a record"));
@@ -233,7 +233,7 @@ pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), Rp
 /// Validates a job's parameters. The error names the unknown, missing or ill-typed parameter. Null
 /// counts as absent. A mandatory parameter may be replaced by one of its declared `substitutes`.
 pub fn check_params(
-    declaration: &Declaration,
+    declaration: &JobDeclaration,
     given: &Map<String, Value>,
 ) -> Result<Params, RpcError> {
     let mut params = Params::new();
@@ -273,7 +273,7 @@ pub fn check_params(
 
 /// Returns a warning for each number or boolean that arrived in place of a string. The caller's
 /// parser may have turned `010` into 8. The warnings omit the values, because they may be secrets.
-pub fn non_string_warnings(declaration: &Declaration, params: &Params) -> Vec<String> {
+pub fn non_string_warnings(declaration: &JobDeclaration, params: &Params) -> Vec<String> {
     fn has_number_or_bool(value: &Value) -> bool {
         match value {
             Value::Number(_) | Value::Bool(_) => true,
@@ -298,7 +298,7 @@ pub fn non_string_warnings(declaration: &Declaration, params: &Params) -> Vec<St
     warnings
 }
 
-fn unknown_param_error(declaration: &Declaration, name: &str) -> RpcError {
+fn unknown_param_error(declaration: &JobDeclaration, name: &str) -> RpcError {
     let names: Vec<&str> = declaration.params.iter().map(|param| param.name).collect();
     let hint = if names.is_empty() {
         format!("{} has no parameters", declaration.name)
@@ -311,7 +311,7 @@ fn unknown_param_error(declaration: &Declaration, name: &str) -> RpcError {
         .hint(hint)
 }
 
-fn missing_param_error(declaration: &Declaration, param: &Param) -> RpcError {
+fn missing_param_error(declaration: &JobDeclaration, param: &Param) -> RpcError {
     let name = param.name;
     let or: String = param.substitutes.iter().map(|other| format!(" (or `{other}`)")).collect();
     let text = format!("the mandatory parameter `{name}`{or} of {} is missing", declaration.name);
@@ -336,7 +336,7 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
         ParamType::Name if !text.is_some_and(is_account_name) => {
             type_error("a name: ^[a-z_][a-z0-9_-]{0,31}$")
         }
-        ParamType::Path => match text.map(Path::parse) {
+        ParamType::Path => match text.map(ConfigPath::parse) {
             Some(Ok(path)) => Ok(Value::String(path.as_str().to_owned())),
             Some(Err(why)) => {
                 Err(invalid_parameter_error(param.name, format!("`{}`: {why}", param.name))
@@ -433,15 +433,16 @@ fn coerce_node_list(value: &Value) -> Option<Value> {
 mod tests {
     use super::*;
 
-    const DECLARATION: Declaration = Declaration {
+    const DECLARATION: JobDeclaration = JobDeclaration {
         name: "probe",
         params: &[
-            Param::mandatory("username", ParamType::Name, "who").with_substitutes(&["userid"]),
+            Param::mandatory("username", ParamType::Name, "who")
+                .with_alternative_params(&["userid"]),
             Param::optional("userid", ParamType::Int, "who, by number"),
             Param::optional("note", ParamType::Line, "a note"),
             Param::optional("more", ParamType::Object, "anything"),
         ],
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     };
 
     fn check(given: Value) -> Result<Params, RpcError> {
@@ -517,25 +518,33 @@ mod tests {
 
     #[test]
     fn kwargs_are_read_or_refused_by_name() {
-        assert_eq!(Kwargs::parse(&Value::Null).unwrap(), Kwargs::default());
-        let later = Kwargs::parse(&json!({"confirm_within_s": 60})).unwrap_err();
+        assert_eq!(JobCallOptions::parse(&Value::Null).unwrap(), JobCallOptions::default());
+        let later = JobCallOptions::parse(&json!({"confirm_within_s": 60})).unwrap_err();
         assert_eq!(later.hint.as_deref(), Some("not in this version"));
-        assert!(Kwargs::parse(&json!({"username": "a"})).is_err());
-        assert_eq!(Kwargs::parse(&json!([])).unwrap(), Kwargs::default(), "PHP's empty map");
-        assert_eq!(Kwargs::parse(&json!({"params": []})).unwrap(), Kwargs::default());
-        assert!(Kwargs::parse(&json!([1])).is_err());
-        let kwargs = Kwargs::parse(&json!({"wait_s": 0.5, "params": null})).unwrap();
+        assert!(JobCallOptions::parse(&json!({"username": "a"})).is_err());
+        assert_eq!(
+            JobCallOptions::parse(&json!([])).unwrap(),
+            JobCallOptions::default(),
+            "PHP's empty map"
+        );
+        assert_eq!(
+            JobCallOptions::parse(&json!({"params": []})).unwrap(),
+            JobCallOptions::default()
+        );
+        assert!(JobCallOptions::parse(&json!([1])).is_err());
+        let kwargs = JobCallOptions::parse(&json!({"wait_s": 0.5, "params": null})).unwrap();
         assert_eq!(kwargs.wait_ms, Some(500));
-        let multiline = Kwargs::parse(&json!({"reason": "ticket 4711:\n\tthe disk is full"}));
+        let multiline =
+            JobCallOptions::parse(&json!({"reason": "ticket 4711:\n\tthe disk is full"}));
         assert!(multiline.is_ok_and(|kwargs| kwargs.reason.is_some()), "a reason is free text");
-        let odd = Kwargs::parse(&json!({"reason": "\u{1b}[2J"})).unwrap_err();
+        let odd = JobCallOptions::parse(&json!({"reason": "\u{1b}[2J"})).unwrap_err();
         assert_eq!(odd.field.as_deref(), Some("reason"));
     }
 
     #[test]
     fn only_reads_are_volatile() {
-        let kwargs = Kwargs { volatile: true, ..Kwargs::default() };
+        let kwargs = JobCallOptions { volatile: true, ..JobCallOptions::default() };
         assert!(check_kwargs(&DECLARATION, &kwargs).is_err());
-        assert!(check_kwargs(&Declaration::READ, &kwargs).is_ok());
+        assert!(check_kwargs(&JobDeclaration::READ, &kwargs).is_ok());
     }
 }

@@ -3,8 +3,8 @@
 //! A declaration is static, and apply never reads it. Values that depend on it are computed at
 //! submission and stored in the log entry.
 
-use crate::device_action::DeviceScope;
-use crate::path_lock::Lock;
+use crate::device_action::JobDeviceAuthorization;
+use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{Kind, RpcError};
@@ -139,7 +139,7 @@ impl Param {
     /// Marks the JSON pointers within the value that must be strings. The empty pointer is the
     /// whole value.
     #[must_use]
-    pub const fn with_strings_at(self, strings: &'static [&'static str]) -> Param {
+    pub const fn with_string_only_pointers(self, strings: &'static [&'static str]) -> Param {
         Param { strings, ..self }
     }
 
@@ -151,7 +151,7 @@ impl Param {
 
     /// Sets the parameters that may be given instead of this one.
     #[must_use]
-    pub const fn with_substitutes(self, substitutes: &'static [&'static str]) -> Param {
+    pub const fn with_alternative_params(self, substitutes: &'static [&'static str]) -> Param {
         Param { substitutes, ..self }
     }
 }
@@ -170,12 +170,12 @@ pub struct Principal<'a> {
     pub user: &'a str,
     /// The current time, for checking permit expiry. State's own clocks do not advance while the
     /// cluster is idle.
-    pub now: crate::credential_expiry::Now,
+    pub now: crate::credential_expiry::ClusterAndWallTime,
 }
 
 /// A job's declaration.
 #[derive(Clone, Copy)]
-pub struct Declaration {
+pub struct JobDeclaration {
     pub name: &'static str,
     /// The group under which the job is listed.
     pub group: &'static str,
@@ -197,7 +197,7 @@ pub struct Declaration {
     /// Examples: parameter objects as JSON text.
     pub examples: &'static [&'static str],
     /// The locks that the job holds while it runs.
-    pub locks: fn(&State, &Params) -> Vec<Lock>,
+    pub locks: fn(&State, &Params) -> Vec<JobPathLock>,
     /// Seconds from the job's submission to its deadline. `None` uses the setting
     /// `jobs.deadline_s`.
     pub deadline_s: Option<u64>,
@@ -214,7 +214,7 @@ pub struct Declaration {
     pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
-    pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
+    pub scope: Option<fn(&State, Principal<'_>, &Params) -> JobDeviceAuthorization>,
     /// Whether a job of kind `act` supports `dry_run`. Without this support, a dry run would really
     /// execute the job.
     pub supports_dry_run: bool,
@@ -228,7 +228,7 @@ pub struct Declaration {
 
 /// The `locks` function of a job that needs no locks, because other jobs cannot observe its changes
 /// half done.
-pub fn no_locks(_: &State, _: &Params) -> Vec<Lock> {
+pub fn no_locks(_: &State, _: &Params) -> Vec<JobPathLock> {
     Vec::new()
 }
 
@@ -242,10 +242,10 @@ pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-impl Declaration {
+impl JobDeclaration {
     /// The defaults for most declarations: a read-only job without parameters, which root and the
     /// group exaadm may run.
-    pub const READ: Declaration = Declaration {
+    pub const READ: JobDeclaration = JobDeclaration {
         name: "",
         group: "",
         kind: Kind::Read,
@@ -272,14 +272,15 @@ impl Declaration {
     };
 
     /// The base of declarations that change the configuration.
-    pub const MODIFY: Declaration = Declaration { kind: Kind::Modify, ..Declaration::READ };
+    pub const MODIFY: JobDeclaration =
+        JobDeclaration { kind: Kind::Modify, ..JobDeclaration::READ };
 
     /// The base of declarations of jobs that act on nodes.
-    pub const ACT: Declaration = Declaration {
+    pub const ACT: JobDeclaration = JobDeclaration {
         kind: Kind::Act,
         execution: ExecutionMode::Long,
         deadline_s: Some(3600),
-        ..Declaration::READ
+        ..JobDeclaration::READ
     };
 
     /// The parameter of this name.

@@ -1,7 +1,7 @@
 //! Decides which queued jobs may start. Jobs start in submission order, and overtake only jobs
 //! whose locks do not conflict.
 
-use crate::path_lock::{Lock, LockSet};
+use crate::path_lock::{JobPathLock, LockSet};
 use crate::replicated_state::State;
 
 /// The maximum number of waiting jobs examined per round, which bounds the cost of a long queue.
@@ -52,7 +52,7 @@ impl State {
     }
 
     /// Whether a running or waiting job has a lock that conflicts with `locks`.
-    pub fn has_lock_conflict(&self, locks: &[Lock]) -> bool {
+    pub fn has_lock_conflict(&self, locks: &[JobPathLock]) -> bool {
         self.locks_held.conflicts_with_any(locks) || self.locks_waiting.conflicts_with_any(locks)
     }
 

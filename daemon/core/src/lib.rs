@@ -2,7 +2,7 @@
 //!
 //! [`State`] is what all nodes have in common; [`State::apply`] changes it, one raft entry
 //! ([`proposal::Proposal`]) at a time, and answers with an [`effect::ApplyResult`] for the proposer
-//! and [`effect::Effect`]s for the daemon. Here are also the configuration tree, locks and
+//! and [`effect::RaftApplyEffect`]s for the daemon. Here are also the configuration tree, locks and
 //! scheduler, rights, idempotency keys and snapshots.
 //!
 //! This crate deliberately has no clocks, randomness, files, threads, async, hash maps or job
@@ -43,9 +43,9 @@ pub mod replicated_state;
 pub mod state_snapshot;
 pub mod tree_diff;
 
-pub use apply_effects::{ApplyResult, Effect};
-pub use config_path::Path;
-pub use config_tree::Tree;
+pub use apply_effects::{ApplyResult, RaftApplyEffect};
+pub use config_path::ConfigPath;
+pub use config_tree::ConfigTree;
 pub use live_job::Job;
 pub use raft_proposal::{Body, Proposal};
 pub use replicated_state::State;

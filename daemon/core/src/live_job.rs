@@ -1,7 +1,7 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
-use crate::device_action::RequestPolicy;
-use crate::path_lock::Lock;
+use crate::device_action::DeviceRequestPolicy;
+use crate::path_lock::JobPathLock;
 use crate::raft_proposal::{RequiredRights, Submission};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub struct Job {
     pub stage: Stage,
     pub needs: Arc<RequiredRights>,
     /// The locks that the job holds or waits for.
-    pub locks: Arc<[Lock]>,
+    pub locks: Arc<[JobPathLock]>,
     /// The encrypted parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
     pub inputs: Option<String>,
     /// Cluster time of the job's submission.
@@ -36,13 +36,13 @@ pub struct Job {
     /// The user who cancelled the job.
     pub cancel: Option<String>,
     /// The commands that have an intent entry in the log, in log order.
-    pub commands: Vec<Command>,
+    pub commands: Vec<JobNodeCommand>,
     /// Recorded inputs of the job function.
     pub recorded: OrdMap<String, Value>,
     /// The job's start window. Set only if the job's deadline counts from its start instead of its
     /// submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<crate::deferred_jobs::StartCondition>,
+    pub start: Option<crate::deferred_jobs::JobStartWindow>,
     /// Whether the account that started the job was deleted. Its name may have been reused since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_account_deleted: bool,
@@ -50,7 +50,7 @@ pub struct Job {
 
 /// A command that a job runs on a node, tracked from the moment its intent entry is in the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Command {
+pub struct JobNodeCommand {
     /// The command's key, unique within the job.
     pub key: String,
     /// The node that runs the command.
@@ -69,12 +69,12 @@ pub struct Command {
     /// Whether the command's node was removed before the result was known.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    #[serde(default, skip_serializing_if = "RequestPolicy::is_default")]
-    pub terms: RequestPolicy,
+    #[serde(default, skip_serializing_if = "DeviceRequestPolicy::is_default")]
+    pub terms: DeviceRequestPolicy,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommandRefusal {
+pub enum CommandGiveUpReason {
     /// The node stayed offline for the entire wait, so the command never started.
     NotRun(String),
     /// The node stopped responding after the command's intent entry was logged, so the result is
@@ -192,7 +192,7 @@ impl Job {
     }
 
     /// The command with this key.
-    pub fn command_by_key(&self, key: &str) -> Option<&Command> {
+    pub fn command_by_key(&self, key: &str) -> Option<&JobNodeCommand> {
         self.commands.iter().find(|command| command.key == key)
     }
 
@@ -204,13 +204,13 @@ impl Job {
 
     /// The job's expiring commands (device requests) that have no definite result yet, each with
     /// its index.
-    pub fn unresolved_device_requests(&self) -> impl Iterator<Item = (usize, &Command)> {
+    pub fn unresolved_device_requests(&self) -> impl Iterator<Item = (usize, &JobNodeCommand)> {
         let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
         expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
     }
 
     /// The commands that have an intent entry in the log and have not ended.
-    pub fn open_commands(&self) -> impl Iterator<Item = &Command> {
+    pub fn open_commands(&self) -> impl Iterator<Item = &JobNodeCommand> {
         self.commands.iter().filter(|command| !command.ended)
     }
 }

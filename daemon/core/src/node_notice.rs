@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A node's report about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "notice", rename_all = "snake_case")]
-pub enum Notice {
+pub enum NodeSelfReport {
     /// The node's wall clock became suspect, or agrees with the cluster again.
     Clock {
         node: u32,
@@ -38,12 +38,12 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// The maximum number of paths that a hand edit lists.
 pub const PATHS_MAX: usize = 8;
 
-impl Notice {
+impl NodeSelfReport {
     /// Whether the notice is short enough for the log.
     pub fn is_within_limits(&self) -> bool {
         match self {
-            Notice::Clock { .. } => true,
-            Notice::HandEdit { kept, paths, .. } => {
+            NodeSelfReport::Clock { .. } => true,
+            NodeSelfReport::HandEdit { kept, paths, .. } => {
                 let mut names = kept.iter().chain(paths);
                 paths.len() <= PATHS_MAX && names.all(|name| name.len() <= NAME_BYTES_MAX)
             }
@@ -53,13 +53,13 @@ impl Notice {
     /// The node that sent the notice.
     pub fn node(&self) -> u32 {
         match self {
-            Notice::Clock { node, .. } | Notice::HandEdit { node, .. } => *node,
+            NodeSelfReport::Clock { node, .. } | NodeSelfReport::HandEdit { node, .. } => *node,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClockOffsets {
+pub struct SuspectClockOffsets {
     /// The clock's reported offset in seconds, while it is suspect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspect_s: Option<i64>,
@@ -74,9 +74,13 @@ mod tests {
 
     #[test]
     fn overlong_file_name_exceeds_the_limit() {
-        let edit = |kept| Notice::HandEdit { node: 11, revision: 4, kept, paths: Vec::new() };
+        let edit =
+            |kept| NodeSelfReport::HandEdit { node: 11, revision: 4, kept, paths: Vec::new() };
         assert!(edit(None).is_within_limits() && edit(Some("e".repeat(255))).is_within_limits());
         assert!(!edit(Some("e".repeat(256))).is_within_limits());
-        assert!(Notice::Clock { node: 11, off_s: Some(i64::MAX), right: false }.is_within_limits());
+        assert!(
+            NodeSelfReport::Clock { node: 11, off_s: Some(i64::MAX), right: false }
+                .is_within_limits()
+        );
     }
 }

@@ -31,12 +31,12 @@ pub struct ObservationRow {
     /// The node's applied index at the time of the observation.
     pub after: u64,
     #[serde(flatten)]
-    pub fact: Observation,
+    pub fact: AuditObservation,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Observation {
+pub enum AuditObservation {
     /// An access record, such as a login or a denied call.
     Access(AuditRecord),
     /// An event that happened without a job.

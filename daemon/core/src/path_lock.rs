@@ -15,7 +15,7 @@ const SERVICES: &str = "services/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Access {
+pub enum LockMode {
     /// Shared access.
     Read,
     /// Exclusive access.
@@ -24,45 +24,45 @@ pub enum Access {
 
 /// One lock that a job asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Lock {
-    pub access: Access,
+pub struct JobPathLock {
+    pub access: LockMode,
     /// The locked path. An empty one means everything, and is shown as `*`.
     pub path: Arc<str>,
 }
 
-impl Lock {
+impl JobPathLock {
     /// A write lock on `path`.
-    pub fn write(path: impl AsRef<str>) -> Lock {
-        Lock { access: Access::Write, path: Arc::from(path.as_ref()) }
+    pub fn write(path: impl AsRef<str>) -> JobPathLock {
+        JobPathLock { access: LockMode::Write, path: Arc::from(path.as_ref()) }
     }
 
     /// A read lock on `path`.
-    pub fn read(path: impl AsRef<str>) -> Lock {
-        Lock { access: Access::Read, path: Arc::from(path.as_ref()) }
+    pub fn read(path: impl AsRef<str>) -> JobPathLock {
+        JobPathLock { access: LockMode::Read, path: Arc::from(path.as_ref()) }
     }
 
     /// Whether this lock and `other` cannot be held at the same time.
-    pub fn conflicts_with(&self, other: &Lock) -> bool {
-        (self.access == Access::Write || other.access == Access::Write)
+    pub fn conflicts_with(&self, other: &JobPathLock) -> bool {
+        (self.access == LockMode::Write || other.access == LockMode::Write)
             && (is_path_prefix(&self.path, &other.path) || is_path_prefix(&other.path, &self.path))
     }
 
     /// The lock on a service of one node. Without `node`, it covers the service on all nodes,
     /// including those that join while it is held.
-    pub fn for_service(unit: &str, node: Option<u32>) -> Lock {
+    pub fn for_service(unit: &str, node: Option<u32>) -> JobPathLock {
         match node {
-            Some(node) => Lock::write(format!("{SERVICES}{unit}/{node}")),
-            None => Lock::write(format!("{SERVICES}{unit}")),
+            Some(node) => JobPathLock::write(format!("{SERVICES}{unit}/{node}")),
+            None => JobPathLock::write(format!("{SERVICES}{unit}")),
         }
     }
 
     /// Narrows this lock to these nodes. A service's lock becomes one for each node, and any other
     /// lock stays as it is.
-    pub fn narrow_to_nodes(&self, nodes: &[u32]) -> Vec<Lock> {
+    pub fn narrow_to_nodes(&self, nodes: &[u32]) -> Vec<JobPathLock> {
         let Some(service) = self.path.strip_prefix(SERVICES) else { return vec![self.clone()] };
-        let node_lock = |unit: &str, node: u32| Lock {
+        let node_lock = |unit: &str, node: u32| JobPathLock {
             access: self.access,
-            ..Lock::for_service(unit, Some(node))
+            ..JobPathLock::for_service(unit, Some(node))
         };
         match service.split_once('/') {
             None => nodes.iter().map(|node| node_lock(service, *node)).collect(),
@@ -74,9 +74,9 @@ impl Lock {
     }
 }
 
-impl fmt::Display for Lock {
+impl fmt::Display for JobPathLock {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let access = if self.access == Access::Write { "write" } else { "read" };
+        let access = if self.access == LockMode::Write { "write" } else { "read" };
         let path = if self.path.is_empty() { "*" } else { &self.path };
         write!(out, "{access} {path}")
     }
@@ -84,7 +84,7 @@ impl fmt::Display for Lock {
 
 /// The numbers of readers and writers of a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Holders {
+struct PathLockHolderCounts {
     readers: u32,
     writers: u32,
 }
@@ -92,7 +92,7 @@ struct Holders {
 /// A table of held locks. Cloning it is a pointer copy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LockSet {
-    paths: OrdMap<Arc<str>, Holders>,
+    paths: OrdMap<Arc<str>, PathLockHolderCounts>,
 }
 
 impl LockSet {
@@ -107,13 +107,14 @@ impl LockSet {
     }
 
     /// Whether any of `locks` conflicts with one that is held.
-    pub fn conflicts_with_any(&self, locks: &[Lock]) -> bool {
+    pub fn conflicts_with_any(&self, locks: &[JobPathLock]) -> bool {
         !self.paths.is_empty() && locks.iter().any(|lock| self.conflicts_with_lock(lock))
     }
 
-    fn conflicts_with_lock(&self, lock: &Lock) -> bool {
-        let blocks =
-            |held: &Holders| held.writers > 0 || (lock.access == Access::Write && held.readers > 0);
+    fn conflicts_with_lock(&self, lock: &JobPathLock) -> bool {
+        let blocks = |held: &PathLockHolderCounts| {
+            held.writers > 0 || (lock.access == LockMode::Write && held.readers > 0)
+        };
         let path: &str = &lock.path;
         if path.is_empty() {
             return self.paths.values().any(blocks);
@@ -134,12 +135,12 @@ impl LockSet {
     }
 
     /// Increments the holder count of each lock.
-    pub fn acquire(&mut self, locks: &[Lock]) {
+    pub fn acquire(&mut self, locks: &[JobPathLock]) {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().unwrap_or_default();
             match lock.access {
-                Access::Read => held.readers += 1,
-                Access::Write => held.writers += 1,
+                LockMode::Read => held.readers += 1,
+                LockMode::Write => held.writers += 1,
             }
             self.paths.insert(lock.path.clone(), held);
         }
@@ -147,14 +148,14 @@ impl LockSet {
 
     /// Decrements the holder count of each lock. Panics if a lock is not held, because the table is
     /// then corrupt.
-    pub fn release(&mut self, locks: &[Lock]) {
+    pub fn release(&mut self, locks: &[JobPathLock]) {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().expect("a released lock is held");
             match lock.access {
-                Access::Read => held.readers -= 1,
-                Access::Write => held.writers -= 1,
+                LockMode::Read => held.readers -= 1,
+                LockMode::Write => held.writers -= 1,
             }
-            if held == Holders::default() {
+            if held == PathLockHolderCounts::default() {
                 self.paths.remove(&lock.path);
             } else {
                 self.paths.insert(lock.path.clone(), held);
@@ -169,19 +170,20 @@ mod tests {
 
     #[test]
     fn a_lock_on_a_service_shrinks_to_the_nodes_that_need_it() {
-        let all_nodes = Lock::for_service("web.service", None);
-        let on = |node| Lock::for_service("web.service", Some(node));
+        let all_nodes = JobPathLock::for_service("web.service", None);
+        let on = |node| JobPathLock::for_service("web.service", Some(node));
         assert_eq!(all_nodes.narrow_to_nodes(&[12, 13]), [on(12), on(13)]);
         assert_eq!(on(12).narrow_to_nodes(&[12, 13]), [on(12)]);
         assert_eq!(on(11).narrow_to_nodes(&[12, 13]), []);
         assert!(all_nodes.conflicts_with(&on(12)) && !on(11).conflicts_with(&on(12)));
-        assert_eq!(Lock::write("ssl").narrow_to_nodes(&[12]), [Lock::write("ssl")]);
+        assert_eq!(JobPathLock::write("ssl").narrow_to_nodes(&[12]), [JobPathLock::write("ssl")]);
     }
 
     #[test]
     fn the_table_agrees_with_the_definition() {
         let paths = ["", "a", "a/b", "a/b/c", "a/bc", "ab", "b"];
-        let locks: Vec<Lock> = paths.iter().flat_map(|p| [Lock::read(p), Lock::write(p)]).collect();
+        let locks: Vec<JobPathLock> =
+            paths.iter().flat_map(|p| [JobPathLock::read(p), JobPathLock::write(p)]).collect();
         for held in &locks {
             let mut table = LockSet::new();
             table.acquire(std::slice::from_ref(held));

@@ -10,12 +10,12 @@
 //! defaults, and entries stay readable.
 
 use crate::config_tree::Hash;
-use crate::device_action::{DeviceScope, RequestPolicy};
+use crate::device_action::{DeviceRequestPolicy, JobDeviceAuthorization};
 use crate::device_permit::Permit;
 use crate::membership::{JoinToken, MemberChange, MemberStep};
-use crate::node_notice::Notice;
+use crate::node_notice::NodeSelfReport;
 use crate::node_observation::ObservationBatch;
-use crate::path_lock::Lock;
+use crate::path_lock::JobPathLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -30,7 +30,7 @@ use tiebeam_proto::{
 pub const FORMAT: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub struct RaftProposalHeader {
     /// The proposer's wall clock, for display.
     pub wall: Time,
     /// Microseconds on the proposer's monotonic clock since its last proposal.
@@ -43,7 +43,7 @@ pub struct Header {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
     /// Time and proposer.
-    pub header: Header,
+    pub header: RaftProposalHeader,
     pub body: Body,
 }
 
@@ -64,12 +64,12 @@ pub struct RequiredRights {
     pub everyone: bool,
     /// For a job on devices: the requested device action and the permits that cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Box<DeviceScope>>,
+    pub scope: Option<Box<JobDeviceAuthorization>>,
 }
 
 /// An idempotency key and the digest of the call that used it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestKey {
+pub struct IdempotencyKeyAndDigest {
     /// The caller's key.
     pub key: String,
     /// Keyed digest of job name, parameters and `dry_run`, hex.
@@ -104,10 +104,10 @@ pub struct Submission {
     pub request: Arc<RequestFacts>,
     /// The idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request_key: Option<RequestKey>,
+    pub request_key: Option<IdempotencyKeyAndDigest>,
     pub needs: Arc<RequiredRights>,
     /// The locks that the job holds while it runs.
-    pub locks: Arc<[Lock]>,
+    pub locks: Arc<[JobPathLock]>,
     /// The node id of the master that accepted the submission.
     pub master: u32,
     /// The raft term of the master that accepted the submission.
@@ -118,12 +118,12 @@ pub struct Submission {
     pub submitted: Time,
     /// The start condition of a deferred job. The job's deadline counts from that start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<crate::deferred_jobs::StartCondition>,
+    pub start: Option<crate::deferred_jobs::JobStartWindow>,
 }
 
 /// A configuration path that a job function read, recorded to detect conflicting changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanRead {
+pub struct ConfigPathRead {
     pub path: String,
     /// The path's revision when it was read; `None` if the path did not exist.
     pub seen: Option<u64>,
@@ -132,7 +132,7 @@ pub struct PlanRead {
 /// A single change to State in a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
-pub enum Write {
+pub enum PlannedStateWrite {
     /// Puts a value into the configuration.
     Set { path: String, value: Value },
     /// Removes a path from the configuration.
@@ -212,15 +212,15 @@ impl DerivedSecretRef {
 
 /// The result of a job function: its reads, writes and output.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct JobPlan {
     /// The revision on which the plan is based.
     pub base_revision: u64,
     /// Every path that the job function read.
     #[serde(default)]
-    pub reads: Vec<PlanRead>,
+    pub reads: Vec<ConfigPathRead>,
     /// The writes; empty unless the outcome is ok.
     #[serde(default)]
-    pub writes: Vec<Write>,
+    pub writes: Vec<PlannedStateWrite>,
     pub outcome: Outcome,
     /// The error message, for every outcome except ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -244,10 +244,10 @@ pub struct Plan {
     pub open: Vec<String>,
 }
 
-impl Plan {
+impl JobPlan {
     /// Creates the result of a job that did not succeed and changes nothing.
-    pub fn unsuccessful(base_revision: u64, outcome: Outcome, error: impl Into<String>) -> Plan {
-        Plan {
+    pub fn unsuccessful(base_revision: u64, outcome: Outcome, error: impl Into<String>) -> JobPlan {
+        JobPlan {
             base_revision,
             reads: Vec::new(),
             writes: Vec::new(),
@@ -265,16 +265,16 @@ impl Plan {
 
 /// A job whose submission and result are stored in a single log entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RunOnce {
+pub struct SingleEntryJobProposal {
     pub submission: Submission,
-    pub plan: Plan,
+    pub plan: JobPlan,
     /// When each stage was reached.
     pub times: Stages,
 }
 
 /// The intent to run a command. It is durable before the command can have any external effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Intent {
+pub struct CommandRunIntent {
     /// The job's sequence number.
     pub job: u64,
     /// The command's key, unique within the job.
@@ -289,8 +289,8 @@ pub struct Intent {
     pub deadline_us: u64,
     /// The time at which the intent was proposed.
     pub time: Time,
-    #[serde(default, skip_serializing_if = "RequestPolicy::is_default")]
-    pub terms: RequestPolicy,
+    #[serde(default, skip_serializing_if = "DeviceRequestPolicy::is_default")]
+    pub terms: DeviceRequestPolicy,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -305,10 +305,10 @@ pub struct CommandEnded {
 
 /// Finishes a job with `ExecutionMode::Long`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Finish {
+pub struct FinishJobProposal {
     /// The job's sequence number.
     pub job: u64,
-    pub plan: Plan,
+    pub plan: JobPlan,
     /// The time at which the job function started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executed: Option<Time>,
@@ -318,7 +318,7 @@ pub struct Finish {
 
 /// Moves finished jobs to the stage `committed`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Committed {
+pub struct CommitJobsProposal {
     /// Sequence numbers of the jobs.
     pub jobs: Vec<u64>,
     /// The time at which all awaited members had applied the change, or the wait for them ended.
@@ -348,10 +348,10 @@ macro_rules! bodies {
                 written.expect("a proposal has only types that JSON can hold")
             }
 
-            fn from_json(number: u16, json: &[u8]) -> Result<Body, DecodeError> {
+            fn from_json(number: u16, json: &[u8]) -> Result<Body, ProposalDecodeError> {
                 match number {
                     $($number => decode_json_body::<$inner>(json).map(Body::$name),)*
-                    _ => Err(DecodeError::UnknownNumber(number)),
+                    _ => Err(ProposalDecodeError::UnknownNumber(number)),
                 }
             }
         }
@@ -362,54 +362,54 @@ bodies! {
     /// Adds a job to the queue.
     Submit(Box<Submission>) = 1,
     /// A job whose submission and result are both in this log entry.
-    RunOnce(Box<RunOnce>) = 2,
+    RunOnce(Box<SingleEntryJobProposal>) = 2,
     /// The scheduler takes a waiting job's locks, or declines it.
-    Schedule(Schedule) = 3,
+    Schedule(ScheduleJobProposal) = 3,
     /// A command is about to be started.
-    Intent(Intent) = 4,
+    Intent(CommandRunIntent) = 4,
     /// A command ended.
     CommandEnded(Box<CommandEnded>) = 5,
     /// A job with `ExecutionMode::Long` finished.
-    Finish(Box<Finish>) = 6,
+    Finish(Box<FinishJobProposal>) = 6,
     /// The master has finished waiting for the members to apply these jobs' changes.
-    Committed(Committed) = 7,
+    Committed(CommitJobsProposal) = 7,
     /// A request to stop a job.
-    Cancel(Cancel) = 8,
+    Cancel(CancelJobProposal) = 8,
     /// Access records, such as logins and denied calls.
     Audit(Vec<AuditRecord>) = 9,
     /// Revokes a bearer token before it expires.
-    Revoke(RevokeToken) = 10,
+    Revoke(RevokeTokenProposal) = 10,
     /// A migrated password hash is replaced after a login.
-    Rehash(Rehash) = 11,
+    Rehash(PasswordRehashProposal) = 11,
     /// Truncates the history below an index.
-    Cut(TruncateHistory) = 12,
+    Cut(TruncateHistoryProposal) = 12,
     /// Records a nondeterministic input of a job function.
-    Recorded(RecordedValue) = 13,
+    Recorded(RecordedJobInput) = 13,
     /// A change of a member's status.
     Member(MemberStep) = 14,
     /// Replaces an entry that could not be applied. An operator skipped it on all members.
     Skipped(SkippedEntry) = 15,
     /// The cluster rises to a feature level that every member supports.
-    Raise(RaiseLevel) = 16,
+    Raise(RaiseFeatureLevel) = 16,
     /// A step of the rotation of the cluster key.
-    Key(KeyStep) = 17,
+    Key(ClusterKeyRotationStep) = 17,
     /// A node reports a suspect wall clock or a manual edit of `config/cluster.yaml`.
-    Notice(Notice) = 18,
+    Notice(NodeSelfReport) = 18,
     /// A batch of logins and events that a node observed.
     Told(ObservationBatch) = 19,
     /// A request to a device has expired.
-    Expire(ExpireRequest) = 20,
+    Expire(ExpireDeviceRequestProposal) = 20,
     /// A running job acquires an additional lock, if the lock is free.
-    Acquire(AcquireLock) = 21,
+    Acquire(LateJobLockProposal) = 21,
     /// A deferred job is due.
-    Enqueue(crate::deferred_jobs::Enqueue) = 22,
+    Enqueue(crate::deferred_jobs::EnqueueDeferredJob) = 22,
     /// Advances the delivery cursor of a notification feed.
     Fed(crate::feed_cursor::FeedCursorMoved) = 23,
 }
 
 /// Expires a device request whose result was never reported.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ExpireRequest {
+pub struct ExpireDeviceRequestProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The command's key.
@@ -418,16 +418,16 @@ pub struct ExpireRequest {
 
 /// A lock that a job needs only for its last steps.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct AcquireLock {
+pub struct LateJobLockProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The lock, which the job holds until it ends.
-    pub lock: Lock,
+    pub lock: JobPathLock,
 }
 
 /// The scheduler's proposal to start a waiting job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Schedule {
+pub struct ScheduleJobProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The time at which the job was scheduled.
@@ -436,7 +436,7 @@ pub struct Schedule {
 
 /// A request to stop a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Cancel {
+pub struct CancelJobProposal {
     /// The job's sequence number.
     pub job: u64,
     pub user: String,
@@ -453,7 +453,7 @@ pub const REVOKED_MAX: usize = 100_000;
 
 /// Revokes a bearer token before it expires.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RevokeToken {
+pub struct RevokeTokenProposal {
     /// The token's id.
     pub token: String,
     /// The token's original expiry time, in cluster time.
@@ -462,7 +462,7 @@ pub struct RevokeToken {
 
 /// Replaces a password hash with a stronger hash of the same password.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Rehash {
+pub struct PasswordRehashProposal {
     pub user: String,
     /// The hash that was verified.
     pub old: String,
@@ -473,7 +473,7 @@ pub struct Rehash {
 /// Drops all records below `floor_index`, and the records of read jobs below `reads_below`. An
 /// index that is not above the current one in State has no effect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct TruncateHistory {
+pub struct TruncateHistoryProposal {
     /// The retention floor: the index of the oldest history record that is retained.
     pub floor_index: u64,
     /// The hash of the record just below the retention floor. The proposer reads this hash from the
@@ -505,7 +505,7 @@ pub const RAISE: u16 = 16;
 
 /// A new feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RaiseLevel {
+pub struct RaiseFeatureLevel {
     /// The new level. Apply checks that every member supports it.
     pub level: u32,
 }
@@ -513,7 +513,7 @@ pub struct RaiseLevel {
 /// A step of the cluster key's rotation. No step contains the key itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
-pub enum KeyStep {
+pub enum ClusterKeyRotationStep {
     /// The master generated a new key, which the members fetch.
     Made {
         /// The key's number, which is higher than all earlier ones.
@@ -531,7 +531,7 @@ pub enum KeyStep {
 /// A nondeterministic input of a job function, stored in the log so that a replay sees the same
 /// value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RecordedValue {
+pub struct RecordedJobInput {
     /// The job's sequence number.
     pub job: u64,
     /// The key of the recorded value.
@@ -540,7 +540,7 @@ pub struct RecordedValue {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum DecodeError {
+pub enum ProposalDecodeError {
     /// The entry is shorter than its header.
     #[error("the entry has only {0} bytes")]
     Short(usize),
@@ -555,30 +555,30 @@ pub enum DecodeError {
     Body(#[source] serde_json::Error),
 }
 
-fn decode_json_body<T: DeserializeOwned>(json: &[u8]) -> Result<T, DecodeError> {
+fn decode_json_body<T: DeserializeOwned>(json: &[u8]) -> Result<T, ProposalDecodeError> {
     // Validating UTF-8 once for the entire body is cheaper than once per string.
     let read = match std::str::from_utf8(json) {
         Ok(text) => serde_json::from_str(text),
         Err(_) => serde_json::from_slice(json),
     };
-    read.map_err(DecodeError::Body)
+    read.map_err(ProposalDecodeError::Body)
 }
 
 /// Bytes before the body: format, number, wall, elapsed, proposer.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 4;
 
-fn decode_header(head: &[u8; HEADER_BYTES]) -> (u16, Header) {
-    fn bytes_at<const N: usize>(head: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
+fn decode_header(head: &[u8; HEADER_BYTES]) -> (u16, RaftProposalHeader) {
+    fn header_bytes_at<const N: usize>(head: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
         let mut out = [0; N];
         out.copy_from_slice(&head[at..at + N]);
         out
     }
-    let header = Header {
-        wall: Time(i64::from_le_bytes(bytes_at(head, 3))),
-        elapsed_us: u64::from_le_bytes(bytes_at(head, 11)),
-        proposer: u32::from_le_bytes(bytes_at(head, 19)),
+    let header = RaftProposalHeader {
+        wall: Time(i64::from_le_bytes(header_bytes_at(head, 3))),
+        elapsed_us: u64::from_le_bytes(header_bytes_at(head, 11)),
+        proposer: u32::from_le_bytes(header_bytes_at(head, 19)),
     };
-    (u16::from_le_bytes(bytes_at(head, 1)), header)
+    (u16::from_le_bytes(header_bytes_at(head, 1)), header)
 }
 
 impl Proposal {
@@ -586,7 +586,9 @@ impl Proposal {
     pub fn peek_raised_level(entry: &[u8]) -> Option<u32> {
         let (head, body) = entry.split_first_chunk::<HEADER_BYTES>()?;
         let is_raise = head[0] == FORMAT && decode_header(head).0 == RAISE;
-        is_raise.then(|| decode_json_body::<RaiseLevel>(body).map_or(u32::MAX, |raise| raise.level))
+        is_raise.then(|| {
+            decode_json_body::<RaiseFeatureLevel>(body).map_or(u32::MAX, |raise| raise.level)
+        })
     }
 
     /// Encodes the proposal as the bytes of a raft log entry.
@@ -608,18 +610,19 @@ impl Proposal {
     pub fn skip_marker_for(old: &[u8]) -> Proposal {
         let head =
             old.first_chunk::<HEADER_BYTES>().filter(|head| head[0] == FORMAT).map(decode_header);
-        let unreadable = Header { wall: Time(0), elapsed_us: 0, proposer: 0 };
+        let unreadable = RaftProposalHeader { wall: Time(0), elapsed_us: 0, proposer: 0 };
         let (number, header) = head.unwrap_or((0, unreadable));
         let digest = tiebeam_proto::canonical::hex(&Sha256::digest(old));
         Proposal { header, body: Body::Skipped(SkippedEntry { number, digest }) }
     }
 
     /// Decodes a proposal from the bytes of a raft log entry.
-    pub fn decode(bytes: &[u8]) -> Result<Proposal, DecodeError> {
-        let (head, body) =
-            bytes.split_first_chunk::<HEADER_BYTES>().ok_or(DecodeError::Short(bytes.len()))?;
+    pub fn decode(bytes: &[u8]) -> Result<Proposal, ProposalDecodeError> {
+        let (head, body) = bytes
+            .split_first_chunk::<HEADER_BYTES>()
+            .ok_or(ProposalDecodeError::Short(bytes.len()))?;
         if head[0] != FORMAT {
-            return Err(DecodeError::Format(head[0]));
+            return Err(ProposalDecodeError::Format(head[0]));
         }
         let (number, header) = decode_header(head);
         Ok(Proposal { header, body: Body::from_json(number, body)? })
@@ -632,21 +635,22 @@ mod tests {
 
     #[test]
     fn proposal_round_trips_and_bad_bytes_give_errors() {
-        let header = Header { wall: Time(1_800_000_000_000_001), elapsed_us: 7, proposer: 11 };
-        let body = Body::Revoke(RevokeToken { token: "t".into(), expires_us: 9 });
+        let header =
+            RaftProposalHeader { wall: Time(1_800_000_000_000_001), elapsed_us: 7, proposer: 11 };
+        let body = Body::Revoke(RevokeTokenProposal { token: "t".into(), expires_us: 9 });
         let proposal = Proposal { header, body };
         let bytes = proposal.encode();
         assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);
-        assert!(matches!(Proposal::decode(&bytes[..5]), Err(DecodeError::Short(5))));
+        assert!(matches!(Proposal::decode(&bytes[..5]), Err(ProposalDecodeError::Short(5))));
         let mut newer = bytes.clone();
         newer[1] = 250;
-        assert!(matches!(Proposal::decode(&newer), Err(DecodeError::UnknownNumber(250))));
+        assert!(matches!(Proposal::decode(&newer), Err(ProposalDecodeError::UnknownNumber(250))));
         let skipped = Proposal::skip_marker_for(&newer);
         assert_eq!(skipped.header, header);
         assert!(matches!(&skipped.body, Body::Skipped(body) if body.number == 250));
         assert_eq!(Proposal::decode(&skipped.encode()).unwrap(), skipped);
         newer[0] = 9;
-        assert!(matches!(Proposal::decode(&newer), Err(DecodeError::Format(9))));
+        assert!(matches!(Proposal::decode(&newer), Err(ProposalDecodeError::Format(9))));
         let unknown = Proposal::skip_marker_for(&newer);
         assert!(matches!(&unknown.body, Body::Skipped(body) if body.number == 0));
     }

@@ -4,25 +4,25 @@
 //! added or removed subtree is one change. In a map that exists on both sides, each changed leaf is
 //! a separate change.
 
-use crate::config_path::Path;
-use crate::config_tree::{Node, Tree, TreeError};
+use crate::config_path::ConfigPath;
+use crate::config_tree::{ConfigNode, ConfigTree, TreeError};
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
 /// The changes from `old` to `new` below `at`, sorted by path.
-pub fn diff_trees(old: &Tree, new: &Tree, at: &Path) -> Vec<Change> {
+pub fn diff_trees(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Vec<Change> {
     let mut changes = Vec::new();
     collect_changes(at, old.get(at), new.get(at), &mut changes);
     changes
 }
 
 fn collect_changes(
-    at: &Path,
-    old: Option<&Arc<Node>>,
-    new: Option<&Arc<Node>>,
+    at: &ConfigPath,
+    old: Option<&Arc<ConfigNode>>,
+    new: Option<&Arc<ConfigNode>>,
     out: &mut Vec<Change>,
 ) {
-    let line = |op, old: Option<&Arc<Node>>, new: Option<&Arc<Node>>| Change {
+    let line = |op, old: Option<&Arc<ConfigNode>>, new: Option<&Arc<ConfigNode>>| Change {
         op,
         path: at.as_str().to_owned(),
         old: old.map(|node| node.to_redacted_value()),
@@ -34,7 +34,7 @@ fn collect_changes(
         (None, Some(new)) => out.push(line(ChangeOp::Add, None, Some(new))),
         (Some(old), None) => out.push(line(ChangeOp::Remove, Some(old), None)),
         (Some(old), Some(new)) => match (&**old, &**new) {
-            (Node::Map(before), Node::Map(after)) => {
+            (ConfigNode::Map(before), ConfigNode::Map(after)) => {
                 for (name, old, new) in before.changed_children(after) {
                     collect_changes(&at.child(&name), old.as_ref(), new.as_ref(), out);
                 }
@@ -46,13 +46,17 @@ fn collect_changes(
 
 /// Reconstructs the configuration before `changes` from the configuration after them. Secrets are
 /// restored only as their hashes (commitments), so use the result only for reading and comparing.
-pub fn revert_changes(tree: &Tree, changes: &[Change], revision: u64) -> Result<Tree, TreeError> {
+pub fn revert_changes(
+    tree: &ConfigTree,
+    changes: &[Change],
+    revision: u64,
+) -> Result<ConfigTree, TreeError> {
     let mut tree = tree.clone();
     for change in changes.iter().rev() {
-        let path = Path::from_unchecked(&change.path);
+        let path = ConfigPath::from_unchecked(&change.path);
         tree = match &change.old {
             Some(old) => tree.set(&path, old, revision)?,
-            None => tree.remove(&path, revision)?,
+            None => tree.without_path(&path, revision)?,
         };
     }
     Ok(tree)
@@ -66,12 +70,13 @@ mod tests {
 
     #[test]
     fn diff_lists_leaves_and_can_be_undone() {
-        let p = |text: &str| Path::parse(text).unwrap();
-        let old = Tree::new().set(&p("app"), &json!({"a": 1, "b": {"c": 2, "d": 3}}), 1).unwrap();
+        let p = |text: &str| ConfigPath::parse(text).unwrap();
+        let old =
+            ConfigTree::new().set(&p("app"), &json!({"a": 1, "b": {"c": 2, "d": 3}}), 1).unwrap();
         let new = old.set(&p("app/b/c"), &json!(5), 2).unwrap();
-        let new = new.remove(&p("app/a"), 2).unwrap();
+        let new = new.without_path(&p("app/a"), 2).unwrap();
         let new = new.set(&p("app/e"), &json!({"f": 1}), 2).unwrap();
-        let changes = diff_trees(&old, &new, &Path::root());
+        let changes = diff_trees(&old, &new, &ConfigPath::root());
         let lines: Vec<_> = changes.iter().map(|c| (c.op, c.path.as_str())).collect();
         let expected =
             [(ChangeOp::Remove, "app/a"), (ChangeOp::Replace, "app/b/c"), (ChangeOp::Add, "app/e")];
@@ -81,12 +86,12 @@ mod tests {
 
     #[test]
     fn diff_below_an_overlong_name_can_be_undone() {
-        let (app, name) = (Path::parse("app").unwrap(), "n".repeat(PATH_BYTES_MAX));
+        let (app, name) = (ConfigPath::parse("app").unwrap(), "n".repeat(PATH_BYTES_MAX));
         let with = |value: Value| json!({ name.as_str(): value, "b": 2 });
-        let old = Tree::new().set(&app, &with(json!({"a": 1})), 1).unwrap();
+        let old = ConfigTree::new().set(&app, &with(json!({"a": 1})), 1).unwrap();
         let new = old.set(&app, &with(json!(5)), 2).unwrap();
-        let changes = diff_trees(&old, &new, &Path::root());
-        assert!(Path::parse(&changes[0].path).is_err(), "nobody could write it");
+        let changes = diff_trees(&old, &new, &ConfigPath::root());
+        assert!(ConfigPath::parse(&changes[0].path).is_err(), "nobody could write it");
         assert_eq!(revert_changes(&new, &changes, 3).unwrap().hash(), old.hash());
     }
 }

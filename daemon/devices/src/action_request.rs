@@ -7,7 +7,7 @@
 use crate::device_config::ProbeTarget;
 use crate::firmware::image::ImageFile;
 use crate::pdu::PowerFeed;
-use crate::probe_protocol::{DeviceCredentials, ExecGrant};
+use crate::probe_protocol::{DeviceCredentials, SiteProgramGrant};
 use crate::site_program::SiteProgram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -29,19 +29,19 @@ const SEND_WINDOW_S: u64 = 30;
 
 /// One request to a device, with everything that the probe needs for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DeviceAction {
+pub struct PreparedDeviceRequest {
     pub target: ProbeTarget,
     /// The credentials needed to send the request.
     pub logins: DeviceCredentials,
-    pub to: DeviceRequest,
+    pub to: DeviceActionRequest,
     /// The executing node's permission to run a program. The executing node fills in this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grant: Option<Result<ExecGrant, String>>,
+    pub grant: Option<Result<SiteProgramGrant, String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DeviceRequest {
+pub enum DeviceActionRequest {
     /// Asks the system to reboot.
     Ssh,
     /// Powers the device off, confirms the power state within `down_s` seconds, then powers it on
@@ -53,9 +53,9 @@ pub enum DeviceRequest {
     /// Runs a site's program. `words` holds additional placeholder values.
     Program { program: SiteProgram, words: BTreeMap<String, String> },
     /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
-    Slurm { change: DrainRequest, node: String, reason: String },
+    Slurm { change: SlurmDrainRequest, node: String, reason: String },
     /// One request of a firmware update. The output is a [`UpdateResponse`].
-    Update(UpdateRequest),
+    Update(BmcFirmwareUpdateRequest),
     /// Moves a host into or out of maintenance mode. The action's target is the vCenter.
     Maintenance { host: String, enters: bool },
     /// One request to the BMC.
@@ -66,7 +66,7 @@ pub enum DeviceRequest {
 /// A request to a BMC during a firmware update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum UpdateRequest {
+pub enum BmcFirmwareUpdateRequest {
     /// Makes the BMC download an image from `url` for the firmware component at the Redfish path
     /// `item`. The BMC applies the image immediately if `at_once` is set, otherwise at the next
     /// restart.
@@ -95,18 +95,21 @@ pub struct ImageUpload {
     pub copy: Option<PathBuf>,
 }
 
-impl UpdateRequest {
+impl BmcFirmwareUpdateRequest {
     /// The response timeout in seconds. Some BMCs fetch the image before they respond.
     pub const fn response_timeout_s(&self) -> u64 {
         match self {
-            UpdateRequest::Fetch { .. } | UpdateRequest::ClearQueue { .. } => 120,
-            UpdateRequest::Upload(_) => 900,
-            UpdateRequest::RestartBmc | UpdateRequest::Withdraw { .. } => BMC_RESPONSE_S,
+            BmcFirmwareUpdateRequest::Fetch { .. }
+            | BmcFirmwareUpdateRequest::ClearQueue { .. } => 120,
+            BmcFirmwareUpdateRequest::Upload(_) => 900,
+            BmcFirmwareUpdateRequest::RestartBmc | BmcFirmwareUpdateRequest::Withdraw { .. } => {
+                BMC_RESPONSE_S
+            }
         }
     }
 }
 
-/// A BMC's response to an `UpdateRequest`.
+/// A BMC's response to an `BmcFirmwareUpdateRequest`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct UpdateResponse {
     /// The HTTP status; `None` if there was no response.
@@ -130,7 +133,7 @@ impl UpdateResponse {
 /// A change of a node's state in Slurm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DrainRequest {
+pub enum SlurmDrainRequest {
     /// Prevents new Slurm jobs from starting on the node.
     Drain,
     /// Reverts this job's own drain.
@@ -177,19 +180,23 @@ impl PowerRequest {
     }
 }
 
-impl DeviceRequest {
+impl DeviceActionRequest {
     /// The request's time limit in seconds, counted from its intent entry in the log. Nothing is
     /// sent to the device after the limit.
     pub fn time_limit_s(&self) -> u64 {
         match self {
-            DeviceRequest::Ssh => 15,
-            DeviceRequest::Power(_)
-            | DeviceRequest::Feed(_)
-            | DeviceRequest::Maintenance { .. } => SEND_WINDOW_S + BMC_RESPONSE_S,
-            DeviceRequest::Update(update) => SEND_WINDOW_S + update.response_timeout_s(),
-            DeviceRequest::Cycle { down_s, .. } => SEND_WINDOW_S + down_s + POWER_ON_RESERVE_S,
-            DeviceRequest::Program { program, .. } => SEND_WINDOW_S + program.effective_timeout_s(),
-            DeviceRequest::Slurm { .. } => 30,
+            DeviceActionRequest::Ssh => 15,
+            DeviceActionRequest::Power(_)
+            | DeviceActionRequest::Feed(_)
+            | DeviceActionRequest::Maintenance { .. } => SEND_WINDOW_S + BMC_RESPONSE_S,
+            DeviceActionRequest::Update(update) => SEND_WINDOW_S + update.response_timeout_s(),
+            DeviceActionRequest::Cycle { down_s, .. } => {
+                SEND_WINDOW_S + down_s + POWER_ON_RESERVE_S
+            }
+            DeviceActionRequest::Program { program, .. } => {
+                SEND_WINDOW_S + program.effective_timeout_s()
+            }
+            DeviceActionRequest::Slurm { .. } => 30,
         }
     }
 
@@ -197,20 +204,22 @@ impl DeviceRequest {
     pub fn required_credential_names<'a>(&'a self, target: &'a ProbeTarget) -> Vec<&'a String> {
         let of_ssh = target.ssh.iter().flat_map(|ssh| &ssh.credential);
         match self {
-            DeviceRequest::Cycle { feeds, .. } | DeviceRequest::Feed(feeds)
+            DeviceActionRequest::Cycle { feeds, .. } | DeviceActionRequest::Feed(feeds)
                 if !feeds.is_empty() =>
             {
                 feeds.iter().map(|feed| &feed.credential).collect()
             }
-            DeviceRequest::Power(_)
-            | DeviceRequest::Cycle { .. }
-            | DeviceRequest::Update(_)
-            | DeviceRequest::Maintenance { .. } => {
+            DeviceActionRequest::Power(_)
+            | DeviceActionRequest::Cycle { .. }
+            | DeviceActionRequest::Update(_)
+            | DeviceActionRequest::Maintenance { .. } => {
                 target.bmc.iter().flat_map(|bmc| &bmc.credential).collect()
             }
-            DeviceRequest::Ssh => of_ssh.collect(),
-            DeviceRequest::Program { program, .. } => of_ssh.chain(&program.credential).collect(),
-            DeviceRequest::Slurm { .. } | DeviceRequest::Feed(_) => Vec::new(),
+            DeviceActionRequest::Ssh => of_ssh.collect(),
+            DeviceActionRequest::Program { program, .. } => {
+                of_ssh.chain(&program.credential).collect()
+            }
+            DeviceActionRequest::Slurm { .. } | DeviceActionRequest::Feed(_) => Vec::new(),
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use crate::device_config::deserialize_fields;
 use crate::registry::DeviceRegistry;
-use crate::status_table::RowFilter;
+use crate::status_table::DeviceStatusRowFilter;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use tiebeam_core::device_action::{DAY_US, PastAct};
+use tiebeam_core::device_action::{DAY_US, PastDeviceAction};
 use tiebeam_proto::{Outcome, RpcError};
 
 /// An entry of the section `advice`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct AdviceRule {
+pub struct DeviceAdviceRule {
     when: Map<String, Value>,
     /// The job that the rule advises.
     #[serde(rename = "do")]
@@ -25,10 +25,10 @@ pub struct AdviceRule {
     pub name: String,
     /// The conditions of `when`.
     #[serde(skip)]
-    pub filter: RowFilter,
+    pub filter: DeviceStatusRowFilter,
 }
 
-impl AdviceRule {
+impl DeviceAdviceRule {
     /// Parses and validates an entry of the section `advice`.
     ///
     /// # Errors
@@ -37,8 +37,8 @@ impl AdviceRule {
         registry: &DeviceRegistry,
         name: &str,
         fields: &Value,
-    ) -> Result<AdviceRule, RpcError> {
-        let rule: AdviceRule = deserialize_fields(fields)?;
+    ) -> Result<DeviceAdviceRule, RpcError> {
+        let rule: DeviceAdviceRule = deserialize_fields(fields)?;
         if rule.when.is_empty() {
             return Err(RpcError::invalid("when", "give conditions, such as {state: hung}"));
         }
@@ -48,15 +48,15 @@ impl AdviceRule {
         if let Some(program) = rule.with.get("program").and_then(Value::as_str) {
             registry.find_action_program("with", program)?;
         }
-        let filter = RowFilter::parse(registry, "when", &fields["when"])?;
-        Ok(AdviceRule { name: name.to_owned(), filter, ..rule })
+        let filter = DeviceStatusRowFilter::parse(registry, "when", &fields["when"])?;
+        Ok(DeviceAdviceRule { name: name.to_owned(), filter, ..rule })
     }
 
     /// Returns how many of the device actions that this advice rule recommended succeeded, and how
     /// many there were in total. `devices` yields each device's recent actions.
     pub fn success_counts<'a>(
         &self,
-        devices: impl Iterator<Item = &'a [PastAct]>,
+        devices: impl Iterator<Item = &'a [PastDeviceAction]>,
     ) -> (usize, usize) {
         let (mut worked, mut all) = (0, 0);
         for acts in devices {
@@ -74,10 +74,10 @@ impl AdviceRule {
 
 impl DeviceRegistry {
     /// The rules in the order in which they are tried.
-    pub fn advice_rules(&self) -> Vec<AdviceRule> {
+    pub fn advice_rules(&self) -> Vec<DeviceAdviceRule> {
         self.advice
             .iter()
-            .filter_map(|(name, fields)| AdviceRule::parse(self, name, fields).ok())
+            .filter_map(|(name, fields)| DeviceAdviceRule::parse(self, name, fields).ok())
             .collect()
     }
 }

@@ -7,11 +7,11 @@ use serde_json::Value;
 const TEXT_CHARS_MAX: usize = 500;
 
 /// The result of a check: a value, null if the check does not apply, or a failure.
-pub type Cell = Result<Value, CheckFailure>;
+pub type Cell = Result<Value, DeviceCheckFailure>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CheckFailureKind {
+pub enum DeviceCheckFailureKind {
     /// The device reported a fault.
     Bad,
     /// There was no answer in time.
@@ -31,27 +31,27 @@ pub enum CheckFailureKind {
 
 /// The reason why a check produced no value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckFailure {
-    pub fault: CheckFailureKind,
+pub struct DeviceCheckFailure {
+    pub fault: DeviceCheckFailureKind,
     /// One line for the operator.
     pub why: String,
 }
 
-impl CheckFailureKind {
+impl DeviceCheckFailureKind {
     /// The failure's label in the device table.
     pub const fn as_str(self) -> &'static str {
         match self {
-            CheckFailureKind::Bad => "bad",
-            CheckFailureKind::Silent => "silent",
-            CheckFailureKind::Refused | CheckFailureKind::Changed => "refused",
-            CheckFailureKind::Skipped => "skipped",
-            CheckFailureKind::Late | CheckFailureKind::Failed => "failed",
+            DeviceCheckFailureKind::Bad => "bad",
+            DeviceCheckFailureKind::Silent => "silent",
+            DeviceCheckFailureKind::Refused | DeviceCheckFailureKind::Changed => "refused",
+            DeviceCheckFailureKind::Skipped => "skipped",
+            DeviceCheckFailureKind::Late | DeviceCheckFailureKind::Failed => "failed",
         }
     }
 
     /// Creates a failure of this kind with an explanation.
-    pub fn into_failure(self, why: impl AsRef<str>) -> CheckFailure {
-        CheckFailure { fault: self, why: sanitize_line(why.as_ref()) }
+    pub fn into_failure(self, why: impl AsRef<str>) -> DeviceCheckFailure {
+        DeviceCheckFailure { fault: self, why: sanitize_line(why.as_ref()) }
     }
 }
 
@@ -61,14 +61,14 @@ pub const DENIED: &str = "the BMC denied the login";
 /// retried after only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
-impl CheckFailure {
+impl DeviceCheckFailure {
     /// Whether a BMC denied the login.
     pub fn is_login_denied(&self) -> bool {
         self.why.starts_with(DENIED)
     }
 }
 
-impl std::fmt::Display for CheckFailure {
+impl std::fmt::Display for DeviceCheckFailure {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{}: {}", self.fault.as_str(), self.why)
     }
@@ -85,7 +85,7 @@ pub fn printable_chars(text: &str) -> impl Iterator<Item = char> {
 }
 
 /// The result of a successful check that has no value to report.
-pub fn ok_cell() -> Cell {
+pub fn ok_check_result() -> Cell {
     Ok("ok".into())
 }
 

@@ -1,10 +1,10 @@
 //! A device's entry in the configuration, and the device that results from merging in its profiles.
 
-use crate::check_condition::Condition;
-use crate::device_hold::Hold;
-use crate::escalation_step::{self, LadderStep};
-use crate::network_address::{Address, is_valid_identifier};
-use crate::pdu::Pdu;
+use crate::check_condition::DeviceCheckCondition;
+use crate::device_hold::DeviceHold;
+use crate::escalation_step::{self, RebootEscalationStep};
+use crate::network_address::{ValidatedNetworkAddress, is_valid_identifier};
+use crate::pdu::PduConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -22,28 +22,28 @@ pub const OWN_FIELDS: [&str; 10] =
 pub struct DeviceEntry {
     pub address: Option<String>,
     pub also: Vec<String>,
-    pub bmc: Option<BmcEntry>,
+    pub bmc: Option<DeviceBmcConfig>,
     pub checks: Vec<String>,
     down_s: Option<u16>,
     pub groups: Vec<String>,
-    pub held: Option<Hold>,
+    pub held: Option<DeviceHold>,
     pub host: Option<String>,
     pub is: MachineIdentity,
     pub labels: BTreeMap<String, String>,
-    pub ladder: Option<Vec<LadderStep>>,
+    pub ladder: Option<Vec<RebootEscalationStep>>,
     look_s: Option<f64>,
     pub node: Option<u32>,
     pub outlets: Vec<String>,
-    pub pdu: Option<Pdu>,
+    pub pdu: Option<PduConfig>,
     per_day: Option<usize>,
-    pub pins: Pins,
+    pub pins: DeviceTrustPins,
     pub profile: Option<String>,
     pub repin: Option<RepinPolicy>,
     pub scheduler: Option<WorkloadManager>,
-    pub ssh: Option<SshEntry>,
+    pub ssh: Option<DeviceSshConfig>,
     up_s: Option<u16>,
     pub via: Option<Value>,
-    pub want: BTreeMap<String, Condition>,
+    pub want: BTreeMap<String, DeviceCheckCondition>,
 }
 
 /// The situations in which a job may automatically pin a BMC's new key.
@@ -65,7 +65,7 @@ pub enum WorkloadManager {
 /// The `bmc` field of a device or profile in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {address: n1-bmc}")]
-pub struct BmcEntry {
+pub struct DeviceBmcConfig {
     kind: BmcProtocol,
     address: Option<String>,
     /// The name of the BMC's credential.
@@ -78,7 +78,7 @@ pub struct BmcEntry {
 /// The `ssh` field of a device or profile in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {user: root}")]
-pub struct SshEntry {
+pub struct DeviceSshConfig {
     user: Option<String>,
     port: Option<u16>,
     reboot: Vec<String>,
@@ -118,7 +118,7 @@ impl BmcProtocol {
 /// The keys that `device_trust` pinned for a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Pins {
+pub struct DeviceTrustPins {
     /// SHA-256 of the BMC's public key, so a renewed certificate with the old key passes.
     pub bmc: Option<String>,
     /// The Redfish path of the system. Storing it lets a poll use a single request.
@@ -185,7 +185,7 @@ fn is_placeholder_serial(fact: &str) -> bool {
 pub struct BmcConnection {
     pub kind: BmcProtocol,
     /// Always with a port.
-    pub address: Address,
+    pub address: ValidatedNetworkAddress,
     /// The name of the BMC's credential.
     pub credential: Option<String>,
     /// The id of the device among the BMC's systems.
@@ -222,11 +222,11 @@ pub struct ProbeTarget {
     /// The device's own name.
     pub name: String,
     /// The device's address. Its port, if any, is the SSH port.
-    pub address: Address,
+    pub address: ValidatedNetworkAddress,
     pub bmc: Option<BmcConnection>,
     pub ssh: Option<SshSettings>,
     /// The keys that are trusted.
-    pub pins: Pins,
+    pub pins: DeviceTrustPins,
     /// The expected identity of the machine.
     pub is: MachineIdentity,
     /// The device's labels, for `{label:...}` placeholders.
@@ -317,7 +317,7 @@ impl DeviceEntry {
     }
 
     /// The device's reboot escalation steps, or the default steps if none are configured.
-    pub fn escalation_steps(&self) -> Vec<LadderStep> {
+    pub fn escalation_steps(&self) -> Vec<RebootEscalationStep> {
         self.ladder.clone().unwrap_or_else(|| escalation_step::DEFAULT_LADDER.into())
     }
 
@@ -341,9 +341,14 @@ impl DeviceEntry {
         let port = |check: &String| check.strip_prefix("port:")?.parse().ok();
         let mut target = ProbeTarget {
             name: name.to_owned(),
-            ssh: self.ssh.clone().map(|SshEntry { user, credential, reboot, boot_id, .. }| {
-                SshSettings { user, credential, reboot, boot_id }
-            }),
+            ssh: self.ssh.clone().map(
+                |DeviceSshConfig { user, credential, reboot, boot_id, .. }| SshSettings {
+                    user,
+                    credential,
+                    reboot,
+                    boot_id,
+                },
+            ),
             pins: self.pins.clone(),
             is: self.is.clone(),
             labels: self.labels.clone(),
@@ -353,7 +358,7 @@ impl DeviceEntry {
         let address = target.resolve_address("address", self.address.as_deref().unwrap_or(name))?;
         target.address = address.with_default_port(self.ssh.as_ref().and_then(|ssh| ssh.port));
         if let Some(bmc) = self.bmc.clone() {
-            let BmcEntry { kind, address, credential, system, authority, answer_s } = bmc;
+            let DeviceBmcConfig { kind, address, credential, system, authority, answer_s } = bmc;
             let address = address.ok_or_else(|| RpcError::invalid("bmc", "give its `address`"))?;
             let address = target
                 .resolve_address("bmc", &address)?
@@ -385,9 +390,14 @@ impl ProbeTarget {
         self.ssh.is_some() || !self.ports.is_empty()
     }
 
-    fn resolve_address(&self, field: &str, template: &str) -> Result<Address, RpcError> {
-        let address =
-            self.expand_template(template, &BTreeMap::new()).and_then(|text| Address::parse(&text));
+    fn resolve_address(
+        &self,
+        field: &str,
+        template: &str,
+    ) -> Result<ValidatedNetworkAddress, RpcError> {
+        let address = self
+            .expand_template(template, &BTreeMap::new())
+            .and_then(|text| ValidatedNetworkAddress::parse(&text));
         address.map_err(|why| RpcError::invalid(field, why))
     }
 

@@ -3,11 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use tiebeam_core::{Tree, account_identity};
+use tiebeam_core::{ConfigTree, account_identity};
 
 /// A hold (reservation) on a device, as stored in the device's `held` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub struct DeviceHold {
     /// The user who placed the hold. If `job` is unset, only this user may run actions on the
     /// device.
     pub by: String,
@@ -25,7 +25,7 @@ pub struct Hold {
     pub was: Option<String>,
     /// The user's hold that is restored when the job's hold ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub over: Option<Box<Hold>>,
+    pub over: Option<Box<DeviceHold>>,
 }
 
 /// A step that took a machine out of service, and that `device_return` undoes.
@@ -40,14 +40,14 @@ pub enum EvacuationStep {
     Node,
 }
 
-impl Hold {
+impl DeviceHold {
     /// Reads a device's hold from the configuration.
-    pub fn for_device(config: &Tree, device: &str) -> Option<Hold> {
+    pub fn for_device(config: &ConfigTree, device: &str) -> Option<DeviceHold> {
         let node = config.get_by_segments(&["devices", device, "held"])?;
-        let mut hold: Hold = serde_json::from_value(node.to_redacted_value()).ok()?;
+        let mut hold: DeviceHold = serde_json::from_value(node.to_redacted_value()).ok()?;
         // A newer account with the holder's name must not inherit the hold.
         let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
-        if let Some(Hold { by, .. }) = personal
+        if let Some(DeviceHold { by, .. }) = personal
             && account_identity::account_creation_revision(config, by) > Some(node.revision())
         {
             by.push_str(" (deleted)");
@@ -57,7 +57,7 @@ impl Hold {
 
     /// The hold that a user placed: either `self`, or the hold that a job's hold temporarily
     /// replaced.
-    pub fn user_hold(&self) -> Option<&Hold> {
+    pub fn user_hold(&self) -> Option<&DeviceHold> {
         if self.job.is_some() { self.over.as_deref() } else { Some(self) }
     }
 
@@ -67,7 +67,7 @@ impl Hold {
     }
 }
 
-impl std::fmt::Display for Hold {
+impl std::fmt::Display for DeviceHold {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "held by {}: {}", self.by, crate::check_result::sanitize_line(&self.why))?;
         self.job.iter().try_for_each(|job| write!(out, " (job {job})"))

@@ -1,7 +1,7 @@
 //! Derives a device's state from its checks. A device that does not respond is never reported as
 //! off.
 
-use crate::check_result::{Cell, CheckFailureKind};
+use crate::check_result::{Cell, DeviceCheckFailureKind};
 use serde::{Deserialize, Serialize};
 
 /// A device's overall state, ordered from worst to best.
@@ -24,16 +24,19 @@ pub enum DeviceState {
 /// checks. Returns `None` if the probe request timed out before the state could be determined.
 pub fn derive_state(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
     let fault = |cell: &Cell| cell.as_ref().err().map(|failure| failure.fault);
-    let any = |wanted: CheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
+    let any = |wanted: DeviceCheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
     let answers = signs.iter().flatten().any(|value| !value.is_null());
     Some(match power.as_ref().ok().and_then(|word| word.as_str()) {
         Some("off") => DeviceState::Off,
-        _ if any(CheckFailureKind::Late) => return None,
-        _ if answers || any(CheckFailureKind::Refused) || any(CheckFailureKind::Changed) => {
+        _ if any(DeviceCheckFailureKind::Late) => return None,
+        _ if answers
+            || any(DeviceCheckFailureKind::Refused)
+            || any(DeviceCheckFailureKind::Changed) =>
+        {
             DeviceState::Partly
         }
-        _ if fault(power) == Some(CheckFailureKind::Late) => return None,
-        Some("on") if any(CheckFailureKind::Silent) => DeviceState::Hung,
+        _ if fault(power) == Some(DeviceCheckFailureKind::Late) => return None,
+        Some("on") if any(DeviceCheckFailureKind::Silent) => DeviceState::Hung,
         _ => DeviceState::Unknown,
     })
 }
@@ -46,10 +49,10 @@ mod tests {
     #[test]
     fn a_state_needs_evidence() {
         let cell = |word: &str| match word {
-            "silent" => Err(CheckFailureKind::Silent.into_failure("")),
-            "refused" => Err(CheckFailureKind::Refused.into_failure("")),
-            "failed" => Err(CheckFailureKind::Failed.into_failure("")),
-            "late" => Err(CheckFailureKind::Late.into_failure("")),
+            "silent" => Err(DeviceCheckFailureKind::Silent.into_failure("")),
+            "refused" => Err(DeviceCheckFailureKind::Refused.into_failure("")),
+            "failed" => Err(DeviceCheckFailureKind::Failed.into_failure("")),
+            "late" => Err(DeviceCheckFailureKind::Late.into_failure("")),
             word => Ok(word.into()),
         };
         for (echo, ssh, power, state) in [

@@ -10,7 +10,7 @@ pub(crate) const NOTIFY_PROGRAM: &str = "tell";
 /// sends.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub enum LadderStep {
+pub enum RebootEscalationStep {
     Ssh,
     Reset,
     Cycle,
@@ -20,30 +20,36 @@ pub enum LadderStep {
 }
 
 /// The default reboot escalation steps, for a device that configures none.
-pub const DEFAULT_LADDER: [LadderStep; 5] =
-    [LadderStep::Ssh, LadderStep::Reset, LadderStep::Cycle, LadderStep::Outlet, LadderStep::Tell];
+pub const DEFAULT_LADDER: [RebootEscalationStep; 5] = [
+    RebootEscalationStep::Ssh,
+    RebootEscalationStep::Reset,
+    RebootEscalationStep::Cycle,
+    RebootEscalationStep::Outlet,
+    RebootEscalationStep::Tell,
+];
 
-impl TryFrom<String> for LadderStep {
+impl TryFrom<String> for RebootEscalationStep {
     type Error = &'static str;
 
-    fn try_from(name: String) -> Result<LadderStep, &'static str> {
-        let program =
-            name.strip_prefix("program:").map(|name| LadderStep::Program(name.to_owned()));
+    fn try_from(name: String) -> Result<RebootEscalationStep, &'static str> {
+        let program = name
+            .strip_prefix("program:")
+            .map(|name| RebootEscalationStep::Program(name.to_owned()));
         let known =
             program.or_else(|| DEFAULT_LADDER.into_iter().find(|rung| rung.to_string() == name));
         known.ok_or("an escalation step is ssh, reset, cycle, outlet, program:NAME or tell")
     }
 }
 
-impl fmt::Display for LadderStep {
+impl fmt::Display for RebootEscalationStep {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LadderStep::Ssh => out.write_str("ssh"),
-            LadderStep::Reset => out.write_str("reset"),
-            LadderStep::Cycle => out.write_str("cycle"),
-            LadderStep::Outlet => out.write_str("outlet"),
-            LadderStep::Program(name) => write!(out, "program:{name}"),
-            LadderStep::Tell => out.write_str(NOTIFY_PROGRAM),
+            RebootEscalationStep::Ssh => out.write_str("ssh"),
+            RebootEscalationStep::Reset => out.write_str("reset"),
+            RebootEscalationStep::Cycle => out.write_str("cycle"),
+            RebootEscalationStep::Outlet => out.write_str("outlet"),
+            RebootEscalationStep::Program(name) => write!(out, "program:{name}"),
+            RebootEscalationStep::Tell => out.write_str(NOTIFY_PROGRAM),
         }
     }
 }

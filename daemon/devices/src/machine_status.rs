@@ -1,24 +1,25 @@
 //! A machine's status from one poll. Jobs store the status in the log, so the fields must stay
 //! backward compatible.
 
-use crate::check_kind::Check;
-use crate::check_result::{CheckFailure, CheckFailureKind};
+use crate::check_kind::DeviceCheck;
+use crate::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use crate::device_state::DeviceState;
 use crate::probe_protocol::DeviceReport;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The device checks from which a machine's status is derived.
-pub const CHECKS: [Check; 4] = [Check::State, Check::Power, Check::Ssh, Check::Boot];
+pub const CHECKS: [DeviceCheck; 4] =
+    [DeviceCheck::State, DeviceCheck::Power, DeviceCheck::Ssh, DeviceCheck::Boot];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MachineStatus {
     /// The device's state; `None` if no node could poll it.
     pub state: Option<DeviceState>,
     /// The power state that the BMC reports.
-    pub power: Result<String, CheckFailure>,
+    pub power: Result<String, DeviceCheckFailure>,
     /// Whether ssh worked.
-    pub login: Result<(), CheckFailure>,
+    pub login: Result<(), DeviceCheckFailure>,
     /// The boot id.
     pub boot: Option<String>,
 }
@@ -26,18 +27,20 @@ pub struct MachineStatus {
 impl MachineStatus {
     /// Builds the status from a report's results for [`CHECKS`].
     pub fn from_report(report: &DeviceReport) -> MachineStatus {
-        let text = |check: Check, part: &str| match report.cells.get(&check) {
-            Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
-            Some(Err(failure)) => Err(failure.clone()),
-            _ => Err(CheckFailureKind::Skipped.into_failure(format!("the device has no {part}"))),
-        };
+        let text =
+            |check: DeviceCheck, part: &str| match report.cells.get(&check) {
+                Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
+                Some(Err(failure)) => Err(failure.clone()),
+                _ => Err(DeviceCheckFailureKind::Skipped
+                    .into_failure(format!("the device has no {part}"))),
+            };
         // A poll that timed out reports the last known state, which is stale.
-        let is_fresh = !matches!(report.cells.get(&Check::State), Some(Err(_)));
+        let is_fresh = !matches!(report.cells.get(&DeviceCheck::State), Some(Err(_)));
         MachineStatus {
             state: report.state.filter(|_| is_fresh),
-            power: text(Check::Power, "BMC"),
-            login: text(Check::Ssh, "ssh").map(drop),
-            boot: text(Check::Boot, "ssh").ok(),
+            power: text(DeviceCheck::Power, "BMC"),
+            login: text(DeviceCheck::Ssh, "ssh").map(drop),
+            boot: text(DeviceCheck::Boot, "ssh").ok(),
         }
     }
 
@@ -59,8 +62,8 @@ impl MachineStatus {
     /// Whether sshd runs but the login or host key is rejected. A restart cannot fix that.
     pub fn has_ssh_key_problem(&self) -> bool {
         self.login.as_ref().is_err_and(|failure| match failure.fault {
-            CheckFailureKind::Refused => !failure.why.contains("closed"),
-            fault => fault == CheckFailureKind::Changed,
+            DeviceCheckFailureKind::Refused => !failure.why.contains("closed"),
+            fault => fault == DeviceCheckFailureKind::Changed,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Power distribution units: the SNMP objects of their outlets.
 
-use crate::network_address::Address;
+use crate::network_address::ValidatedNetworkAddress;
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::RpcError;
 
@@ -14,7 +14,7 @@ const SENTRY_STATUS: &str = "1.3.6.1.4.1.1718.3.2.3.1.5";
 /// The field `pdu` of a power distribution unit.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {kind: apc, credential: pdus}")]
-pub struct Pdu {
+pub struct PduConfig {
     kind: Option<PduKind>,
     /// The name of the credential that holds the SNMP write community.
     pub credential: Option<String>,
@@ -46,7 +46,7 @@ enum PduKind {
 
 /// An SNMP object and its values for on and off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnmpSwitch {
+pub struct SnmpOutletSwitch {
     /// The object's OID.
     pub oid: Vec<u64>,
     /// The SNMP value that means on.
@@ -64,22 +64,25 @@ pub struct PowerFeed {
     /// The outlet's name in the device's entry, such as `pdu7:12`.
     pub name: String,
     /// The PDU's address, with its port.
-    pub address: Address,
+    pub address: ValidatedNetworkAddress,
     /// The name of the credential that holds the SNMP write community.
     pub credential: String,
-    pub control: SnmpSwitch,
-    pub status: SnmpSwitch,
+    pub control: SnmpOutletSwitch,
+    pub status: SnmpOutletSwitch,
 }
 
-impl Pdu {
+impl PduConfig {
     /// The SNMP objects that switch an outlet and report its status.
-    pub(crate) fn outlet_snmp_objects(&self, outlet: &str) -> Option<(SnmpSwitch, SnmpSwitch)> {
+    pub(crate) fn outlet_snmp_objects(
+        &self,
+        outlet: &str,
+    ) -> Option<(SnmpOutletSwitch, SnmpOutletSwitch)> {
         let object = |column: &str| {
             let numbers = column.trim_matches('.').split('.').chain(outlet.split('.'));
             numbers.map(|n| n.parse::<u32>().ok().map(u64::from)).collect::<Option<Vec<_>>>()
         };
         let switch = |column: &str, on, off| {
-            Some(SnmpSwitch { oid: object(column)?, on, off, off_oid: None })
+            Some(SnmpOutletSwitch { oid: object(column)?, on, off, off_oid: None })
         };
         match self.kind? {
             PduKind::Apc => switch(APC_CONTROL, 1, 2).zip(switch(APC_CONTROL, 1, 2)),

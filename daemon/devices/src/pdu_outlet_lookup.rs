@@ -2,7 +2,7 @@
 
 use crate::device_config::Device;
 use crate::device_selector::json_array_strings;
-use crate::network_address::Address;
+use crate::network_address::ValidatedNetworkAddress;
 use crate::pdu::PowerFeed;
 use crate::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
@@ -24,7 +24,7 @@ impl DeviceRegistry {
         let Device { entry, target } = self.resolve_device(unit)?;
         let pdu = entry.pdu.ok_or_else(form)?;
         let (control, status) = pdu.outlet_snmp_objects(outlet).ok_or_else(form)?;
-        let address = Address { port: pdu.port.or(Some(161)), ..target.address };
+        let address = ValidatedNetworkAddress { port: pdu.port.or(Some(161)), ..target.address };
         let credential = pdu.credential.unwrap_or_default();
         Ok(PowerFeed { name: name.to_owned(), address, credential, control, status })
     }

@@ -3,11 +3,11 @@
 //! These types are sent as JSON between nodes of different versions, and to a probe binary that may
 //! be newer than the daemon. Fields may therefore only be added, each with a default.
 
-use crate::check_kind::Check;
-use crate::check_result::{Cell, CheckFailure};
-use crate::device_config::{MachineIdentity, Pins, ProbeTarget};
+use crate::check_kind::DeviceCheck;
+use crate::check_result::{Cell, DeviceCheckFailure};
+use crate::device_config::{DeviceTrustPins, MachineIdentity, ProbeTarget};
 use crate::device_state::DeviceState;
-use crate::firmware::bmc_inventory::{Inventory, PollDepth};
+use crate::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use crate::site_program::SiteProgram;
 use crate::vcenter::VcenterHost;
 use serde::{Deserialize, Serialize};
@@ -54,9 +54,9 @@ pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceSurvey {
-    pub question: SurveyKind,
+    pub question: ProbeRequestKind,
     /// The devices, each with its checks.
-    pub targets: Vec<(ProbeTarget, Vec<Check>)>,
+    pub targets: Vec<(ProbeTarget, Vec<DeviceCheck>)>,
     /// The credentials that the devices and programs refer to.
     pub logins: DeviceCredentials,
     /// The site programs that the checks refer to.
@@ -65,7 +65,7 @@ pub struct DeviceSurvey {
     pub timeout_s: u64,
     /// The maximum age in seconds of a cached result that may be returned.
     pub max_age_s: u64,
-    /// Whether [`SurveyKind::Slurm`] also counts each node's Slurm jobs, as the result of the check
+    /// Whether [`ProbeRequestKind::Slurm`] also counts each node's Slurm jobs, as the result of the check
     /// `jobs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_jobs: bool,
@@ -73,7 +73,7 @@ pub struct DeviceSurvey {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SurveyKind {
+pub enum ProbeRequestKind {
     /// Runs the checks of each target.
     #[default]
     Checks,
@@ -87,22 +87,22 @@ pub enum SurveyKind {
     /// service accepts.
     Discover(Vec<String>),
     /// Reads the machine's identity and firmware inventory.
-    Firmware(PollDepth),
+    Firmware(FirmwarePollDepth),
     /// One host of a vCenter, or all hosts. The target is the vCenter.
     Hosts(Option<String>),
 }
 
-impl SurveyKind {
+impl ProbeRequestKind {
     /// The timeout in seconds for one machine. A BMC needs about a second for each firmware item.
     pub const fn timeout_s(&self) -> u64 {
-        if matches!(self, SurveyKind::Firmware(_)) { 300 } else { 60 }
+        if matches!(self, ProbeRequestKind::Firmware(_)) { 300 } else { 60 }
     }
 }
 
 /// A node's permission to run a site's program.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ExecGrant {
+pub struct SiteProgramGrant {
     /// The program's path, as listed in the node's `exec.allow` setting.
     pub program: PathBuf,
     /// The uid and gid under which the program runs.
@@ -119,54 +119,57 @@ pub struct ProbeRequest {
     /// The device poll to perform, with its secrets decrypted.
     pub survey: DeviceSurvey,
     /// For each program, the permission from this node's settings, or the reason for refusing it.
-    pub grants: BTreeMap<String, Result<ExecGrant, String>>,
+    pub grants: BTreeMap<String, Result<SiteProgramGrant, String>>,
 }
 
 /// The reports by device name, or the failure of the entire probe request.
-pub type SurveyResult = Result<BTreeMap<String, DeviceReport>, CheckFailure>;
+pub type SurveyResult = Result<BTreeMap<String, DeviceReport>, DeviceCheckFailure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceReport {
     /// The result of each check.
-    pub cells: BTreeMap<Check, Cell>,
+    pub cells: BTreeMap<DeviceCheck, Cell>,
     /// Additional keys for the device's row in the table.
     pub details: Map<String, Value>,
     /// The state, if the check `state` was asked for.
     pub state: Option<DeviceState>,
     /// The public keys that the device presented.
-    pub pins: Pins,
+    pub pins: DeviceTrustPins,
     /// The device's system; in a discovery, all systems.
     pub systems: Vec<BmcSystem>,
     /// The credential that a discovered BMC accepted.
     pub credential: Option<String>,
     /// The IP addresses of the device.
     pub addresses: Vec<IpAddr>,
-    /// The answer to [`SurveyKind::Firmware`].
+    /// The answer to [`ProbeRequestKind::Firmware`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub firmware: Option<Inventory>,
-    /// The answer to [`SurveyKind::Hosts`].
+    pub firmware: Option<BmcFirmwareInventory>,
+    /// The answer to [`ProbeRequestKind::Hosts`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VcenterHost>,
 }
 
 impl DeviceReport {
     /// The report for a device that no node could poll. Every check has the same failure.
-    pub fn with_all_checks_failed(checks: &[Check], failure: &CheckFailure) -> DeviceReport {
+    pub fn with_all_checks_failed(
+        checks: &[DeviceCheck],
+        failure: &DeviceCheckFailure,
+    ) -> DeviceReport {
         DeviceReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
-            state: checks.contains(&Check::State).then_some(DeviceState::Unknown),
+            state: checks.contains(&DeviceCheck::State).then_some(DeviceState::Unknown),
             ..DeviceReport::default()
         }
     }
 
     /// The failures of checks that gave no value.
-    pub fn failures(&self) -> impl Iterator<Item = &CheckFailure> {
+    pub fn failures(&self) -> impl Iterator<Item = &DeviceCheckFailure> {
         self.cells.values().filter_map(|cell| cell.as_ref().err())
     }
 
     /// The value of a check; null if there is none.
-    pub fn check_value(&self, check: &Check) -> &Value {
+    pub fn value_of_check(&self, check: &DeviceCheck) -> &Value {
         self.cells.get(check).and_then(|cell| cell.as_ref().ok()).unwrap_or(&Value::Null)
     }
 }
@@ -188,14 +191,14 @@ pub struct BmcSystem {
     /// The machine's current POST step. Only polls made for a device action set this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
-    /// The task in which the BMC writes firmware; only for [`SurveyKind::Machine`].
+    /// The task in which the BMC writes firmware; only for [`ProbeRequestKind::Machine`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updating: Option<String>,
     /// Whether the BMC's tasks were read. If they were not, a missing `updating` does not prove
     /// that no firmware update is running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
-    /// The vendor's model number, in hex. Only [`SurveyKind::Firmware`] sets `system_id`, `alias`
+    /// The vendor's model number, in hex. Only [`ProbeRequestKind::Firmware`] sets `system_id`, `alias`
     /// and `models_share_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system_id: Option<String>,

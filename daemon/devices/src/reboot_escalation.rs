@@ -1,14 +1,14 @@
 //! Restart escalation: maps each step, from gentle to hard, to a request that the machine supports.
 
-use crate::action_request::{DeviceRequest, PowerRequest};
+use crate::action_request::{DeviceActionRequest, PowerRequest};
 use crate::device_config::Device;
-use crate::escalation_step::{LadderStep, NOTIFY_PROGRAM};
+use crate::escalation_step::{NOTIFY_PROGRAM, RebootEscalationStep};
 use crate::machine_status::MachineStatus;
 use crate::pdu::PowerFeed;
 use crate::registry::DeviceRegistry;
 use std::collections::BTreeMap;
 
-impl LadderStep {
+impl RebootEscalationStep {
     /// The request that performs this step on a machine with the given status.
     ///
     /// # Errors
@@ -18,42 +18,46 @@ impl LadderStep {
         registry: &DeviceRegistry,
         device: &Device,
         status: &MachineStatus,
-    ) -> Result<DeviceRequest, String> {
+    ) -> Result<DeviceActionRequest, String> {
         let cycle =
-            |feeds| DeviceRequest::Cycle { down_s: device.entry.shutdown_timeout_s(), feeds };
+            |feeds| DeviceActionRequest::Cycle { down_s: device.entry.shutdown_timeout_s(), feeds };
         let program = |name: &str| match registry.find_action_program("ladder", name) {
-            Ok(program) => Ok(DeviceRequest::Program { program, words: BTreeMap::new() }),
+            Ok(program) => Ok(DeviceActionRequest::Program { program, words: BTreeMap::new() }),
             Err(_) => Err(format!("there is no program {name} that runs as an action")),
         };
         match self {
-            LadderStep::Ssh => {
-                status.login.clone().map(|()| DeviceRequest::Ssh).map_err(|failure| failure.why)
-            }
-            LadderStep::Reset | LadderStep::Cycle => {
+            RebootEscalationStep::Ssh => status
+                .login
+                .clone()
+                .map(|()| DeviceActionRequest::Ssh)
+                .map_err(|failure| failure.why),
+            RebootEscalationStep::Reset | RebootEscalationStep::Cycle => {
                 match status.power.as_deref().map_err(|failure| &failure.why)? {
-                    _ if *self == LadderStep::Cycle => Ok(cycle(Vec::new())),
+                    _ if *self == RebootEscalationStep::Cycle => Ok(cycle(Vec::new())),
                     // Use a power cycle, because a reset could not be detected on a machine that
                     // never responds.
                     "on" if !device.target.has_liveness_check() && !status.is_responsive() => {
                         Ok(cycle(Vec::new()))
                     }
-                    "on" => Ok(DeviceRequest::Power(PowerRequest::Reset)),
+                    "on" => Ok(DeviceActionRequest::Power(PowerRequest::Reset)),
                     power => Err(format!("the power is {power}")),
                 }
             }
-            LadderStep::Outlet => unshared_outlets(registry, device).map(cycle),
-            LadderStep::Program(name) => program(name),
-            LadderStep::Tell => program(NOTIFY_PROGRAM),
+            RebootEscalationStep::Outlet => unshared_outlets(registry, device).map(cycle),
+            RebootEscalationStep::Program(name) => program(name),
+            RebootEscalationStep::Tell => program(NOTIFY_PROGRAM),
         }
     }
 
     /// Describes the step for a dry run.
     pub fn describe_for_dry_run(&self, device: &Device) -> String {
         match (self, &device.target.bmc) {
-            (LadderStep::Reset | LadderStep::Cycle, Some(bmc)) => {
+            (RebootEscalationStep::Reset | RebootEscalationStep::Cycle, Some(bmc)) => {
                 format!("{self} by {}", bmc.kind.as_str())
             }
-            (LadderStep::Outlet, _) => format!("outlets {}", device.entry.outlets.join(", ")),
+            (RebootEscalationStep::Outlet, _) => {
+                format!("outlets {}", device.entry.outlets.join(", "))
+            }
             _ => self.to_string(),
         }
     }

@@ -3,16 +3,16 @@
 //! A job reads a [`DeviceRegistry`], edits its copy, validates the result with
 //! [`DeviceRegistry::validate`], and writes the difference.
 
-use crate::check_kind::{self, Check};
+use crate::check_kind::{self, DeviceCheck};
 use crate::device_config::{Device, DeviceEntry, deserialize_fields};
 use crate::firmware::image_store_protocol::RemoteVolume;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::site_program::SiteProgram;
-use crate::vcenter::Vcenter;
+use crate::vcenter::VcenterSettings;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::Tree;
+use tiebeam_core::ConfigTree;
 use tiebeam_core::config_tree::{merge_patch, sealed_ciphertext};
 use tiebeam_proto::RpcError;
 
@@ -38,7 +38,7 @@ pub struct DeviceRegistry {
     /// The credentials, with their secrets still sealed.
     pub credentials: DeviceCredentials,
     /// The vCenters that a device's `host` field may refer to.
-    pub vcenters: BTreeMap<String, Vcenter>,
+    pub vcenters: BTreeMap<String, VcenterSettings>,
     /// The remote volumes. They are included because they also refer to credentials.
     pub volumes: BTreeMap<String, RemoteVolume>,
 }
@@ -58,7 +58,7 @@ pub fn find_entry<'a, T>(
 
 /// Deserializes the children of a configuration path, keyed by name. Invalid children are skipped.
 pub fn parse_config_entries<T: DeserializeOwned>(
-    config: &Tree,
+    config: &ConfigTree,
     path: &[&str],
 ) -> BTreeMap<String, T> {
     let nodes = config
@@ -75,18 +75,18 @@ pub fn parse_config_entries<T: DeserializeOwned>(
 
 impl DeviceRegistry {
     /// Reads the device-related sections of the configuration.
-    pub fn from_config(config: &Tree) -> DeviceRegistry {
+    pub fn from_config(config: &ConfigTree) -> DeviceRegistry {
         DeviceRegistry::from_config_filtered(config, |_| true)
     }
 
     /// Builds a registry that contains only the device `name`, because parsing a whole fleet would
     /// be slow. If no device has exactly this name, all devices are included.
-    pub fn for_device(config: &Tree, name: &str) -> DeviceRegistry {
+    pub fn from_config_for_device(config: &ConfigTree, name: &str) -> DeviceRegistry {
         let is_own = config.get_by_segments(&["devices", name]).is_some();
         DeviceRegistry::from_config_filtered(config, |device| !is_own || device == name)
     }
 
-    fn from_config_filtered(config: &Tree, keeps: impl Fn(&str) -> bool) -> DeviceRegistry {
+    fn from_config_filtered(config: &ConfigTree, keeps: impl Fn(&str) -> bool) -> DeviceRegistry {
         let nodes = |section: &str| {
             let map = config.get_by_segments(&[section]).and_then(|node| node.as_map());
             map.into_iter().flat_map(|map| map.iter()).map(|(name, node)| (name.to_string(), node))
@@ -158,9 +158,11 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// The name is neither built in nor a program's.
-    pub fn resolve_check(&self, field: &str, name: &str) -> Result<Check, RpcError> {
-        let check = Check::from_name(name);
-        if matches!(check, Check::Program(_)) && !self.program_names(false).any(|own| own == name) {
+    pub fn resolve_check(&self, field: &str, name: &str) -> Result<DeviceCheck, RpcError> {
+        let check = DeviceCheck::from_name(name);
+        if matches!(check, DeviceCheck::Program(_))
+            && !self.program_names(false).any(|own| own == name)
+        {
             let built_in = check_kind::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
             let known = built_in.chain(["port:N", "df:/PATH", "mount:/PATH"]);
             let own = self.program_names(false);
@@ -182,15 +184,15 @@ impl DeviceRegistry {
 /// Converts numbers and booleans to strings in fields that require strings, such as `labels: {rack:
 /// 7}`. An advice rule's `with` is skipped, because its job's admission converts those parameters.
 pub fn stringify_scalars(fields: &mut Value) {
-    fn convert(value: &mut Value) {
+    fn stringify_recursively(value: &mut Value) {
         match value {
             Value::Number(_) | Value::Bool(_) => *value = value.to_string().into(),
-            Value::Array(list) => list.iter_mut().for_each(convert),
-            Value::Object(map) => map.values_mut().for_each(convert),
+            Value::Array(list) => list.iter_mut().for_each(stringify_recursively),
+            Value::Object(map) => map.values_mut().for_each(stringify_recursively),
             Value::Null | Value::String(_) => {}
         }
     }
     for pointer in STRING_FIELDS.iter().filter(|pointer| !pointer.starts_with("/with")) {
-        fields.pointer_mut(pointer).into_iter().for_each(convert);
+        fields.pointer_mut(pointer).into_iter().for_each(stringify_recursively);
     }
 }

@@ -1,12 +1,12 @@
 //! Validates the rules that span several entries of the device registry.
 
-use crate::advice_rule::AdviceRule;
-use crate::check_kind::Check;
+use crate::advice_rule::DeviceAdviceRule;
+use crate::check_kind::DeviceCheck;
 use crate::device_config::{
     BmcProtocol, Device, DeviceEntry, OWN_FIELDS, check_name, deserialize_fields,
 };
-use crate::escalation_step::LadderStep;
-use crate::pdu::Pdu;
+use crate::escalation_step::RebootEscalationStep;
+use crate::pdu::PduConfig;
 use crate::registry::{DeviceRegistry, find_entry};
 use crate::site_program::SiteProgram;
 use serde_json::Value;
@@ -30,13 +30,13 @@ impl DeviceRegistry {
     /// Returns an error that names the entry and its invalid field.
     pub fn validate(&self) -> Result<(), RpcError> {
         for (name, fields) in &self.programs {
-            self.validate_program(name, fields).map_err(prefix_error_with(name))?;
+            self.validate_check_program(name, fields).map_err(prefix_error_with(name))?;
         }
         for (name, fields) in &self.profiles {
             self.validate_profile(fields).map_err(prefix_error_with(name))?;
         }
         for (name, fields) in &self.advice {
-            AdviceRule::parse(self, name, fields).map_err(prefix_error_with(name))?;
+            DeviceAdviceRule::parse(self, name, fields).map_err(prefix_error_with(name))?;
         }
         for name in self.vcenters.keys() {
             self.vcenter_as_device("name", name).map_err(prefix_error_with(name))?;
@@ -56,7 +56,7 @@ impl DeviceRegistry {
             let Device { entry, target } =
                 self.resolve_device(name).map_err(prefix_error_with(name))?;
             self.validate_device_entry(&entry).map_err(prefix_error_with(name))?;
-            entry.pdu.iter().try_for_each(Pdu::validate).map_err(prefix_error_with(name))?;
+            entry.pdu.iter().try_for_each(PduConfig::validate).map_err(prefix_error_with(name))?;
             for alias in entry.also.iter().chain([name]) {
                 let other = names.insert(alias.to_ascii_lowercase(), name);
                 if let Some(other) = other.filter(|other| *other != name) {
@@ -83,8 +83,8 @@ impl DeviceRegistry {
         Ok(())
     }
 
-    fn validate_program(&self, name: &str, fields: &Value) -> Result<(), RpcError> {
-        let is_built_in = !matches!(Check::from_name(name), Check::Program(_));
+    fn validate_check_program(&self, name: &str, fields: &Value) -> Result<(), RpcError> {
+        let is_built_in = !matches!(DeviceCheck::from_name(name), DeviceCheck::Program(_));
         if is_built_in || RESERVED_NAMES.contains(&name) || name.contains('.') {
             return Err(RpcError::invalid("name", "take a name without `.` that no column has"));
         }
@@ -132,8 +132,11 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// Returns an error for the field `ladder`.
-    pub fn validate_escalation_steps(&self, rungs: &[LadderStep]) -> Result<(), RpcError> {
-        let restarts = rungs.strip_suffix(&[LadderStep::Tell]).unwrap_or(rungs);
+    pub fn validate_escalation_steps(
+        &self,
+        rungs: &[RebootEscalationStep],
+    ) -> Result<(), RpcError> {
+        let restarts = rungs.strip_suffix(&[RebootEscalationStep::Tell]).unwrap_or(rungs);
         let form = || {
             RpcError::invalid(
                 "ladder",
@@ -142,10 +145,12 @@ impl DeviceRegistry {
         };
         for (at, rung) in restarts.iter().enumerate() {
             match rung {
-                _ if *rung == LadderStep::Tell || restarts[..at].contains(rung) => {
+                _ if *rung == RebootEscalationStep::Tell || restarts[..at].contains(rung) => {
                     return Err(form());
                 }
-                LadderStep::Program(name) => drop(self.find_action_program("ladder", name)?),
+                RebootEscalationStep::Program(name) => {
+                    drop(self.find_action_program("ladder", name)?)
+                }
                 _ => {}
             }
         }

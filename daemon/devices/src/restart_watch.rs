@@ -62,7 +62,7 @@ impl<'a> RestartWatch<'a> {
         if is_silent || status.has_power_state("off") || is_same_boot == Some(false) {
             self.down_after_s.get_or_insert(after_s);
         }
-        let was_alive = self.is_alive(self.before);
+        let was_alive = self.is_machine_alive(self.before);
         // If the boot id is unchanged, the machine did not restart, and unanswered polls only mean
         // that the network was down.
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
@@ -70,12 +70,12 @@ impl<'a> RestartWatch<'a> {
             (self.device.entry.shutdown_timeout_s(), self.device.entry.boot_timeout_s());
         // If SSH no longer answers, the machine is restarting, and the next escalation step would
         // disturb the restart.
-        let is_under_way = was_down || !self.is_alive(status);
+        let is_under_way = was_down || !self.is_machine_alive(status);
         let is_unreachable = status.power.is_err() && !status.is_responsive();
         match () {
             () if self.may_be_off && is_unreachable => Some(RestartOutcome::Off),
             () if self.has_cut_power && status.has_power_state("off") => Some(RestartOutcome::Off),
-            () if was_down && self.is_alive(status) && !status.has_power_state("off") => {
+            () if was_down && self.is_machine_alive(status) && !status.has_power_state("off") => {
                 Some(RestartOutcome::Up)
             }
             () if !is_under_way => (after_s >= down_s).then_some(RestartOutcome::NotDown),
@@ -86,7 +86,7 @@ impl<'a> RestartWatch<'a> {
     }
 
     /// Whether the machine is alive, by the strongest signal that the device supports.
-    fn is_alive(&self, status: &MachineStatus) -> bool {
+    fn is_machine_alive(&self, status: &MachineStatus) -> bool {
         match (self.device.target.has_liveness_check(), self.before.is_responsive()) {
             (true, _) => status.is_up(),
             (false, true) => status.is_responsive(),
@@ -108,7 +108,7 @@ impl<'a> RestartWatch<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check_result::CheckFailureKind;
+    use crate::check_result::DeviceCheckFailureKind;
     use crate::device_config::{DeviceEntry, deserialize_fields};
     use serde_json::json;
 
@@ -117,7 +117,7 @@ mod tests {
         let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
         let mut next = || words.next().flatten();
         let state = serde_json::from_value(json!(next())).unwrap();
-        let power = next().ok_or(CheckFailureKind::Silent.into_failure(""));
+        let power = next().ok_or(DeviceCheckFailureKind::Silent.into_failure(""));
         MachineStatus { state, power, login: Ok(()), boot: next() }
     }
 

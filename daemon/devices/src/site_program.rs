@@ -1,6 +1,6 @@
 //! Site-defined programs that run as checks or actions, and the parsing of their output.
 
-use crate::check_result::{self, Cell, CheckFailureKind};
+use crate::check_result::{self, Cell, DeviceCheckFailureKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 use tiebeam_proto::RpcError;
@@ -14,9 +14,9 @@ const DETAILS_MAX: usize = 32;
 pub struct SiteProgram {
     /// The program and its arguments, with placeholders.
     pub argv: Vec<String>,
-    pub on: ProgramLocation,
+    pub on: SiteProgramRunsOn,
     /// The format of the program's output.
-    pub reads: OutputFormat,
+    pub reads: SiteProgramOutputFormat,
     /// The timeout in seconds.
     pub timeout_s: Option<u32>,
     /// The name of the credential that the program reads from standard input.
@@ -31,7 +31,7 @@ pub struct SiteProgram {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum ProgramLocation {
+pub enum SiteProgramRunsOn {
     /// On the node that polls the device.
     #[default]
     Member,
@@ -42,7 +42,7 @@ pub enum ProgramLocation {
 /// The form of a program's output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum OutputFormat {
+pub enum SiteProgramOutputFormat {
     /// Exit status 0 to 3, one line, and performance data after a `|`.
     #[default]
     Nagios,
@@ -71,13 +71,13 @@ impl SiteProgram {
         let first = self.argv.first().map_or("", String::as_str);
         let (field, why) = if first.is_empty() || first.contains('{') {
             ("argv", "begin with the program, without a placeholder")
-        } else if self.on == ProgramLocation::Member && !first.starts_with('/') {
+        } else if self.on == SiteProgramRunsOn::Member && !first.starts_with('/') {
             ("argv", "give the program's absolute path, as exec.allow has it")
         } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.effective_timeout_s()) {
             ("timeout_s", "give 1 to 50 seconds; with `acts: true` up to 86400")
         } else if self.rekeys && !self.acts {
             ("rekeys", "only a program with `acts: true` changes keys")
-        } else if self.on == ProgramLocation::Device && self.credential.is_some() {
+        } else if self.on == SiteProgramRunsOn::Device && self.credential.is_some() {
             ("credential", "only a program with `on: member` gets a credential")
         } else {
             return Ok(());
@@ -86,45 +86,51 @@ impl SiteProgram {
     }
 }
 
-impl OutputFormat {
+impl SiteProgramOutputFormat {
     /// Parses a program's exit status and output. `status` is `None` if a signal killed the
     /// program.
     pub fn parse_output(self, status: Option<i32>, output: &str, errors: &str) -> ProgramResult {
         let first = output.lines().next().unwrap_or_default();
         let message = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
         let unreadable =
-            |form: &str| CheckFailureKind::Failed.into_failure(format!("no {form}: {first}"));
+            |form: &str| DeviceCheckFailureKind::Failed.into_failure(format!("no {form}: {first}"));
         let cell = match (self, status) {
-            (OutputFormat::Nagios, Some(0)) => check_result::ok_cell(),
-            (OutputFormat::Nagios, Some(1)) => {
-                Err(CheckFailureKind::Bad.into_failure(format!("warning: {message}")))
+            (SiteProgramOutputFormat::Nagios, Some(0)) => check_result::ok_check_result(),
+            (SiteProgramOutputFormat::Nagios, Some(1)) => {
+                Err(DeviceCheckFailureKind::Bad.into_failure(format!("warning: {message}")))
             }
-            (OutputFormat::Nagios, Some(2)) => {
-                Err(CheckFailureKind::Bad.into_failure(format!("critical: {message}")))
+            (SiteProgramOutputFormat::Nagios, Some(2)) => {
+                Err(DeviceCheckFailureKind::Bad.into_failure(format!("critical: {message}")))
             }
-            (OutputFormat::Text, Some(0)) => Ok(check_result::sanitize_line(first).into()),
-            (OutputFormat::Number, Some(0)) => {
+            (SiteProgramOutputFormat::Text, Some(0)) => {
+                Ok(check_result::sanitize_line(first).into())
+            }
+            (SiteProgramOutputFormat::Number, Some(0)) => {
                 parse_number(first).ok_or_else(|| unreadable("number"))
             }
-            (OutputFormat::Json, Some(0)) => match serde_json::from_str(output) {
+            (SiteProgramOutputFormat::Json, Some(0)) => match serde_json::from_str(output) {
                 Ok(Value::Object(members)) => {
                     let flat = members.iter().map(|(key, value)| {
                         (check_result::sanitize_line(key), to_sanitized_scalar(value))
                     });
-                    return (check_result::ok_cell(), flat.take(DETAILS_MAX).collect());
+                    return (check_result::ok_check_result(), flat.take(DETAILS_MAX).collect());
                 }
                 Ok(value) => Ok(to_sanitized_scalar(&value)),
                 Err(_) => Err(unreadable("JSON")),
             },
-            (_, Some(status)) => {
-                Err(CheckFailureKind::Failed
-                    .into_failure(format!("exit status {status}: {message}")))
+            (_, Some(status)) => Err(DeviceCheckFailureKind::Failed
+                .into_failure(format!("exit status {status}: {message}"))),
+            (_, None) => {
+                Err(DeviceCheckFailureKind::Failed.into_failure("a signal ended the program"))
             }
-            (_, None) => Err(CheckFailureKind::Failed.into_failure("a signal ended the program")),
         };
         (
             cell,
-            if self == OutputFormat::Nagios { parse_nagios_perfdata(output) } else { Map::new() },
+            if self == SiteProgramOutputFormat::Nagios {
+                parse_nagios_perfdata(output)
+            } else {
+                Map::new()
+            },
         )
     }
 }
@@ -172,26 +178,32 @@ mod tests {
     #[test]
     fn a_plug_in_is_read_by_status_line_and_performance_data() {
         let output = "DISK low | '/my disk'=2643MB;5;6 x=U\nmore text\n| time=0.25s\nn=-3%";
-        let (cell, details) = OutputFormat::Nagios.parse_output(Some(1), output, "");
-        assert_eq!(cell, Err(CheckFailureKind::Bad.into_failure("warning: DISK low")));
+        let (cell, details) = SiteProgramOutputFormat::Nagios.parse_output(Some(1), output, "");
+        assert_eq!(cell, Err(DeviceCheckFailureKind::Bad.into_failure("warning: DISK low")));
         assert_eq!(json!(details), json!({"/my disk": 2643, "time": 0.25, "n": -3}));
     }
 
     #[test]
     fn unexpected_output_is_never_ok() {
         for (form, status, output) in [
-            (OutputFormat::Nagios, Some(3), "UNKNOWN"),
-            (OutputFormat::Nagios, None, "OK"),
-            (OutputFormat::Number, Some(0), "NaN"),
-            (OutputFormat::Number, Some(1), "4"),
-            (OutputFormat::Json, Some(0), "{"),
+            (SiteProgramOutputFormat::Nagios, Some(3), "UNKNOWN"),
+            (SiteProgramOutputFormat::Nagios, None, "OK"),
+            (SiteProgramOutputFormat::Number, Some(0), "NaN"),
+            (SiteProgramOutputFormat::Number, Some(1), "4"),
+            (SiteProgramOutputFormat::Json, Some(0), "{"),
         ] {
             assert_eq!(
                 form.parse_output(status, output, "").0.unwrap_err().fault,
-                CheckFailureKind::Failed
+                DeviceCheckFailureKind::Failed
             );
         }
-        assert_eq!(OutputFormat::Number.parse_output(Some(0), " 4\n", "").0, Ok(json!(4)));
-        assert_eq!(OutputFormat::Json.parse_output(Some(0), r#"{"a": [1]}"#, "").1["a"], "[1]");
+        assert_eq!(
+            SiteProgramOutputFormat::Number.parse_output(Some(0), " 4\n", "").0,
+            Ok(json!(4))
+        );
+        assert_eq!(
+            SiteProgramOutputFormat::Json.parse_output(Some(0), r#"{"a": [1]}"#, "").1["a"],
+            "[1]"
+        );
     }
 }

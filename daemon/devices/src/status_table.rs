@@ -1,8 +1,8 @@
 //! Builds the status table of devices: its columns, and flat rows with the worst first.
 
-use crate::check_condition::Condition;
-use crate::check_kind::Check;
-use crate::check_result::CheckFailureKind;
+use crate::check_condition::DeviceCheckCondition;
+use crate::check_kind::DeviceCheck;
+use crate::check_result::DeviceCheckFailureKind;
 use crate::device_config::Device;
 use crate::device_state::DeviceState;
 use crate::probe_protocol::DeviceReport;
@@ -15,23 +15,23 @@ use tiebeam_proto::{RpcError, natural, rows};
 const CHECKS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-pub struct StatusQuery {
+pub struct DeviceStatusQuery {
     selectors: Vec<CheckSelector>,
-    filter: RowFilter,
+    filter: DeviceStatusRowFilter,
     /// Checks that are run for the rows but not shown as columns.
-    pub hidden_checks: Vec<Check>,
+    pub hidden_checks: Vec<DeviceCheck>,
 }
 
 /// Conditions on a row, all of which must hold.
 #[derive(Clone, Debug, Default)]
-pub struct RowFilter {
+pub struct DeviceStatusRowFilter {
     /// The conditions, each with the row key that it tests.
-    conditions: Vec<(String, Condition)>,
+    conditions: Vec<(String, DeviceCheckCondition)>,
     /// The device checks that produce the row keys that the conditions test.
-    pub checks: Vec<Check>,
+    pub checks: Vec<DeviceCheck>,
 }
 
-impl RowFilter {
+impl DeviceStatusRowFilter {
     /// Reads a map of conditions.
     ///
     /// # Errors
@@ -40,10 +40,10 @@ impl RowFilter {
         registry: &DeviceRegistry,
         field: &str,
         map: &Value,
-    ) -> Result<RowFilter, RpcError> {
-        let mut filter = RowFilter::default();
+    ) -> Result<DeviceStatusRowFilter, RpcError> {
+        let mut filter = DeviceStatusRowFilter::default();
         for (key, condition) in map.as_object().into_iter().flatten() {
-            let condition = Condition::try_from(condition.clone());
+            let condition = DeviceCheckCondition::try_from(condition.clone());
             let condition = condition.map_err(|why| RpcError::invalid(field, why))?;
             let mut key = key.clone();
             if let Some((program, _)) = key.split_once('.').filter(|_| !key.contains(':')) {
@@ -61,7 +61,7 @@ impl RowFilter {
     fn conditions_with_values(
         &self,
         row: &Value,
-    ) -> impl Iterator<Item = (&String, &Condition, Value)> {
+    ) -> impl Iterator<Item = (&String, &DeviceCheckCondition, Value)> {
         self.conditions.iter().map(|(key, condition)| match &row[key] {
             Value::Null if key == "bad" => (key, condition, json!(0)),
             value => (key, condition, value.clone()),
@@ -88,24 +88,24 @@ enum CheckSelector {
     All,
     /// The `df:PATH` among the device's own checks.
     Disks,
-    One(Check),
+    One(DeviceCheck),
 }
 
 /// The default checks that apply to a device, and those that its entry configures.
-fn applicable_checks(Device { entry, target }: &Device) -> impl Iterator<Item = Check> {
+fn applicable_checks(Device { entry, target }: &Device) -> impl Iterator<Item = DeviceCheck> {
     let usual = [
-        (Check::State, true),
-        (Check::Echo, target.ssh.is_none()),
-        (Check::Power, target.bmc.is_some()),
-        (Check::Ssh, target.ssh.is_some()),
-        (Check::Slurm, entry.scheduler.is_some()),
-        (Check::Reason, entry.scheduler.is_some()),
+        (DeviceCheck::State, true),
+        (DeviceCheck::Echo, target.ssh.is_none()),
+        (DeviceCheck::Power, target.bmc.is_some()),
+        (DeviceCheck::Ssh, target.ssh.is_some()),
+        (DeviceCheck::Slurm, entry.scheduler.is_some()),
+        (DeviceCheck::Reason, entry.scheduler.is_some()),
     ];
-    let own = entry.checks.iter().chain(entry.want.keys()).map(|name| Check::from_name(name));
+    let own = entry.checks.iter().chain(entry.want.keys()).map(|name| DeviceCheck::from_name(name));
     usual.into_iter().filter_map(|(check, applies)| applies.then_some(check)).chain(own)
 }
 
-impl StatusQuery {
+impl DeviceStatusQuery {
     /// Reads the parameters `checks` and `where`.
     ///
     /// # Errors
@@ -114,8 +114,8 @@ impl StatusQuery {
         registry: &DeviceRegistry,
         checks: &[String],
         filter: &Value,
-    ) -> Result<StatusQuery, RpcError> {
-        let mut query = StatusQuery::default();
+    ) -> Result<DeviceStatusQuery, RpcError> {
+        let mut query = DeviceStatusQuery::default();
         for name in crate::device_selector::split_selectors(checks) {
             query.selectors.push(match name {
                 "all" => CheckSelector::All,
@@ -126,7 +126,7 @@ impl StatusQuery {
         if query.selectors.is_empty() {
             query.selectors.push(CheckSelector::All);
         }
-        query.filter = RowFilter::parse(registry, "where", filter)?;
+        query.filter = DeviceStatusRowFilter::parse(registry, "where", filter)?;
         query.selectors.extend(query.filter.checks.iter().cloned().map(CheckSelector::One));
         if query.selectors.len() > CHECKS_MAX {
             return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
@@ -140,27 +140,27 @@ impl StatusQuery {
     }
 
     /// The checks to run on these devices: the displayed columns and the hidden checks.
-    pub fn checks_to_run(&self, devices: &[Device]) -> Vec<Check> {
+    pub fn checks_to_run(&self, devices: &[Device]) -> Vec<DeviceCheck> {
         let mut checks = self.displayed_checks(devices);
         let more = self.hidden_checks.iter().filter(|check| !checks.contains(check));
-        checks.extend(more.cloned().collect::<BTreeSet<Check>>());
+        checks.extend(more.cloned().collect::<BTreeSet<DeviceCheck>>());
         checks
     }
 
-    fn displayed_checks(&self, devices: &[Device]) -> Vec<Check> {
-        let own: BTreeSet<Check> = devices.iter().flat_map(applicable_checks).collect();
+    fn displayed_checks(&self, devices: &[Device]) -> Vec<DeviceCheck> {
+        let own: BTreeSet<DeviceCheck> = devices.iter().flat_map(applicable_checks).collect();
         let mut checks = Vec::new();
         for word in &self.selectors {
             match word {
                 CheckSelector::All => checks.extend(&own),
                 CheckSelector::Disks => {
-                    checks.extend(own.iter().filter(|c| matches!(c, Check::Df(_))))
+                    checks.extend(own.iter().filter(|c| matches!(c, DeviceCheck::Df(_))))
                 }
                 CheckSelector::One(check) => checks.push(check),
             }
         }
         if checks.iter().any(|check| check.uses_ssh()) {
-            checks.insert(0, &Check::State);
+            checks.insert(0, &DeviceCheck::State);
         }
         let mut seen = BTreeSet::new();
         checks.into_iter().filter(|check| seen.insert(*check)).cloned().collect()
@@ -194,7 +194,7 @@ impl StatusQuery {
             *counts.entry(state).or_default() += 1;
         }
         let mut columns = vec!["device".to_owned()];
-        columns.extend(self.displayed_checks(devices).iter().map(Check::to_string));
+        columns.extend(self.displayed_checks(devices).iter().map(DeviceCheck::to_string));
         let is_used = |key: &String| rows.iter().any(|row| !row[key].is_null());
         columns.extend(["last_act", "advice"].map(String::from).into_iter().filter(is_used));
         json!({"columns": columns, "rows": rows, "counts": counts, "fine": fine})
@@ -209,14 +209,17 @@ fn has_problem(row: &Value) -> bool {
         || marks.iter().any(|m| slurm.contains(m))
 }
 
-fn build_row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Value {
+fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceReport) -> Value {
     let mut row: Map<String, Value> = finding.details;
     let (mut why, mut bad) = (Vec::new(), 0);
     for check in checks {
         let mut value = match finding.cells.remove(check).unwrap_or(Ok(Value::Null)) {
             Ok(value) => {
-                let want =
-                    device.entry.want.iter().find(|(name, _)| Check::from_name(name) == *check);
+                let want = device
+                    .entry
+                    .want
+                    .iter()
+                    .find(|(name, _)| DeviceCheck::from_name(name) == *check);
                 if let Some((_, want)) =
                     want.filter(|(_, w)| !value.is_null() && !w.matches(&value))
                 {
@@ -231,18 +234,18 @@ fn build_row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Va
                 if !why.iter().any(|line: &String| line.ends_with(&failure.why)) {
                     why.push(format!("{check}: {}", failure.why));
                 }
-                bad += usize::from(failure.fault == CheckFailureKind::Bad);
+                bad += usize::from(failure.fault == DeviceCheckFailureKind::Bad);
                 failure.fault.as_str().into()
             }
         };
-        if *check == Check::State {
+        if *check == DeviceCheck::State {
             value = json!(finding.state);
         }
         row.insert(check.to_string(), value);
     }
-    if checks.contains(&Check::State) && finding.state == Some(DeviceState::Partly) {
-        let can_be_up =
-            applicable_checks(device).any(|check| matches!(check, Check::Ssh | Check::Port(_)));
+    if checks.contains(&DeviceCheck::State) && finding.state == Some(DeviceState::Partly) {
+        let can_be_up = applicable_checks(device)
+            .any(|check| matches!(check, DeviceCheck::Ssh | DeviceCheck::Port(_)));
         if !can_be_up {
             why.push("state: no ssh and no port check is configured".to_owned());
         }

@@ -1,9 +1,9 @@
 //! A vCenter, and the devices that are its hosts.
 
 use crate::device_config::{
-    BmcConnection, Device, DeviceEntry, MachineIdentity, Pins, ProbeTarget,
+    BmcConnection, Device, DeviceEntry, DeviceTrustPins, MachineIdentity, ProbeTarget,
 };
-use crate::network_address::Address;
+use crate::network_address::ValidatedNetworkAddress;
 use crate::registry::{DeviceRegistry, find_entry};
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::RpcError;
@@ -11,7 +11,7 @@ use tiebeam_proto::RpcError;
 /// A vCenter's connection settings, as stored under `vcenters` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Vcenter {
+pub struct VcenterSettings {
     /// A name or IP address, perhaps with a port.
     pub address: String,
     /// The name of the vCenter's credential.
@@ -51,13 +51,14 @@ impl DeviceRegistry {
     /// # Errors
     /// Returns an error for `field` if the vCenter is unknown, or for the vCenter's invalid field.
     pub fn vcenter_as_device(&self, field: &str, name: &str) -> Result<Device, RpcError> {
-        let Vcenter { address, credential, pin } =
+        let VcenterSettings { address, credential, pin } =
             find_entry(&self.vcenters, (field, "vCenter"), name)?.clone();
         find_entry(&self.credentials, ("credential", "credential"), &credential)?;
-        let address = Address::parse(&address).map_err(|why| RpcError::invalid("address", why))?;
+        let address = ValidatedNetworkAddress::parse(&address)
+            .map_err(|why| RpcError::invalid("address", why))?;
         let (address, credential) = (address.with_default_port(Some(443)), Some(credential));
         let bmc = Some(BmcConnection { address, credential, ..BmcConnection::default() });
-        let pins = Pins { bmc: pin, ..Pins::default() };
+        let pins = DeviceTrustPins { bmc: pin, ..DeviceTrustPins::default() };
         let target = ProbeTarget { name: name.to_owned(), bmc, pins, ..ProbeTarget::default() };
         Ok(Device { entry: DeviceEntry::default(), target })
     }

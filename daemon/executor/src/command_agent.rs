@@ -6,11 +6,11 @@
 //! because an older state may show commands as open that were abandoned while the node was down.
 
 use crate::command_result::{CommandEnd, CommandResult, CommandState};
-use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
 use crate::job_function_driver;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::live_job::Command;
+use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::CommandEnded;
 
 /// Delay before a report is repeated while there is no master, in microseconds.
@@ -25,16 +25,16 @@ pub type CommandId = (u64, String);
 
 /// The commands that this node tracks.
 #[derive(Clone, Debug, Default)]
-pub struct CommandAgent<F = NoFaults> {
+pub struct TrackedNodeCommands<F = NoFaults> {
     faults: F,
     own: u32,
     tracked: BTreeSet<CommandId>,
 }
 
-impl<F: FaultInjector> CommandAgent<F> {
+impl<F: FaultInjector> TrackedNodeCommands<F> {
     /// Creates an agent that tracks no commands yet. `own` is this node's id.
-    pub fn new(own: u32, faults: F) -> CommandAgent<F> {
-        CommandAgent { faults, own, tracked: BTreeSet::new() }
+    pub fn new(own: u32, faults: F) -> TrackedNodeCommands<F> {
+        TrackedNodeCommands { faults, own, tracked: BTreeSet::new() }
     }
 
     /// Returns trackers for this node's untracked commands that are open or whose job ended without
@@ -61,7 +61,7 @@ impl<F: FaultInjector> CommandAgent<F> {
                         node: self.own,
                         epoch: command.epoch,
                         command: Some(command.clone()),
-                        stage: TrackerStage::Query,
+                        stage: CommandTrackerStage::Query,
                     });
                 }
             }
@@ -77,7 +77,7 @@ impl<F: FaultInjector> CommandAgent<F> {
                         node: self.own,
                         epoch: term,
                         command: None,
-                        stage: TrackerStage::Fence,
+                        stage: CommandTrackerStage::Fence,
                     });
                 }
             }
@@ -95,7 +95,7 @@ impl<F: FaultInjector> CommandAgent<F> {
 }
 
 #[derive(Clone, Debug)]
-enum TrackerStage {
+enum CommandTrackerStage {
     Query,
     Start,
     Wait,
@@ -115,30 +115,30 @@ enum TrackerStage {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum AgentAction {
-    /// Query the command's state. The result is [`ActionResult::State`] or
-    /// [`ActionResult::Failed`].
+    /// Query the command's state. The result is [`CommandAgentActionResult::State`] or
+    /// [`CommandAgentActionResult::Failed`].
     Query,
-    /// Write the journal, then start the command. The result is [`ActionResult::Started`],
-    /// [`ActionResult::StartFailed`] or [`ActionResult::Sealed`].
+    /// Write the journal, then start the command. The result is [`CommandAgentActionResult::Started`],
+    /// [`CommandAgentActionResult::StartFailed`] or [`CommandAgentActionResult::Sealed`].
     Start,
-    /// Wait for the command to end. The result is [`ActionResult::Ended`] or
-    /// [`ActionResult::Failed`].
+    /// Wait for the command to end. The result is [`CommandAgentActionResult::Ended`] or
+    /// [`CommandAgentActionResult::Failed`].
     Wait,
     /// Prevent the command from ever starting, and record this reason. The result is
-    /// [`ActionResult::Fenced`] or [`ActionResult::Failed`].
+    /// [`CommandAgentActionResult::Fenced`] or [`CommandAgentActionResult::Failed`].
     Fence(String),
-    /// Ask the command to terminate. The result is [`ActionResult::Done`].
+    /// Ask the command to terminate. The result is [`CommandAgentActionResult::Done`].
     Stop,
-    /// Report the command's result to the cluster. The result is [`ActionResult::Reported`].
+    /// Report the command's result to the cluster. The result is [`CommandAgentActionResult::Reported`].
     Report(Box<CommandEnded>),
-    /// Sleep for this many microseconds. The result is [`ActionResult::Done`].
+    /// Sleep for this many microseconds. The result is [`CommandAgentActionResult::Done`].
     Sleep(u64),
     /// Stop tracking the command.
     Leave,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum ActionResult {
+pub enum CommandAgentActionResult {
     /// The command's current state.
     State(CommandState),
     /// The command was started, was already running, or may have been started.
@@ -168,8 +168,8 @@ pub struct CommandTracker<F = NoFaults> {
     node: u32,
     epoch: u64,
     /// `None` if the command's job has ended without learning the command's result.
-    command: Option<Command>,
-    stage: TrackerStage,
+    command: Option<JobNodeCommand>,
+    stage: CommandTrackerStage,
 }
 
 impl<F: FaultInjector> CommandTracker<F> {
@@ -188,22 +188,22 @@ impl<F: FaultInjector> CommandTracker<F> {
     }
 
     /// The command as stored in the replicated state; `None` if its job has ended.
-    pub fn command(&self) -> Option<&Command> {
+    pub fn command(&self) -> Option<&JobNodeCommand> {
         self.command.as_ref()
     }
 
     /// The next action for the command.
     pub fn next_action(&self, state: &State) -> AgentAction {
         match &self.stage {
-            TrackerStage::Query => AgentAction::Query,
-            TrackerStage::Start => AgentAction::Start,
-            TrackerStage::Wait | TrackerStage::WaitForEnd => AgentAction::Wait,
-            TrackerStage::Fence => AgentAction::Fence(STOPPED.to_owned()),
-            TrackerStage::FenceUnstarted(end) => {
+            CommandTrackerStage::Query => AgentAction::Query,
+            CommandTrackerStage::Start => AgentAction::Start,
+            CommandTrackerStage::Wait | CommandTrackerStage::WaitForEnd => AgentAction::Wait,
+            CommandTrackerStage::Fence => AgentAction::Fence(STOPPED.to_owned()),
+            CommandTrackerStage::FenceUnstarted(end) => {
                 AgentAction::Fence(end.evidence.clone().unwrap_or_default())
             }
-            TrackerStage::Stop => AgentAction::Stop,
-            TrackerStage::Report(end) => {
+            CommandTrackerStage::Stop => AgentAction::Stop,
+            CommandTrackerStage::Report(end) => {
                 let in_doubt = state.doubts.contains_key(&self.command_id.0);
                 if in_doubt && end.result == CommandResult::Indeterminate {
                     // Only a definite result resolves an in-doubt command.
@@ -213,75 +213,91 @@ impl<F: FaultInjector> CommandTracker<F> {
                 let record = end.to_record(&key, self.node);
                 AgentAction::Report(Box::new(CommandEnded { job, key, record }))
             }
-            TrackerStage::ReportBackoff(_) => AgentAction::Sleep(REPORT_RETRY_US),
-            TrackerStage::RetryLater if self.is_in_doubt(state) => {
+            CommandTrackerStage::ReportBackoff(_) => AgentAction::Sleep(REPORT_RETRY_US),
+            CommandTrackerStage::RetryLater if self.is_in_doubt(state) => {
                 AgentAction::Sleep(DOUBT_RETRY_US)
             }
-            TrackerStage::RetryLater => AgentAction::Leave,
-            TrackerStage::Done => AgentAction::Leave,
+            CommandTrackerStage::RetryLater => AgentAction::Leave,
+            CommandTrackerStage::Done => AgentAction::Leave,
         }
     }
 
     /// Processes the result of the last [`CommandTracker::next_action`].
-    pub fn on_result(&mut self, saw: ActionResult) {
+    pub fn on_result(&mut self, saw: CommandAgentActionResult) {
         let none = |result, evidence| Box::new(CommandEnd::without_run_details(result, evidence));
-        let stage = std::mem::replace(&mut self.stage, TrackerStage::Done);
+        let stage = std::mem::replace(&mut self.stage, CommandTrackerStage::Done);
         self.stage = match (stage, saw) {
-            (TrackerStage::Query, ActionResult::State(CommandState::NotStarted)) => {
-                TrackerStage::Start
-            }
             (
-                TrackerStage::Query,
-                ActionResult::State(CommandState::Unknown { .. } | CommandState::Starting),
-            ) if self.faults.should_skip_step(SkippableStep::ReadJournal) => TrackerStage::Start,
-            (TrackerStage::Query, ActionResult::State(_)) => TrackerStage::Wait,
-            (TrackerStage::Start, ActionResult::Started) => TrackerStage::Wait,
-            (TrackerStage::Start, ActionResult::StartFailed(why))
-                if self.faults.should_skip_step(SkippableStep::FenceFirst) =>
+                CommandTrackerStage::Query,
+                CommandAgentActionResult::State(CommandState::NotStarted),
+            ) => CommandTrackerStage::Start,
+            (
+                CommandTrackerStage::Query,
+                CommandAgentActionResult::State(
+                    CommandState::Unknown { .. } | CommandState::Starting,
+                ),
+            ) if self.faults.should_skip_step(FaultInjectionStep::ReadJournal) => {
+                CommandTrackerStage::Start
+            }
+            (CommandTrackerStage::Query, CommandAgentActionResult::State(_)) => {
+                CommandTrackerStage::Wait
+            }
+            (CommandTrackerStage::Start, CommandAgentActionResult::Started) => {
+                CommandTrackerStage::Wait
+            }
+            (CommandTrackerStage::Start, CommandAgentActionResult::StartFailed(why))
+                if self.faults.should_skip_step(FaultInjectionStep::FenceFirst) =>
             {
-                TrackerStage::Report(none(CommandResult::Failed, why))
+                CommandTrackerStage::Report(none(CommandResult::Failed, why))
             }
             // Fence the command before reporting that it did not run. If the daemon exits before
             // the report is in the log, the command is still open after the restart, and the fence
             // prevents the daemon from starting it.
-            (TrackerStage::Start, ActionResult::StartFailed(why)) => {
-                TrackerStage::FenceUnstarted(none(CommandResult::Failed, why))
+            (CommandTrackerStage::Start, CommandAgentActionResult::StartFailed(why)) => {
+                CommandTrackerStage::FenceUnstarted(none(CommandResult::Failed, why))
             }
-            (TrackerStage::Start, ActionResult::Sealed) => {
+            (CommandTrackerStage::Start, CommandAgentActionResult::Sealed) => {
                 let why = "the command cannot be opened with this node's keys".to_owned();
-                TrackerStage::FenceUnstarted(none(CommandResult::Refused, why))
+                CommandTrackerStage::FenceUnstarted(none(CommandResult::Refused, why))
             }
-            (TrackerStage::FenceUnstarted(end), ActionResult::Fenced(true)) => {
-                TrackerStage::Report(end)
+            (CommandTrackerStage::FenceUnstarted(end), CommandAgentActionResult::Fenced(true)) => {
+                CommandTrackerStage::Report(end)
             }
-            (TrackerStage::FenceUnstarted(_), ActionResult::Fenced(false)) => TrackerStage::Wait,
+            (CommandTrackerStage::FenceUnstarted(_), CommandAgentActionResult::Fenced(false)) => {
+                CommandTrackerStage::Wait
+            }
             // Without a fence the command might still run, so it cannot be reported as not run.
-            (TrackerStage::FenceUnstarted(end), ActionResult::Failed(error)) => {
+            (CommandTrackerStage::FenceUnstarted(end), CommandAgentActionResult::Failed(error)) => {
                 let why = end.evidence.unwrap_or_default();
                 let why = format!("{why}; and it could not be fenced: {error}");
-                TrackerStage::Report(none(CommandResult::Indeterminate, why))
+                CommandTrackerStage::Report(none(CommandResult::Indeterminate, why))
             }
-            (TrackerStage::Wait | TrackerStage::WaitForEnd, ActionResult::Ended(mut end)) => {
+            (
+                CommandTrackerStage::Wait | CommandTrackerStage::WaitForEnd,
+                CommandAgentActionResult::Ended(mut end),
+            ) => {
                 let doubt = end.result == CommandResult::Indeterminate;
-                if doubt && self.faults.should_skip_step(SkippableStep::AdmitDoubt) {
+                if doubt && self.faults.should_skip_step(FaultInjectionStep::AdmitDoubt) {
                     end.result = CommandResult::Failed;
                 }
-                TrackerStage::Report(end)
+                CommandTrackerStage::Report(end)
             }
             // A failed fence or stop is already logged, and the journal still decides the result.
-            (TrackerStage::Fence, _) => TrackerStage::Stop,
-            (TrackerStage::Stop, _) => TrackerStage::WaitForEnd,
-            (TrackerStage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => {
-                TrackerStage::RetryLater
+            (CommandTrackerStage::Fence, _) => CommandTrackerStage::Stop,
+            (CommandTrackerStage::Stop, _) => CommandTrackerStage::WaitForEnd,
+            (CommandTrackerStage::WaitForEnd, CommandAgentActionResult::Failed(_))
+                if self.command.is_none() =>
+            {
+                CommandTrackerStage::RetryLater
             }
-            (TrackerStage::RetryLater, _) => TrackerStage::Fence,
-            (TrackerStage::Report(end), ActionResult::Reported(false)) => {
-                TrackerStage::ReportBackoff(end)
+            (CommandTrackerStage::RetryLater, _) => CommandTrackerStage::Fence,
+            (CommandTrackerStage::Report(end), CommandAgentActionResult::Reported(false)) => {
+                CommandTrackerStage::ReportBackoff(end)
             }
-            (TrackerStage::Report(_), _) => TrackerStage::Done,
-            (TrackerStage::ReportBackoff(end), _) => TrackerStage::Report(end),
-            (_, ActionResult::Failed(why)) => {
-                TrackerStage::Report(none(CommandResult::Indeterminate, why))
+            (CommandTrackerStage::Report(_), _) => CommandTrackerStage::Done,
+            (CommandTrackerStage::ReportBackoff(end), _) => CommandTrackerStage::Report(end),
+            (_, CommandAgentActionResult::Failed(why)) => {
+                CommandTrackerStage::Report(none(CommandResult::Indeterminate, why))
             }
             (stage, _) => stage,
         };
@@ -302,7 +318,10 @@ impl<F: FaultInjector> CommandTracker<F> {
 
     /// Whether the command has no result yet and is not being stopped.
     pub fn is_in_progress(&self) -> bool {
-        matches!(self.stage, TrackerStage::Query | TrackerStage::Start | TrackerStage::Wait)
+        matches!(
+            self.stage,
+            CommandTrackerStage::Query | CommandTrackerStage::Start | CommandTrackerStage::Wait
+        )
     }
 
     /// Whether State still awaits the command's result from this node.
@@ -319,13 +338,15 @@ impl<F: FaultInjector> CommandTracker<F> {
     pub fn can_resume_later(&self) -> bool {
         matches!(
             self.stage,
-            TrackerStage::Report(_) | TrackerStage::ReportBackoff(_) | TrackerStage::RetryLater
+            CommandTrackerStage::Report(_)
+                | CommandTrackerStage::ReportBackoff(_)
+                | CommandTrackerStage::RetryLater
         )
     }
 
     /// Starts stopping the command, from any stage.
     pub fn begin_stopping(&mut self) {
-        self.stage = TrackerStage::Fence;
+        self.stage = CommandTrackerStage::Fence;
     }
 }
 
@@ -341,7 +362,7 @@ mod tests {
             node: 11,
             epoch: 3,
             command: None,
-            stage: TrackerStage::Query,
+            stage: CommandTrackerStage::Query,
         }
     }
 
@@ -349,7 +370,7 @@ mod tests {
         Box::new(CommandEnd::without_run_details(result, "why".to_owned()))
     }
 
-    fn tracker_after(results: &[ActionResult]) -> CommandTracker {
+    fn tracker_after(results: &[CommandAgentActionResult]) -> CommandTracker {
         let mut tracker = tracker();
         results.iter().for_each(|saw| tracker.on_result(saw.clone()));
         tracker
@@ -364,7 +385,9 @@ mod tests {
 
     #[test]
     fn only_an_unstarted_command_is_started() {
-        let next = |at| tracker_after(&[ActionResult::State(at)]).next_action(&State::default());
+        let next = |at| {
+            tracker_after(&[CommandAgentActionResult::State(at)]).next_action(&State::default())
+        };
         assert_eq!(next(CommandState::NotStarted), AgentAction::Start);
         assert_eq!(next(CommandState::Starting), AgentAction::Wait);
         assert_eq!(next(CommandState::Running), AgentAction::Wait);
@@ -374,10 +397,10 @@ mod tests {
 
     #[test]
     fn unreadable_command_state_is_indeterminate() {
-        let failed = || ActionResult::Failed("the disk is gone".to_owned());
-        let not_started = || ActionResult::State(CommandState::NotStarted);
+        let failed = || CommandAgentActionResult::Failed("the disk is gone".to_owned());
+        let not_started = || CommandAgentActionResult::State(CommandState::NotStarted);
         assert_eq!(reported(&tracker_after(&[failed()])), "indeterminate");
-        let waits = [not_started(), ActionResult::Started, failed()];
+        let waits = [not_started(), CommandAgentActionResult::Started, failed()];
         assert_eq!(reported(&tracker_after(&waits)), "indeterminate");
     }
 
@@ -385,8 +408,8 @@ mod tests {
     fn failed_start_is_fenced_before_it_is_reported() {
         let unrun = || {
             tracker_after(&[
-                ActionResult::State(CommandState::NotStarted),
-                ActionResult::StartFailed("no room".to_owned()),
+                CommandAgentActionResult::State(CommandState::NotStarted),
+                CommandAgentActionResult::StartFailed("no room".to_owned()),
             ])
         };
         assert_eq!(
@@ -398,37 +421,42 @@ mod tests {
             tracker.on_result(saw);
             tracker
         };
-        assert_eq!(reported(&then(ActionResult::Fenced(true))), "failed");
-        assert_eq!(reported(&then(ActionResult::Failed("no room".to_owned()))), "indeterminate");
+        assert_eq!(reported(&then(CommandAgentActionResult::Fenced(true))), "failed");
         assert_eq!(
-            then(ActionResult::Fenced(false)).next_action(&State::default()),
+            reported(&then(CommandAgentActionResult::Failed("no room".to_owned()))),
+            "indeterminate"
+        );
+        assert_eq!(
+            then(CommandAgentActionResult::Fenced(false)).next_action(&State::default()),
             AgentAction::Wait,
             "it runs"
         );
-        let sealed =
-            tracker_after(&[ActionResult::State(CommandState::NotStarted), ActionResult::Sealed]);
+        let sealed = tracker_after(&[
+            CommandAgentActionResult::State(CommandState::NotStarted),
+            CommandAgentActionResult::Sealed,
+        ]);
         assert!(matches!(sealed.next_action(&State::default()), AgentAction::Fence(_)));
     }
 
     #[test]
     fn a_report_is_made_until_the_log_has_it() {
         let state = State::default();
-        let mut tracker = tracker_after(&[ActionResult::State(CommandState::Running)]);
-        tracker.on_result(ActionResult::Ended(end(CommandResult::Ok)));
+        let mut tracker = tracker_after(&[CommandAgentActionResult::State(CommandState::Running)]);
+        tracker.on_result(CommandAgentActionResult::Ended(end(CommandResult::Ok)));
         for _ in 0..3 {
             assert_eq!(reported(&tracker), "ok");
-            tracker.on_result(ActionResult::Reported(false));
+            tracker.on_result(CommandAgentActionResult::Reported(false));
             assert_eq!(tracker.next_action(&state), AgentAction::Sleep(REPORT_RETRY_US));
-            tracker.on_result(ActionResult::Done);
+            tracker.on_result(CommandAgentActionResult::Done);
         }
-        tracker.on_result(ActionResult::Reported(true));
+        tracker.on_result(CommandAgentActionResult::Reported(true));
         assert_eq!(tracker.next_action(&state), AgentAction::Leave);
     }
 
     #[test]
     fn failed_fence_of_in_doubt_command_is_retried() {
         let mut state = State::default();
-        let doubt = tiebeam_core::replicated_state::InDoubtLocks {
+        let doubt = tiebeam_core::replicated_state::InDoubtCommandLocks {
             job: "11.7".to_owned(),
             locks: Vec::new(),
             commands: vec![("run-n11".to_owned(), 11)],
@@ -437,17 +465,19 @@ mod tests {
             record_from: 1,
         };
         state.doubts.insert(7, doubt);
-        let mut agent = CommandAgent::new(11, NoFaults);
+        let mut agent = TrackedNodeCommands::new(11, NoFaults);
         let mut found = agent.track_new_commands(&state, true, 3);
         let mut tracker = found.pop().expect("it is in doubt");
-        let no_room = || ActionResult::Failed("no room for the line".to_owned());
+        let no_room = || CommandAgentActionResult::Failed("no room for the line".to_owned());
         for _ in 0..3 {
             assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
             tracker.on_result(no_room());
             assert_eq!(tracker.next_action(&state), AgentAction::Stop);
-            tracker.on_result(ActionResult::Done);
+            tracker.on_result(CommandAgentActionResult::Done);
             assert_eq!(tracker.next_action(&state), AgentAction::Wait);
-            tracker.on_result(ActionResult::Failed("it was not started on this node".to_owned()));
+            tracker.on_result(CommandAgentActionResult::Failed(
+                "it was not started on this node".to_owned(),
+            ));
             assert_eq!(tracker.next_action(&state), AgentAction::Sleep(DOUBT_RETRY_US));
             assert!(tracker.can_resume_later(), "a node that stops does not wait for it");
             assert_eq!(
@@ -455,14 +485,14 @@ mod tests {
                 AgentAction::Leave,
                 "nobody asks any more"
             );
-            tracker.on_result(ActionResult::Done);
+            tracker.on_result(CommandAgentActionResult::Done);
         }
-        tracker.on_result(ActionResult::Fenced(true));
-        tracker.on_result(ActionResult::Done);
-        tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
+        tracker.on_result(CommandAgentActionResult::Fenced(true));
+        tracker.on_result(CommandAgentActionResult::Done);
+        tracker.on_result(CommandAgentActionResult::Ended(end(CommandResult::Refused)));
         assert_eq!(reported(&tracker), "refused");
         let mut lost = tracker.clone();
-        lost.stage = TrackerStage::Report(end(CommandResult::Indeterminate));
+        lost.stage = CommandTrackerStage::Report(end(CommandResult::Indeterminate));
         assert_eq!(
             lost.next_action(&state),
             AgentAction::Leave,
@@ -473,16 +503,17 @@ mod tests {
     #[test]
     fn stop_fences_first_and_then_awaits_the_result() {
         let state = State::default();
-        let mut tracker = tracker_after(&[ActionResult::State(CommandState::NotStarted)]);
+        let mut tracker =
+            tracker_after(&[CommandAgentActionResult::State(CommandState::NotStarted)]);
         assert!(tracker.should_stop(&state, 0), "its job is gone");
         tracker.begin_stopping();
         assert!(!tracker.should_stop(&state, 0), "it is being stopped");
         assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
-        tracker.on_result(ActionResult::Failed("no room for the line".to_owned()));
+        tracker.on_result(CommandAgentActionResult::Failed("no room for the line".to_owned()));
         assert_eq!(tracker.next_action(&state), AgentAction::Stop);
-        tracker.on_result(ActionResult::Done);
+        tracker.on_result(CommandAgentActionResult::Done);
         assert_eq!(tracker.next_action(&state), AgentAction::Wait);
-        tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
+        tracker.on_result(CommandAgentActionResult::Ended(end(CommandResult::Refused)));
         assert_eq!(reported(&tracker), "refused");
     }
 }

@@ -11,7 +11,7 @@
 //! daemon writes `lost` if a shim exited without writing `ended`.
 
 use crate::command_result::JournalEndLine;
-use crate::fault_injection::{FaultInjector, SkippableStep};
+use crate::fault_injection::{FaultInjectionStep, FaultInjector};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ pub enum JournalLine<P> {
 }
 
 #[derive(Clone, Debug)]
-pub struct JournalSummary<P> {
+pub struct CommandJournalSummary<P> {
     /// The nonce, the master's raft term and the argument digest of the current start attempt.
     pub intent: Option<(String, u64, String)>,
     /// The shim, its cgroup and its start time.
@@ -89,12 +89,12 @@ pub struct JournalSummary<P> {
     pub damaged: usize,
 }
 
-impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
+impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
     /// Parses a journal, and returns its summary and the length of its complete lines. A last line
     /// without a line feed was torn by a crash and is ignored.
-    pub fn parse(bytes: &[u8]) -> (JournalSummary<P>, u64) {
+    pub fn parse(bytes: &[u8]) -> (CommandJournalSummary<P>, u64) {
         let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        let mut summary = JournalSummary::default();
+        let mut summary = CommandJournalSummary::default();
         for line in bytes.get(..complete).unwrap_or_default().split(|byte| *byte == b'\n') {
             match decode_journal_line(line) {
                 _ if line.is_empty() => {}
@@ -128,7 +128,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
 
     /// Whether the shim process of the start attempt with this nonce may start the program.
     pub fn can_start_program(&self, nonce: &str, faults: &impl FaultInjector) -> bool {
-        self.is_attempt_pending(nonce) || faults.should_skip_step(SkippableStep::ReadJournal)
+        self.is_attempt_pending(nonce) || faults.should_skip_step(FaultInjectionStep::ReadJournal)
     }
 
     /// Whether the start attempt with this nonce is the current attempt and has not started the
@@ -141,16 +141,20 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
     }
 
     /// Decides whether the command with this digest may start.
-    pub fn decide_start(&self, digest: &str, faults: &impl FaultInjector) -> StartDecision {
-        if faults.should_skip_step(SkippableStep::ReadJournal) {
-            return StartDecision::Begin;
+    pub fn decide_command_start(
+        &self,
+        digest: &str,
+        faults: &impl FaultInjector,
+    ) -> CommandStartDecision {
+        if faults.should_skip_step(FaultInjectionStep::ReadJournal) {
+            return CommandStartDecision::Begin;
         }
         if self.intent.as_ref().is_some_and(|(_, _, known)| known != digest) {
-            return StartDecision::OtherArguments;
+            return CommandStartDecision::OtherArguments;
         }
         match self.intent.is_none() && self.refused.is_none() && self.damaged == 0 {
-            true => StartDecision::Begin,
-            false => StartDecision::Known,
+            true => CommandStartDecision::Begin,
+            false => CommandStartDecision::Known,
         }
     }
 
@@ -175,52 +179,52 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         nonce.filter(|nonce| self.is_attempt_pending(nonce))
     }
 
-    /// The command's status. `is_alive` checks whether a shim is still running.
-    pub fn status(&self, is_alive: impl FnOnce(&P) -> bool) -> JournalStatus<'_> {
+    /// The command's status. `is_machine_alive` checks whether a shim is still running.
+    pub fn status(&self, is_alive: impl FnOnce(&P) -> bool) -> CommandJournalStatus<'_> {
         if let Some(end) = &self.ended {
-            return JournalStatus::Ended(end);
+            return CommandJournalStatus::Ended(end);
         }
         if let Some(evidence) = &self.lost {
-            return JournalStatus::Unknown(evidence.clone());
+            return CommandJournalStatus::Unknown(evidence.clone());
         }
         if self.damaged > 0 {
             let evidence = format!("{} lines of its journal are damaged", self.damaged);
-            return JournalStatus::Unknown(evidence);
+            return CommandJournalStatus::Unknown(evidence);
         }
         if let Some(why) = &self.refused {
-            return JournalStatus::Refused(why);
+            return CommandJournalStatus::Refused(why);
         }
         match (&self.running, &self.intent) {
-            (Some((shim, ..)), _) if is_alive(shim) => JournalStatus::Running,
-            (Some(_), _) => JournalStatus::Vanished,
-            (None, Some(_)) => JournalStatus::Starting,
-            (None, None) => JournalStatus::NotStarted,
+            (Some((shim, ..)), _) if is_alive(shim) => CommandJournalStatus::Running,
+            (Some(_), _) => CommandJournalStatus::Vanished,
+            (None, Some(_)) => CommandJournalStatus::Starting,
+            (None, None) => CommandJournalStatus::NotStarted,
         }
     }
 
     /// Decides how to handle the failure of the start attempt with this nonce.
-    pub fn classify_failed_start(&self, nonce: &str) -> FailedStart<'_> {
+    pub fn classify_failed_start(&self, nonce: &str) -> FailedCommandStartOutcome<'_> {
         match (&self.running, &self.refused) {
-            _ if self.is_attempt_pending(nonce) => FailedStart::Void,
-            (Some(_), _) => FailedStart::Begun,
-            (None, Some(why)) => FailedStart::Refused(why),
-            (None, None) => FailedStart::AlreadyVoid,
+            _ if self.is_attempt_pending(nonce) => FailedCommandStartOutcome::Void,
+            (Some(_), _) => FailedCommandStartOutcome::Begun,
+            (None, Some(why)) => FailedCommandStartOutcome::Refused(why),
+            (None, None) => FailedCommandStartOutcome::AlreadyVoid,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartDecision {
+pub enum CommandStartDecision {
     /// The caller writes the `intent` line, then starts the shim process that runs the command.
     Begin,
     /// The key was used for a command with other arguments.
     OtherArguments,
-    /// The journal knows the command already. [`JournalSummary::status`] has its state.
+    /// The journal knows the command already. [`CommandJournalSummary::status`] has its state.
     Known,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum JournalStatus<'a> {
+pub enum CommandJournalStatus<'a> {
     /// The command has not run and may be started.
     NotStarted,
     /// The journal has the `intent` line, but the supervising shim process has not started the
@@ -239,7 +243,7 @@ pub enum JournalStatus<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailedStart<'a> {
+pub enum FailedCommandStartOutcome<'a> {
     /// The start failed, and the caller writes `void`.
     Void,
     /// The shim did start the program.
@@ -267,10 +271,18 @@ fn decode_journal_line<P: DeserializeOwned>(line: &[u8]) -> Option<JournalLine<P
     (sum == crc32c::crc32c(json.as_bytes())).then(|| serde_json::from_str(json).ok())?
 }
 
-impl<P> Default for JournalSummary<P> {
-    fn default() -> JournalSummary<P> {
+impl<P> Default for CommandJournalSummary<P> {
+    fn default() -> CommandJournalSummary<P> {
         let (intent, running, program, ended) = (None, None, None, None);
-        JournalSummary { intent, running, program, ended, refused: None, lost: None, damaged: 0 }
+        CommandJournalSummary {
+            intent,
+            running,
+            program,
+            ended,
+            refused: None,
+            lost: None,
+            damaged: 0,
+        }
     }
 }
 
@@ -283,8 +295,8 @@ mod tests {
         JournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: "d".into(), at_us: 1 }
     }
 
-    fn summary(lines: impl IntoIterator<Item = JournalLine<u8>>) -> JournalSummary<u8> {
-        let mut summary = JournalSummary::default();
+    fn summary(lines: impl IntoIterator<Item = JournalLine<u8>>) -> CommandJournalSummary<u8> {
+        let mut summary = CommandJournalSummary::default();
         lines.into_iter().for_each(|line| summary.add_line(line));
         summary
     }
@@ -298,16 +310,16 @@ mod tests {
         let mut bytes = encode_journal_line(&intent("a")).unwrap();
         let complete = bytes.len();
         for cut in 0..complete {
-            let (summary, length) = JournalSummary::<u8>::parse(&bytes[..cut]);
+            let (summary, length) = CommandJournalSummary::<u8>::parse(&bytes[..cut]);
             assert_eq!((summary.intent, summary.damaged, length), (None, 0, 0), "{cut}");
         }
-        assert!(JournalSummary::<u8>::parse(&bytes).0.is_attempt_pending("a"));
+        assert!(CommandJournalSummary::<u8>::parse(&bytes).0.is_attempt_pending("a"));
         bytes[complete - 4] ^= 1;
-        let (summary, _) = JournalSummary::<u8>::parse(&bytes);
+        let (summary, _) = CommandJournalSummary::<u8>::parse(&bytes);
         assert_eq!(summary.damaged, 1);
         assert!(!summary.is_attempt_pending("a"));
         // The damaged line's content is unknown, so the command is neither started nor fenced.
-        assert_eq!(summary.decide_start("d", &NoFaults), StartDecision::Known);
+        assert_eq!(summary.decide_command_start("d", &NoFaults), CommandStartDecision::Known);
         assert!(!summary.can_fence_command());
     }
 
@@ -326,31 +338,32 @@ mod tests {
 
     #[test]
     fn started_command_is_not_started_again() {
-        let begin =
-            |lines: &[JournalLine<u8>]| summary(lines.to_vec()).decide_start("d", &NoFaults);
+        let begin = |lines: &[JournalLine<u8>]| {
+            summary(lines.to_vec()).decide_command_start("d", &NoFaults)
+        };
         let void = JournalLine::Void { nonce: "a".into(), why: String::new() };
         let refused = JournalLine::Refused { epoch: 4, why: String::new(), at_us: 2 };
-        assert_eq!(begin(&[]), StartDecision::Begin);
-        assert_eq!(begin(&[intent("a")]), StartDecision::Known);
-        assert_eq!(begin(&[intent("a"), void.clone()]), StartDecision::Begin);
-        assert_eq!(begin(&[intent("a"), running("a"), void]), StartDecision::Known);
-        assert_eq!(begin(&[refused]), StartDecision::Known);
-        let other = summary([intent("a")]).decide_start("another", &NoFaults);
-        assert_eq!(other, StartDecision::OtherArguments);
+        assert_eq!(begin(&[]), CommandStartDecision::Begin);
+        assert_eq!(begin(&[intent("a")]), CommandStartDecision::Known);
+        assert_eq!(begin(&[intent("a"), void.clone()]), CommandStartDecision::Begin);
+        assert_eq!(begin(&[intent("a"), running("a"), void]), CommandStartDecision::Known);
+        assert_eq!(begin(&[refused]), CommandStartDecision::Known);
+        let other = summary([intent("a")]).decide_command_start("another", &NoFaults);
+        assert_eq!(other, CommandStartDecision::OtherArguments);
     }
 
     #[test]
     fn status_follows_from_journal_and_shim() {
         let asked = summary([intent("a")]);
-        assert_eq!(asked.status(|_| panic!("there is no shim")), JournalStatus::Starting);
+        assert_eq!(asked.status(|_| panic!("there is no shim")), CommandJournalStatus::Starting);
         assert_eq!(asked.orphaned_attempt_nonce(), Some("a"));
         assert!(asked.can_fence_command());
         let begun = summary([intent("a"), running("a")]);
-        assert_eq!(begun.status(|shim| *shim == 7), JournalStatus::Running);
-        assert_eq!(begun.status(|_| false), JournalStatus::Vanished);
+        assert_eq!(begun.status(|shim| *shim == 7), CommandJournalStatus::Running);
+        assert_eq!(begun.status(|_| false), CommandJournalStatus::Vanished);
         assert_eq!(begun.orphaned_attempt_nonce(), None);
         assert!(!begun.can_fence_command() && begun.has_active_attempt());
-        assert_eq!(begun.classify_failed_start("a"), FailedStart::Begun);
-        assert_eq!(asked.classify_failed_start("a"), FailedStart::Void);
+        assert_eq!(begun.classify_failed_start("a"), FailedCommandStartOutcome::Begun);
+        assert_eq!(asked.classify_failed_start("a"), FailedCommandStartOutcome::Void);
     }
 }

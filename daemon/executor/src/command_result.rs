@@ -151,7 +151,7 @@ pub enum CommandState {
 
 /// The result of trying to prevent a command from ever starting on its node.
 #[derive(Clone, Debug, PartialEq)]
-pub enum FenceResult {
+pub enum CommandFenceResult {
     /// The command has not run, and the fence prevents it from starting.
     Refused,
     /// The command is already running.

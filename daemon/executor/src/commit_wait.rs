@@ -2,15 +2,15 @@
 //! [`State::change_propagation_status`] determines which nodes count.
 
 use crate::Leadership;
-use tiebeam_core::change_propagation::{CommitStatus, MemberProgress};
+use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberProgress};
 use tiebeam_core::{State, general_settings};
 
-pub trait MemberView {
+pub trait MemberProgressSource {
     /// The progress of the member with this raft id.
     fn progress(&self, raft_id: u64) -> MemberProgress;
 }
 
-impl<T: Fn(u64) -> MemberProgress> MemberView for T {
+impl<T: Fn(u64) -> MemberProgress> MemberProgressSource for T {
     fn progress(&self, raft_id: u64) -> MemberProgress {
         self(raft_id)
     }
@@ -24,7 +24,7 @@ pub fn commit_timeout_us(state: &State) -> u64 {
 /// Whether the master is in contact with a majority of the voters, including itself. `own` is the
 /// master's node id. A master without a quorum may have been deposed without knowing it, so it
 /// reports no change as committed.
-pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
+pub fn has_quorum(state: &State, own: u32, members: &impl MemberProgressSource) -> bool {
     let voters = || state.members.iter().filter(|(_, member)| member.voter);
     let online =
         voters().filter(|(node, one)| **node == own || members.progress(one.raft_id).online);
@@ -33,7 +33,7 @@ pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
 
 /// The highest log index that all other online members are known to have applied, ignoring members
 /// that are still joining. `own` is the master's node id. Returns 0 without a quorum.
-pub fn lowest_applied_index(state: &State, own: u32, members: &impl MemberView) -> u64 {
+pub fn lowest_applied_index(state: &State, own: u32, members: &impl MemberProgressSource) -> u64 {
     if !has_quorum(state, own, members) {
         return 0;
     }
@@ -87,8 +87,8 @@ impl CommitWait {
         state: &State,
         own: u32,
         leadership: Leadership,
-        members: &impl MemberView,
-    ) -> Option<CommitStatus> {
+        members: &impl MemberProgressSource,
+    ) -> Option<ConfigPropagationStatus> {
         let is_master = leadership.is_leader_in(self.term) && has_quorum(state, own, members);
         is_master.then(|| {
             state.change_propagation_status(own, self.index, |raft_id| members.progress(raft_id))

@@ -26,7 +26,7 @@ pub fn request_expiry_us(state: &State, (job, key): (u64, &str)) -> Option<u64> 
 }
 
 /// Whether a node can take one more concurrent device request.
-pub fn can_take_device_request(state: &State, node: u32) -> bool {
+pub fn has_free_device_request_slot(state: &State, node: u32) -> bool {
     let open = state.running.iter().flat_map(|job| state.jobs[job].open_commands());
     open.filter(|one| one.node == node && (one.terms.expires || one.terms.counts)).count()
         < REQUESTS_MAX

@@ -1,15 +1,15 @@
 //! The state machine that drives one job function on the master, from its start through
 //! cancellation to its result in the log.
 //!
-//! The caller runs the job function, and [`JobDriver`] makes all decisions about it. A failure
+//! The caller runs the job function, and [`JobFunctionDriver`] makes all decisions about it. A failure
 //! caused by a failover is not the job's outcome, because the next master runs the function again.
 
 use crate::Leadership;
 use crate::command_agent::REPORT_RETRY_US;
-use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_core::raft_proposal::{Finish, Plan};
+use tiebeam_core::raft_proposal::{FinishJobProposal, JobPlan};
 use tiebeam_core::{Job, State};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::CommandRecord;
@@ -28,20 +28,20 @@ const FINISH_RETRY_US: u64 = 50_000;
 const LISTED_COMMANDS_MAX: usize = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StopReason {
+pub struct JobStopReason {
     /// The job's outcome if it stops.
     pub outcome: Outcome,
     /// The error message.
     pub text: String,
 }
 
-impl StopReason {
-    fn cancelled(by: &str) -> StopReason {
-        StopReason { outcome: Outcome::Cancelled, text: format!("cancelled by {by}") }
+impl JobStopReason {
+    fn cancelled(by: &str) -> JobStopReason {
+        JobStopReason { outcome: Outcome::Cancelled, text: format!("cancelled by {by}") }
     }
 
-    fn deadline_passed() -> StopReason {
-        StopReason { outcome: Outcome::Timeout, text: "the job's deadline passed".to_owned() }
+    fn deadline_passed() -> JobStopReason {
+        JobStopReason { outcome: Outcome::Timeout, text: "the job's deadline passed".to_owned() }
     }
 }
 
@@ -65,7 +65,7 @@ pub enum ProposalOutcome<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RunAction {
+pub enum JobDriverAction {
     /// Run the job function again, against the newest State.
     Replan,
     /// Propose the job's result again after this many microseconds. The job function need not run
@@ -77,7 +77,7 @@ pub enum RunAction {
 
 /// A simultaneous reading of two clocks, in microseconds.
 #[derive(Clone, Copy, Debug)]
-pub struct ClockReading {
+pub struct MonotonicAndClusterTime {
     /// The node's monotonic clock.
     pub now_us: u64,
     /// Cluster time.
@@ -86,7 +86,7 @@ pub struct ClockReading {
 
 /// The state machine that drives one job function on this master.
 #[derive(Clone, Debug)]
-pub struct JobDriver<F = NoFaults> {
+pub struct JobFunctionDriver<F = NoFaults> {
     faults: F,
     job: Arc<Job>,
     term: u64,
@@ -99,26 +99,26 @@ pub struct JobDriver<F = NoFaults> {
     view: Arc<State>,
     attempts: u32,
     /// The reason for stopping the job, and the time at which stopping began.
-    stop: Option<(StopReason, u64)>,
+    stop: Option<(JobStopReason, u64)>,
     /// Whether a device request may have used up the previous grace period.
     had_requests: bool,
 }
 
-impl<F: FaultInjector> JobDriver<F> {
+impl<F: FaultInjector> JobFunctionDriver<F> {
     /// Creates the driver for a job function that starts on this master. `grace_us` is the time
     /// that the job's commands get to stop.
     pub fn begin(
         state: &Arc<State>,
         job: &Arc<Job>,
-        (leadership, moment): (Leadership, ClockReading),
+        (leadership, moment): (Leadership, MonotonicAndClusterTime),
         executed: Time,
         (grace_us, faults): (u64, F),
-    ) -> JobDriver<F> {
+    ) -> JobFunctionDriver<F> {
         // The deadline may have passed before this node became master, or even before the daemon
         // started.
         let at = |clock_us| moment.now_us.saturating_add(clock_us).saturating_sub(moment.clock_us);
         let last_us = at(job.deadline_us.saturating_add(grace_us));
-        JobDriver {
+        JobFunctionDriver {
             faults,
             job: job.clone(),
             term: leadership.term,
@@ -139,16 +139,16 @@ impl<F: FaultInjector> JobDriver<F> {
     }
 
     /// The replicated state that the job function sees.
-    pub fn visible_state(&self) -> &Arc<State> {
+    pub fn state_seen_by_job(&self) -> &Arc<State> {
         &self.view
     }
 
     /// Returns a result with the outcome `conflict` if the job has used up its retries after
     /// conflicting changes; `None` if the job function may run.
-    pub fn replans_exhausted_result(&self) -> Option<Plan> {
+    pub fn replans_exhausted_result(&self) -> Option<JobPlan> {
         (self.attempts >= REPLANS_MAX).then(|| {
             let why = format!("what the job looked at changed {REPLANS_MAX} times under it");
-            Plan::unsuccessful(self.view.revision, Outcome::Conflict, why)
+            JobPlan::unsuccessful(self.view.revision, Outcome::Conflict, why)
         })
     }
 
@@ -158,14 +158,15 @@ impl<F: FaultInjector> JobDriver<F> {
         if self.stop.is_none() {
             let by = state.jobs.get(&self.job.sequence).and_then(|job| job.cancel.as_deref());
             let late = now_us >= self.deadline_us;
-            let why =
-                by.map(StopReason::cancelled).or_else(|| late.then(StopReason::deadline_passed));
+            let why = by
+                .map(JobStopReason::cancelled)
+                .or_else(|| late.then(JobStopReason::deadline_passed));
             self.stop = why.map(|why| (why, now_us));
         }
         self.stop.is_some()
     }
 
-    /// The latest time at which to call [`JobDriver::check_stop_requested`]. Once the job is
+    /// The latest time at which to call [`JobFunctionDriver::check_stop_requested`]. Once the job is
     /// stopping, this is the time at which to abandon the job function. In microseconds on the
     /// monotonic clock.
     pub fn next_deadline_us(&self) -> u64 {
@@ -189,17 +190,17 @@ impl<F: FaultInjector> JobDriver<F> {
     }
 
     /// The final result of a job whose job function did not return within the grace period.
-    pub fn abandoned_job_result(&self, state: &State) -> Plan {
+    pub fn abandoned_job_result(&self, state: &State) -> JobPlan {
         let why =
-            self.stop.as_ref().map_or_else(StopReason::deadline_passed, |(why, _)| why.clone());
-        let plan = Plan::unsuccessful(self.view.revision, why.outcome, why.text);
+            self.stop.as_ref().map_or_else(JobStopReason::deadline_passed, |(why, _)| why.clone());
+        let plan = JobPlan::unsuccessful(self.view.revision, why.outcome, why.text);
         self.final_job_result(state, self.next_deadline_us(), plan)
     }
 
     /// The job's final result, given the result that the job function returned at the monotonic
     /// time `now_us`.
-    pub fn final_job_result(&self, state: &State, now_us: u64, mut plan: Plan) -> Plan {
-        if self.faults.should_skip_step(SkippableStep::SendReads) {
+    pub fn final_job_result(&self, state: &State, now_us: u64, mut plan: JobPlan) -> JobPlan {
+        if self.faults.should_skip_step(FaultInjectionStep::SendReads) {
             plan.reads.clear();
         }
         let live = state.jobs.get(&self.job.sequence);
@@ -214,7 +215,7 @@ impl<F: FaultInjector> JobDriver<F> {
                 // The job is being stopped, so its change must not be applied.
                 Some((why, _)) if changes => stopped_job_result(
                     live,
-                    Plan::unsuccessful(plan.base_revision, why.outcome, ""),
+                    JobPlan::unsuccessful(plan.base_revision, why.outcome, ""),
                     why.clone(),
                 ),
                 _ => plan,
@@ -229,24 +230,24 @@ impl<F: FaultInjector> JobDriver<F> {
         let why = match (&self.stop, by, plan.outcome) {
             (Some((why, _)), ..) => why.clone(),
             // The job failed because it was cancelled.
-            (None, Some(by), Outcome::Failed) => StopReason::cancelled(by),
+            (None, Some(by), Outcome::Failed) => JobStopReason::cancelled(by),
             (None, None, Outcome::Failed | Outcome::Cancelled) if now_us >= self.deadline_us => {
-                StopReason::deadline_passed()
+                JobStopReason::deadline_passed()
             }
             // No user cancelled the job. Either a node stopped a command because the deadline had
             // passed by its clock, or a command or child job was cancelled.
             (None, None, Outcome::Cancelled)
                 if live.is_some_and(|job| job.has_cancelled_command()) =>
             {
-                StopReason::deadline_passed()
+                JobStopReason::deadline_passed()
             }
-            (None, None, Outcome::Cancelled) => StopReason {
+            (None, None, Outcome::Cancelled) => JobStopReason {
                 outcome: Outcome::Failed,
                 text: format!("a part of it was cancelled: {}", plan.error.unwrap_or_default()),
             },
             _ => return plan,
         };
-        stopped_job_result(live, Plan { error: None, ..plan }, why)
+        stopped_job_result(live, JobPlan { error: None, ..plan }, why)
     }
 
     /// The proposal that finishes the job. `None` if this node is not the leader of the term in
@@ -254,12 +255,17 @@ impl<F: FaultInjector> JobDriver<F> {
     pub fn build_finish_proposal(
         &self,
         leadership: Leadership,
-        plan: Plan,
+        plan: JobPlan,
         finished: Time,
-    ) -> Option<Finish> {
+    ) -> Option<FinishJobProposal> {
         let executed = Some(self.executed);
         let job = self.job.sequence;
-        leadership.is_leader_in(self.term).then_some(Finish { job, plan, executed, finished })
+        leadership.is_leader_in(self.term).then_some(FinishJobProposal {
+            job,
+            plan,
+            executed,
+            finished,
+        })
     }
 
     /// Decides the next step after the job's result was proposed. If the result was stale, the job
@@ -269,7 +275,7 @@ impl<F: FaultInjector> JobDriver<F> {
         outcome: ProposalOutcome<'_>,
         leadership: Leadership,
         newest: &Arc<State>,
-    ) -> RunAction {
+    ) -> JobDriverAction {
         match outcome {
             ProposalOutcome::Applied(ApplyResult::Stale) => {
                 self.attempts += 1;
@@ -277,15 +283,15 @@ impl<F: FaultInjector> JobDriver<F> {
                 // the job function the same state.
                 let live = newest.jobs.get(&self.job.sequence);
                 self.view = state_visible_to_job(newest, live.unwrap_or(&self.job));
-                RunAction::Replan
+                JobDriverAction::Replan
             }
-            ProposalOutcome::TooBusy => RunAction::ProposeIn(FINISH_RETRY_US),
+            ProposalOutcome::TooBusy => JobDriverAction::ProposeIn(FINISH_RETRY_US),
             // A leadership transfer is in progress and may still be aborted.
             ProposalOutcome::NotMaster if leadership.is_leader_in(self.term) => {
-                RunAction::ProposeIn(FINISH_RETRY_US)
+                JobDriverAction::ProposeIn(FINISH_RETRY_US)
             }
             ProposalOutcome::Applied(_) | ProposalOutcome::NotMaster | ProposalOutcome::Unknown => {
-                RunAction::Done
+                JobDriverAction::Done
             }
         }
     }
@@ -310,13 +316,13 @@ fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
 
 /// Replaces a job result that is too large for a log entry. The result's writes are dropped, so a
 /// success becomes a failure. Any other outcome only loses its output.
-pub fn replace_oversized_plan(plan: Plan) -> Plan {
+pub fn replace_oversized_plan(plan: JobPlan) -> JobPlan {
     let outcome = match plan.outcome {
         Outcome::Ok => Outcome::Failed,
         other => other,
     };
     let why = "what it came to is longer than a record may be";
-    Plan { open: plan.open, ..Plan::unsuccessful(plan.base_revision, outcome, why) }
+    JobPlan { open: plan.open, ..JobPlan::unsuccessful(plan.base_revision, outcome, why) }
 }
 
 /// The job's commands whose result is unknown.
@@ -327,7 +333,7 @@ fn unresolved_commands(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<Com
 
 /// The result of a job that was stopped. The outcome is taken from the stop reason, or is
 /// indeterminate if a command's result is unknown.
-fn stopped_job_result(live: Option<&Arc<Job>>, plan: Plan, why: StopReason) -> Plan {
+fn stopped_job_result(live: Option<&Arc<Job>>, plan: JobPlan, why: JobStopReason) -> JobPlan {
     let unknown: Vec<_> = unresolved_commands(live).collect();
     if !unknown.is_empty() {
         let named = unknown.iter().take(LISTED_COMMANDS_MAX);
@@ -338,9 +344,9 @@ fn stopped_job_result(live: Option<&Arc<Job>>, plan: Plan, why: StopReason) -> P
         }
         let error = Some(format!("{}; the end of {} is not known", why.text, named.join(", ")));
         let open = unknown.iter().map(|command| command.name.clone()).collect();
-        return Plan { outcome: Outcome::Indeterminate, error, open, ..plan };
+        return JobPlan { outcome: Outcome::Indeterminate, error, open, ..plan };
     }
-    Plan { outcome: why.outcome, error: Some(why.text), ..plan }
+    JobPlan { outcome: why.outcome, error: Some(why.text), ..plan }
 }
 
 #[cfg(test)]
@@ -348,11 +354,12 @@ mod tests {
     use super::*;
     use tiebeam_core::fixture;
     use tiebeam_core::raft_proposal::{
-        Body, Cancel, PlanRead, RunOnce, Schedule, Submission, Write,
+        Body, CancelJobProposal, ConfigPathRead, PlannedStateWrite, ScheduleJobProposal,
+        SingleEntryJobProposal, Submission,
     };
 
     const LEADERSHIP: Leadership = Leadership { is_leader: true, term: 1 };
-    const EARLY: ClockReading = ClockReading { now_us: 5, clock_us: 5 };
+    const EARLY: MonotonicAndClusterTime = MonotonicAndClusterTime { now_us: 5, clock_us: 5 };
 
     /// A job that acts and has begun a command on node 11.
     fn acting_state() -> State {
@@ -360,7 +367,10 @@ mod tests {
         let call = fixture::config_set_submission(&state);
         let call = Submission { kind: Kind::Act, inputs: Some("sealed".into()), ..call };
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        fixture::apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
+        fixture::apply_next_entry(
+            &mut state,
+            Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }),
+        );
         fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
         state
     }
@@ -369,9 +379,9 @@ mod tests {
         fixture::apply_next_entry(state, fixture::command_ended_entry(result));
     }
 
-    fn new_driver(state: &State) -> JobDriver {
+    fn new_driver(state: &State) -> JobFunctionDriver {
         let state = Arc::new(state.clone());
-        JobDriver::begin(
+        JobFunctionDriver::begin(
             &state,
             &state.jobs[&1],
             (LEADERSHIP, EARLY),
@@ -381,7 +391,7 @@ mod tests {
     }
 
     fn end(state: &State, now_us: u64, outcome: Outcome) -> (Outcome, String) {
-        let plan = Plan::unsuccessful(1, outcome, "node 13: not that one");
+        let plan = JobPlan::unsuccessful(1, outcome, "node 13: not that one");
         let ended = new_driver(state).final_job_result(state, now_us, plan);
         (ended.outcome, ended.error.unwrap_or_default())
     }
@@ -395,7 +405,8 @@ mod tests {
         ] {
             let output = Some(serde_json::json!("x").into());
             let open = vec!["run-n11".to_owned()];
-            let plan = Plan { output, open: open.clone(), ..Plan::unsuccessful(7, outcome, "") };
+            let plan =
+                JobPlan { output, open: open.clone(), ..JobPlan::unsuccessful(7, outcome, "") };
             let short = replace_oversized_plan(plan);
             assert_eq!((short.outcome, short.base_revision, short.open), (told, 7, open));
             assert_eq!((short.output, short.writes.len()), (None, 0));
@@ -417,7 +428,7 @@ mod tests {
         let mut stopped = acting_state();
         command_ends(&mut stopped, "cancelled");
         assert_eq!(end(&stopped, 6, Outcome::Cancelled).0, Outcome::Timeout, "by its node's clock");
-        let cancel = Cancel { job: 1, user: "admin".into(), time: Time(3), late: false };
+        let cancel = CancelJobProposal { job: 1, user: "admin".into(), time: Time(3), late: false };
         fixture::apply_next_entry(&mut state, Body::Cancel(cancel.clone()));
         assert_eq!(end(&state, 6, Outcome::Cancelled).0, Outcome::Cancelled);
         let mut open = acting_state();
@@ -429,9 +440,9 @@ mod tests {
     fn stopping_job_makes_no_change() {
         let mut state = acting_state();
         command_ends(&mut state, "ok");
-        let done = Plan { error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
-        let write = Write::Set { path: "app/a".into(), value: 1.into() };
-        let change = Plan { writes: vec![write], ..done.clone() };
+        let done = JobPlan { error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+        let write = PlannedStateWrite::Set { path: "app/a".into(), value: 1.into() };
+        let change = JobPlan { writes: vec![write], ..done.clone() };
         let mut late = new_driver(&state);
         assert_eq!(late.final_job_result(&state, 6, change.clone()), change);
         let late_us = late.next_deadline_us();
@@ -443,7 +454,7 @@ mod tests {
             done,
             "what it did is done"
         );
-        let cancel = Cancel { job: 1, user: "admin".into(), time: Time(3), late: false };
+        let cancel = CancelJobProposal { job: 1, user: "admin".into(), time: Time(3), late: false };
         fixture::apply_next_entry(&mut state, Body::Cancel(cancel));
         let mut cancelled = new_driver(&state);
         assert!(cancelled.check_stop_requested(&state, 6));
@@ -456,9 +467,11 @@ mod tests {
         let state = Arc::new(acting_state());
         let job = &state.jobs[&1];
         let last_us = |late_us: u64| {
-            let moment = ClockReading { now_us: 90_000_000, clock_us: job.deadline_us + late_us };
+            let moment =
+                MonotonicAndClusterTime { now_us: 90_000_000, clock_us: job.deadline_us + late_us };
             let limits = (STOP_GRACE_US, NoFaults);
-            let mut run = JobDriver::begin(&state, job, (LEADERSHIP, moment), Time(2), limits);
+            let mut run =
+                JobFunctionDriver::begin(&state, job, (LEADERSHIP, moment), Time(2), limits);
             assert!(run.check_stop_requested(&state, moment.now_us));
             run.next_deadline_us() - moment.now_us
         };
@@ -474,11 +487,11 @@ mod tests {
         let told = |leadership| {
             new_driver(&state).on_proposal_outcome(ProposalOutcome::NotMaster, leadership, &newest)
         };
-        assert_eq!(told(LEADERSHIP), RunAction::ProposeIn(FINISH_RETRY_US));
-        assert_eq!(told(Leadership { is_leader: false, ..LEADERSHIP }), RunAction::Done);
+        assert_eq!(told(LEADERSHIP), JobDriverAction::ProposeIn(FINISH_RETRY_US));
+        assert_eq!(told(Leadership { is_leader: false, ..LEADERSHIP }), JobDriverAction::Done);
         assert_eq!(
             told(Leadership { term: 2, ..LEADERSHIP }),
-            RunAction::Done,
+            JobDriverAction::Done,
             "it was elected anew"
         );
     }
@@ -488,18 +501,19 @@ mod tests {
         let mut state = acting_state();
         command_ends(&mut state, "ok");
         let change = |state: &mut State, value: u64| {
-            let mut plan = Plan { error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
-            plan.writes = vec![Write::Set { path: "app/a".into(), value: value.into() }];
+            let mut plan = JobPlan { error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+            plan.writes =
+                vec![PlannedStateWrite::Set { path: "app/a".into(), value: value.into() }];
             let (submission, times) = (fixture::config_set_submission(state), Default::default());
-            let run = RunOnce { submission, plan, times };
+            let run = SingleEntryJobProposal { submission, plan, times };
             fixture::apply_next_entry(state, Body::RunOnce(Box::new(run)));
         };
         change(&mut state, 1);
         let mut run = new_driver(&state);
-        assert_eq!(run.visible_state().revision, 1, "the revision that it was scheduled on");
-        let read = PlanRead { path: "app/a".into(), seen: None };
+        assert_eq!(run.state_seen_by_job().revision, 1, "the revision that it was scheduled on");
+        let read = ConfigPathRead { path: "app/a".into(), seen: None };
         let plan =
-            Plan { reads: vec![read], error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
+            JobPlan { reads: vec![read], error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
         let finish = run.build_finish_proposal(LEADERSHIP, plan, Time(4)).expect("it leads");
         let answer = fixture::apply_next_entry(&mut state, Body::Finish(Box::new(finish))).0;
         change(&mut state, 2);
@@ -508,9 +522,15 @@ mod tests {
             LEADERSHIP,
             &Arc::new(state.clone()),
         );
-        assert_eq!((next, state.revision), (RunAction::Replan, 3));
+        assert_eq!((next, state.revision), (JobDriverAction::Replan, 3));
         let elsewhere = new_driver(&state);
-        assert_eq!((run.visible_state().revision, elsewhere.visible_state().revision), (2, 2));
-        assert_eq!(run.visible_state().config.hash(), elsewhere.visible_state().config.hash());
+        assert_eq!(
+            (run.state_seen_by_job().revision, elsewhere.state_seen_by_job().revision),
+            (2, 2)
+        );
+        assert_eq!(
+            run.state_seen_by_job().config.hash(),
+            elsewhere.state_seen_by_job().config.hash()
+        );
     }
 }

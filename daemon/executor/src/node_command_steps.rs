@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
-pub use tiebeam_core::live_job::CommandRefusal;
+pub use tiebeam_core::live_job::CommandGiveUpReason;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
@@ -16,7 +16,7 @@ use tiebeam_proto::record::CommandRecord;
 const PROPOSAL_RETRY_US: u64 = 50_000;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum CommandAction {
+pub enum NextCommandStep {
     /// The command has ended with this record.
     Ended(Box<CommandRecord>),
     /// The log has the command's intent entry, so the caller awaits the command's result.
@@ -31,12 +31,12 @@ pub enum CommandAction {
     /// later runs of the job function see it too, and then asks for the next action again.
     GiveUpNode(String),
     /// The job function gets this refusal instead of a result.
-    Refused(CommandRefusal),
+    Refused(CommandGiveUpReason),
 }
 
 /// The liveness of a command's node, as the job's master sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodePresence {
+pub enum CommandNodeLiveness {
     /// The node responds, or the job does not wait for the node. The log then decides whether the
     /// command may start.
     Online,
@@ -46,14 +46,14 @@ pub enum NodePresence {
     TimedOut,
 }
 
-impl NodePresence {
+impl CommandNodeLiveness {
     /// The presence of a node that has been awaited for `waited_us`, given a timeout of
     /// `timeout_us`.
-    pub fn from_wait(online: bool, waited_us: u64, timeout_us: u64) -> NodePresence {
+    pub fn from_wait(online: bool, waited_us: u64, timeout_us: u64) -> CommandNodeLiveness {
         match online {
-            true => NodePresence::Online,
-            false if waited_us < timeout_us => NodePresence::Offline,
-            false => NodePresence::TimedOut,
+            true => CommandNodeLiveness::Online,
+            false if waited_us < timeout_us => CommandNodeLiveness::Offline,
+            false => CommandNodeLiveness::TimedOut,
         }
     }
 }
@@ -66,38 +66,38 @@ pub fn next_command_action(
     (job, key): (u64, &str),
     digest: &str,
     given_up: bool,
-    node: NodePresence,
-) -> CommandAction {
+    node: CommandNodeLiveness,
+) -> NextCommandStep {
     let indeterminate =
-        |text: &str| CommandAction::Refused(CommandRefusal::Indeterminate(text.to_owned()));
+        |text: &str| NextCommandStep::Refused(CommandGiveUpReason::Indeterminate(text.to_owned()));
     let Some(live) = state.jobs.get(&job).filter(|job| !job.has_ended()) else {
         return indeterminate("the job ended before its command did");
     };
     match live.command_by_key(key) {
-        None if live.recorded.contains_key(&offline_marker_key(key)) => CommandAction::Refused(
-            CommandRefusal::NotRun("was offline, and nothing was begun there".to_owned()),
+        None if live.recorded.contains_key(&offline_marker_key(key)) => NextCommandStep::Refused(
+            CommandGiveUpReason::NotRun("was offline, and nothing was begun there".to_owned()),
         ),
         None if given_up => {
-            CommandAction::Refused(CommandRefusal::Late("the job is over".to_owned()))
+            NextCommandStep::Refused(CommandGiveUpReason::Late("the job is over".to_owned()))
         }
         None => match node {
-            NodePresence::Online => CommandAction::ProposeIntent,
-            NodePresence::Offline => CommandAction::AwaitNode,
-            NodePresence::TimedOut => CommandAction::GiveUpNode(offline_marker_key(key)),
+            CommandNodeLiveness::Online => NextCommandStep::ProposeIntent,
+            CommandNodeLiveness::Offline => NextCommandStep::AwaitNode,
+            CommandNodeLiveness::TimedOut => NextCommandStep::GiveUpNode(offline_marker_key(key)),
         },
         Some(known) if known.digest != digest => indeterminate(
             "the job's code changed: a command has other arguments than were recorded",
         ),
         Some(_) => match live.record.commands.iter().find(|record| record.name == key) {
             Some(record) if record.result != "open" => {
-                CommandAction::Ended(Box::new(CommandRecord::clone(record)))
+                NextCommandStep::Ended(Box::new(CommandRecord::clone(record)))
             }
             _ if given_up => indeterminate("its node has not said how it ended"),
-            _ if node == NodePresence::TimedOut => {
+            _ if node == CommandNodeLiveness::TimedOut => {
                 let text = "went offline, and has not said how the command ended";
-                CommandAction::Refused(CommandRefusal::Silent(text.to_owned()))
+                NextCommandStep::Refused(CommandGiveUpReason::Silent(text.to_owned()))
             }
-            _ => CommandAction::Await,
+            _ => NextCommandStep::Await,
         },
     }
 }
@@ -115,7 +115,7 @@ pub fn recorded_value(state: &State, job: u64, key: &str) -> Option<Value> {
 /// The key of a command in the log that the job function did not request in this run. Such a
 /// command shows that this daemon version cannot continue a job that another version started.
 /// Comparing version numbers instead would make every long job indeterminate at an upgrade.
-pub fn unrequested_recorded_command(
+pub fn find_unrequested_logged_command(
     state: &State,
     job: u64,
     requested: &BTreeSet<String>,
@@ -132,7 +132,7 @@ pub enum IntentOutcome {
     /// entry as the original.
     RetryIn(u64),
     /// The job function gets this refusal instead of a result.
-    Refused(CommandRefusal),
+    Refused(CommandGiveUpReason),
 }
 
 /// Decides the next step after an intent entry or a recorded value was proposed. An unknown
@@ -149,10 +149,10 @@ pub fn handle_intent_outcome(
             let live = state.jobs.get(&job);
             let text = error.message.clone();
             IntentOutcome::Refused(match live {
-                _ if error.code == ErrorCode::Forbidden => CommandRefusal::Denied(text),
-                Some(job) if job.cancel.is_some() => CommandRefusal::Cancelled(text),
-                Some(job) if state.clock_us >= job.deadline_us => CommandRefusal::Late(text),
-                _ => CommandRefusal::Indeterminate(text),
+                _ if error.code == ErrorCode::Forbidden => CommandGiveUpReason::Denied(text),
+                Some(job) if job.cancel.is_some() => CommandGiveUpReason::Cancelled(text),
+                Some(job) if state.clock_us >= job.deadline_us => CommandGiveUpReason::Late(text),
+                _ => CommandGiveUpReason::Indeterminate(text),
             })
         }
         ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => IntentOutcome::RetryIn(0),
@@ -163,7 +163,7 @@ pub fn handle_intent_outcome(
         // This refusal does not become the job's outcome, because the next master runs the job
         // function again.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => IntentOutcome::Refused(
-            CommandRefusal::Indeterminate("this node is not the master".to_owned()),
+            CommandGiveUpReason::Indeterminate("this node is not the master".to_owned()),
         ),
     }
 }
@@ -187,14 +187,19 @@ mod tests {
         apply_next_entry, command_ended_entry, command_intent_entry, config_set_submission,
         single_node_state,
     };
-    use tiebeam_core::raft_proposal::{Body, Intent, RecordedValue, Schedule};
+    use tiebeam_core::raft_proposal::{
+        Body, CommandRunIntent, RecordedJobInput, ScheduleJobProposal,
+    };
 
     /// A State in which job 1 runs and has no commands.
     fn running_state() -> State {
         let mut state = single_node_state();
         let call = config_set_submission(&state);
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Default::default() }));
+        apply_next_entry(
+            &mut state,
+            Body::Schedule(ScheduleJobProposal { job: 1, time: Default::default() }),
+        );
         state
     }
 
@@ -230,7 +235,7 @@ mod tests {
         assert_eq!(told(ProposalOutcome::TooBusy), IntentOutcome::RetryIn(PROPOSAL_RETRY_US));
         let gone =
             handle_intent_outcome(&state, 7, ProposalOutcome::NotMaster, Leadership::default());
-        assert!(matches!(gone, IntentOutcome::Refused(CommandRefusal::Indeterminate(_))));
+        assert!(matches!(gone, IntentOutcome::Refused(CommandGiveUpReason::Indeterminate(_))));
     }
 
     #[test]
@@ -240,17 +245,24 @@ mod tests {
         let answer = apply_next_entry(&mut state, command_intent_entry(11)).0;
         let leadership = Leadership { is_leader: true, term: 1 };
         let next = handle_intent_outcome(&state, 1, ProposalOutcome::Applied(&answer), leadership);
-        assert!(matches!(next, IntentOutcome::Refused(CommandRefusal::Late(_))), "{next:?}");
+        assert!(matches!(next, IntentOutcome::Refused(CommandGiveUpReason::Late(_))), "{next:?}");
     }
 
     #[test]
     fn unrequested_command_is_detected() {
         let mut state = running_state();
-        assert_eq!(unrequested_recorded_command(&state, 1, &BTreeSet::new()), None, "it has none");
+        assert_eq!(
+            find_unrequested_logged_command(&state, 1, &BTreeSet::new()),
+            None,
+            "it has none"
+        );
         apply_next_entry(&mut state, command_intent_entry(11));
         let key = state.jobs[&1].commands[0].key.clone();
-        assert_eq!(unrequested_recorded_command(&state, 1, &BTreeSet::from([key.clone()])), None);
-        assert_eq!(unrequested_recorded_command(&state, 1, &BTreeSet::new()), Some(key));
+        assert_eq!(
+            find_unrequested_logged_command(&state, 1, &BTreeSet::from([key.clone()])),
+            None
+        );
+        assert_eq!(find_unrequested_logged_command(&state, 1, &BTreeSet::new()), Some(key));
     }
 
     #[test]
@@ -260,9 +272,9 @@ mod tests {
             (7, "run-n11"),
             "d",
             false,
-            NodePresence::Online,
+            CommandNodeLiveness::Online,
         );
-        assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Indeterminate(_))));
+        assert!(matches!(asked, NextCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))));
     }
 
     #[test]
@@ -270,17 +282,25 @@ mod tests {
         let mut state = running_state();
         let asks =
             |state: &State, node| next_command_action(state, (1, "run-n11"), "d", false, node);
-        assert_eq!(asks(&state, NodePresence::from_wait(false, 2, 3)), CommandAction::AwaitNode);
-        let CommandAction::GiveUpNode(key) = asks(&state, NodePresence::from_wait(false, 3, 3))
+        assert_eq!(
+            asks(&state, CommandNodeLiveness::from_wait(false, 2, 3)),
+            NextCommandStep::AwaitNode
+        );
+        let NextCommandStep::GiveUpNode(key) =
+            asks(&state, CommandNodeLiveness::from_wait(false, 3, 3))
         else {
             panic!("it was waited for long enough")
         };
         let value = Value::Null;
-        apply_next_entry(&mut state, Body::Recorded(RecordedValue { job: 1, key, value }));
-        for node in [NodePresence::Online, NodePresence::Offline, NodePresence::TimedOut] {
+        apply_next_entry(&mut state, Body::Recorded(RecordedJobInput { job: 1, key, value }));
+        for node in [
+            CommandNodeLiveness::Online,
+            CommandNodeLiveness::Offline,
+            CommandNodeLiveness::TimedOut,
+        ] {
             let asked = asks(&state, node);
             assert!(
-                matches!(asked, CommandAction::Refused(CommandRefusal::NotRun(_))),
+                matches!(asked, NextCommandStep::Refused(CommandGiveUpReason::NotRun(_))),
                 "{node:?}: {asked:?}"
             );
         }
@@ -294,12 +314,15 @@ mod tests {
         apply_next_entry(&mut state, Body::Intent(begun));
         let asks =
             |state: &State, node| next_command_action(state, (1, &key), &digest, false, node);
-        assert_eq!(asks(&state, NodePresence::Offline), CommandAction::Await);
-        let asked = asks(&state, NodePresence::TimedOut);
-        assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Silent(_))), "{asked:?}");
+        assert_eq!(asks(&state, CommandNodeLiveness::Offline), NextCommandStep::Await);
+        let asked = asks(&state, CommandNodeLiveness::TimedOut);
+        assert!(
+            matches!(asked, NextCommandStep::Refused(CommandGiveUpReason::Silent(_))),
+            "{asked:?}"
+        );
         apply_next_entry(&mut state, command_ended_entry("ok"));
         assert!(
-            matches!(asks(&state, NodePresence::TimedOut), CommandAction::Ended(_)),
+            matches!(asks(&state, CommandNodeLiveness::TimedOut), NextCommandStep::Ended(_)),
             "it had said so"
         );
     }
@@ -308,22 +331,25 @@ mod tests {
     fn given_up_job_gets_known_results_without_waiting() {
         let mut state = running_state();
         let asks = |state: &State, key: &str, given_up| {
-            next_command_action(state, (1, key), "d", given_up, NodePresence::Online)
+            next_command_action(state, (1, key), "d", given_up, CommandNodeLiveness::Online)
         };
-        assert_eq!(asks(&state, "run-n11", false), CommandAction::ProposeIntent);
+        assert_eq!(asks(&state, "run-n11", false), NextCommandStep::ProposeIntent);
         assert!(matches!(
             asks(&state, "run-n11", true),
-            CommandAction::Refused(CommandRefusal::Late(_))
+            NextCommandStep::Refused(CommandGiveUpReason::Late(_))
         ));
         let Body::Intent(first) = command_intent_entry(11) else { panic!("an intent") };
         let key = first.key.clone();
-        apply_next_entry(&mut state, Body::Intent(Intent { digest: "d".to_owned(), ..first }));
-        assert_eq!(asks(&state, &key, false), CommandAction::Await);
+        apply_next_entry(
+            &mut state,
+            Body::Intent(CommandRunIntent { digest: "d".to_owned(), ..first }),
+        );
+        assert_eq!(asks(&state, &key, false), NextCommandStep::Await);
         assert!(matches!(
             asks(&state, &key, true),
-            CommandAction::Refused(CommandRefusal::Indeterminate(_))
+            NextCommandStep::Refused(CommandGiveUpReason::Indeterminate(_))
         ));
         apply_next_entry(&mut state, command_ended_entry("ok"));
-        assert!(matches!(asks(&state, &key, true), CommandAction::Ended(_)));
+        assert!(matches!(asks(&state, &key, true), NextCommandStep::Ended(_)));
     }
 }

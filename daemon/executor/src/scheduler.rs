@@ -6,12 +6,14 @@
 //! are returned at once. The caller performs the scheduler's actions in order.
 
 use crate::Leadership;
-use crate::commit_wait::{self, MemberView};
-use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use crate::commit_wait::{self, MemberProgressSource};
+use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::change_propagation::CommitStatus;
-use tiebeam_core::raft_proposal::{Body, Cancel, Committed, Schedule};
+use tiebeam_core::change_propagation::ConfigPropagationStatus;
+use tiebeam_core::raft_proposal::{
+    Body, CancelJobProposal, CommitJobsProposal, ScheduleJobProposal,
+};
 use tiebeam_proto::time::Time;
 
 /// The longest delay before a change is marked as committed, in microseconds.
@@ -22,7 +24,7 @@ pub const POLL_INTERVAL_US: u64 = 1_000_000;
 const COMMITTED_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug)]
-pub struct SchedulerInput<'a> {
+pub struct SchedulerView<'a> {
     /// This node's id.
     pub own: u32,
     /// Whether this node leads, and in which term.
@@ -48,7 +50,7 @@ pub enum SchedulerAction {
     MarkCommitted {
         jobs: Vec<u64>,
         /// The nodes that have and have not applied the changes.
-        status: CommitStatus,
+        status: ConfigPropagationStatus,
     },
 }
 
@@ -57,13 +59,15 @@ impl SchedulerAction {
     pub fn proposal_body(&self, time: Time) -> Option<Body> {
         Some(match self {
             SchedulerAction::Run(_) => return None,
-            SchedulerAction::Schedule(job) => Body::Schedule(Schedule { job: *job, time }),
+            SchedulerAction::Schedule(job) => {
+                Body::Schedule(ScheduleJobProposal { job: *job, time })
+            }
             SchedulerAction::TimeOut { job } => {
-                Body::Cancel(Cancel { job: *job, user: String::new(), time, late: true })
+                Body::Cancel(CancelJobProposal { job: *job, user: String::new(), time, late: true })
             }
             SchedulerAction::MarkCommitted { jobs, status: parted } => {
-                let CommitStatus { applied, pending } = parted.clone();
-                Body::Committed(Committed { jobs: jobs.clone(), time, applied, pending })
+                let ConfigPropagationStatus { applied, pending } = parted.clone();
+                Body::Committed(CommitJobsProposal { jobs: jobs.clone(), time, applied, pending })
             }
         })
     }
@@ -113,8 +117,8 @@ impl<F: FaultInjector> Scheduler<F> {
     /// Returns the actions that are due, and the time of the next step.
     pub fn next_actions(
         &mut self,
-        input: SchedulerInput<'_>,
-        members: &impl MemberView,
+        input: SchedulerView<'_>,
+        members: &impl MemberProgressSource,
     ) -> SchedulerOutput {
         if !input.leadership.is_master(input.state) {
             self.first_seen_us.clear();
@@ -125,7 +129,7 @@ impl<F: FaultInjector> Scheduler<F> {
         }
         let due = input.state.due_jobs();
         let mut actions = Vec::new();
-        if !self.faults.should_skip_step(SkippableStep::ScheduleWaiting) {
+        if !self.faults.should_skip_step(FaultInjectionStep::ScheduleWaiting) {
             actions.extend(
                 self.scan_overdue_jobs(input)
                     .into_iter()
@@ -146,7 +150,7 @@ impl<F: FaultInjector> Scheduler<F> {
     }
 
     /// The waiting jobs that are past their deadline. The queue is scanned only periodically.
-    fn scan_overdue_jobs(&mut self, input: SchedulerInput<'_>) -> Vec<u64> {
+    fn scan_overdue_jobs(&mut self, input: SchedulerView<'_>) -> Vec<u64> {
         if input.now_us < self.next_check_us {
             return Vec::new();
         }
@@ -167,13 +171,13 @@ impl<F: FaultInjector> Scheduler<F> {
     /// the wait has timed out. Changes with the same pending members share an entry.
     fn mark_committed_actions(
         &mut self,
-        input: SchedulerInput<'_>,
+        input: SchedulerView<'_>,
         changes: &[(u64, u64)],
-        members: &impl MemberView,
+        members: &impl MemberProgressSource,
     ) -> Vec<SchedulerAction> {
         self.first_seen_us.retain(|job, _| input.state.uncommitted.contains(job));
         let wait_us = commit_wait::commit_timeout_us(input.state);
-        let mut groups: BTreeMap<CommitStatus, Vec<u64>> = BTreeMap::new();
+        let mut groups: BTreeMap<ConfigPropagationStatus, Vec<u64>> = BTreeMap::new();
         for (job, index) in changes.iter().take(COMMITTED_MAX) {
             let since = *self.first_seen_us.entry(*job).or_insert(input.now_us);
             let status = input

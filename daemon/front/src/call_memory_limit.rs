@@ -13,7 +13,7 @@ use tiebeam_proto::{ErrorCode, RpcError};
 
 /// The memory that each user's open calls and unsent responses occupy, in bytes.
 #[derive(Debug, Default)]
-pub struct CallMemoryTracker {
+pub struct UserCallMemoryTracker {
     total: AtomicUsize,
     by_user: Mutex<HashMap<String, usize>>,
 }
@@ -21,12 +21,12 @@ pub struct CallMemoryTracker {
 /// A guard that counts bytes against a user's limit until it is dropped.
 #[derive(Debug)]
 pub struct CallMemoryGuard {
-    calls: Arc<CallMemoryTracker>,
+    calls: Arc<UserCallMemoryTracker>,
     user: String,
     bytes: usize,
 }
 
-impl CallMemoryTracker {
+impl UserCallMemoryTracker {
     fn lock_user_bytes(&self) -> MutexGuard<'_, HashMap<String, usize>> {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn only_users_over_the_limit_are_refused() {
         let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
-        let calls = Arc::new(CallMemoryTracker::default());
+        let calls = Arc::new(UserCallMemoryTracker::default());
         let large = calls.track_bytes("eve", user_max);
         assert!(calls.check_user_limit("eve").is_err());
         assert!(calls.check_user_limit("bob").is_ok());

@@ -4,9 +4,9 @@
 //! enveloped format is JSON-RPC whose method is the name of a job, run as `job_exec`. Used by
 //! `http`.
 
-use super::FrontShared;
+use super::ApiServerSharedState;
 use super::http_response::{self, HttpResponse};
-use super::jsonrpc::{self, BatchItem};
+use super::jsonrpc::{self, JsonRpcCall};
 use super::method_table::{MethodReply, error_reply};
 use super::rpc_dispatch::RequestContext;
 use http::StatusCode;
@@ -30,21 +30,21 @@ const KWARGS: [&str; 11] = [
 
 /// A parsed `/rest` request body.
 #[derive(Debug)]
-pub enum Message {
+pub enum ParsedRestRequest {
     /// A bare request: `method`, `job` and `params` without a JSON-RPC envelope.
     Bare(Result<(String, Params), RpcError>),
     /// A JSON-RPC request, whose method may be the name of a job.
-    Enveloped(BatchItem),
+    Enveloped(JsonRpcCall),
 }
 
 /// Parses a bare or JSON-RPC body. `shared` is needed to distinguish method names from job names.
-pub fn parse(body: &[u8], shared: &FrontShared) -> Message {
+pub fn parse(body: &[u8], shared: &ApiServerSharedState) -> ParsedRestRequest {
     match jsonrpc::parse_json(body) {
-        Err(error) => Message::Bare(Err(error)),
+        Err(error) => ParsedRestRequest::Bare(Err(error)),
         Ok(value) if value.get("jsonrpc").is_some() => {
-            Message::Enveloped(parse_enveloped_request(value, shared))
+            ParsedRestRequest::Enveloped(parse_enveloped_request(value, shared))
         }
-        Ok(value) => Message::Bare(parse_bare_request(value)),
+        Ok(value) => ParsedRestRequest::Bare(parse_bare_request(value)),
     }
 }
 
@@ -111,8 +111,8 @@ fn parse_method_params(given: Option<Value>) -> Result<Params, RpcError> {
     }
 }
 
-fn parse_enveloped_request(value: Value, shared: &FrontShared) -> BatchItem {
-    let BatchItem { id, call } = jsonrpc::parse_call(value);
+fn parse_enveloped_request(value: Value, shared: &ApiServerSharedState) -> JsonRpcCall {
+    let JsonRpcCall { id, call } = jsonrpc::parse_call(value);
     let call = call.and_then(|(name, params)| {
         if shared.is_rpc_method(&name) {
             return Ok((name, params));
@@ -128,7 +128,7 @@ fn parse_enveloped_request(value: Value, shared: &FrontShared) -> BatchItem {
         Ok(("job_exec".to_owned(), Params::Positional(vec![name.into(), kwargs])))
     });
     // Respond even to a request without an id, because ConfD's clients wait for a response.
-    BatchItem { id: Some(id.unwrap_or_default()), call }
+    JsonRpcCall { id: Some(id.unwrap_or_default()), call }
 }
 
 /// Wraps a job's parameters in a `kwargs` object, unless they already have exactly that form.
@@ -149,25 +149,25 @@ fn is_kwargs(map: &Map<String, Value>) -> bool {
         && map.keys().all(|key| key == "params" || KWARGS.contains(&key.as_str()))
 }
 
-impl Message {
+impl ParsedRestRequest {
     /// The method and its parameters, or `None` if the request is invalid.
     pub fn parsed_call(&self) -> Option<&(String, Params)> {
         match self {
-            Message::Bare(call) => call.as_ref().ok(),
-            Message::Enveloped(member) => member.call.as_ref().ok(),
+            ParsedRestRequest::Bare(call) => call.as_ref().ok(),
+            ParsedRestRequest::Enveloped(member) => member.call.as_ref().ok(),
         }
     }
 
     /// Runs the call. Returns the response and the call's error code, if any.
     pub async fn run(self, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
         match self {
-            Message::Bare(call) => {
+            ParsedRestRequest::Bare(call) => {
                 let outcome = run_parsed_call(call, context).await;
                 let code = outcome.as_ref().err().map(|error| error.code);
                 let bare = outcome.unwrap_or_else(|error| json!({"error": error.to_json()}));
                 (http_response::json(StatusCode::OK, &bare), code)
             }
-            Message::Enveloped(BatchItem { id, call }) => {
+            ParsedRestRequest::Enveloped(JsonRpcCall { id, call }) => {
                 let id = id.unwrap_or_default();
                 let answered = match run_parsed_call(call, context).await {
                     Ok(result) => MethodReply {
@@ -191,7 +191,7 @@ async fn run_parsed_call(
     context: &RequestContext,
 ) -> Result<Value, RpcError> {
     let (method, params) = call?;
-    context.call(&method, params).await
+    context.dispatch_rpc_call(&method, params).await
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub struct ConnectionLimits {
     sources: Mutex<HashMap<IpAddr, SourceHandshakes>>,
     bodies_bytes: AtomicUsize,
     /// The memory that large calls and responses use, by user.
-    pub open_calls: Arc<crate::call_memory_limit::CallMemoryTracker>,
+    pub open_calls: Arc<crate::call_memory_limit::UserCallMemoryTracker>,
 }
 
 #[derive(Debug)]
@@ -50,16 +50,16 @@ struct SourceHandshakes {
 pub struct HandshakePermit {
     _all: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
-    _entry: SourceGuard,
+    _entry: HandshakeSourceGuard,
 }
 
 #[derive(Debug)]
-struct SourceGuard {
+struct HandshakeSourceGuard {
     admission: Arc<ConnectionLimits>,
     source: IpAddr,
 }
 
-impl Drop for SourceGuard {
+impl Drop for HandshakeSourceGuard {
     fn drop(&mut self) {
         let mut sources = self.admission.sources.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = sources.get_mut(&self.source) {
@@ -129,7 +129,10 @@ impl ConnectionLimits {
         Some(HandshakePermit { _all: all, _own: own, _entry: entry })
     }
 
-    fn register_source(self: &Arc<Self>, address: IpAddr) -> (Arc<Semaphore>, SourceGuard) {
+    fn register_source(
+        self: &Arc<Self>,
+        address: IpAddr,
+    ) -> (Arc<Semaphore>, HandshakeSourceGuard) {
         let source = rate_limit_key(address);
         let turns = {
             let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
@@ -140,7 +143,7 @@ impl ConnectionLimits {
             entry.users += 1;
             Arc::clone(&entry.permits)
         };
-        (turns, SourceGuard { admission: Arc::clone(self), source })
+        (turns, HandshakeSourceGuard { admission: Arc::clone(self), source })
     }
 
     /// An empty permit for a body that is about to be read.

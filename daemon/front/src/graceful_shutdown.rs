@@ -16,17 +16,17 @@ pub const IDLE_WHILE_DRAINING: Duration = Duration::from_secs(5);
 
 /// The shutdown signals and the trackers of running tasks. Clones share both.
 #[derive(Clone, Debug, Default)]
-pub struct Drain {
+pub struct ServerShutdownSignals {
     close: CancellationToken,
     listeners: TaskTracker,
     stop: CancellationToken,
     connections: TaskTracker,
 }
 
-impl Drain {
+impl ServerShutdownSignals {
     /// Creates the shutdown signals in their initial, untriggered state.
-    pub fn new() -> Drain {
-        Drain::default()
+    pub fn new() -> ServerShutdownSignals {
+        ServerShutdownSignals::default()
     }
 
     /// The token that is cancelled when connections and waiting calls must stop.
@@ -44,9 +44,9 @@ impl Drain {
         self.close.child_token()
     }
 
-    /// Spawns a listener task, which must exit when its [`Drain::listener_token`] is cancelled. The
+    /// Spawns a listener task, which must exit when its [`ServerShutdownSignals::listener_token`] is cancelled. The
     /// returned token is cancelled when the task has ended.
-    pub fn spawn_listener<F>(&self, work: F) -> CancellationToken
+    pub fn spawn_stoppable_listener<F>(&self, work: F) -> CancellationToken
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -59,7 +59,7 @@ impl Drain {
         ended
     }
 
-    /// Spawns a connection task, which must exit some time after [`Drain::stop_token`] is
+    /// Spawns a connection task, which must exit some time after [`ServerShutdownSignals::stop_token`] is
     /// cancelled.
     pub fn spawn_connection<F>(&self, work: F)
     where

@@ -1,7 +1,7 @@
 //! Serves one client connection: identifies the peer, and runs hyper with the server's timeouts.
 //! `listen` and `unix` accept connections, and `request_router` handles their requests.
 
-use super::FrontShared;
+use super::ApiServerSharedState;
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
 use super::idle_timeout::{ConnectionActivity, TrackedStream};
 use super::request_router;
@@ -26,7 +26,7 @@ const H2_STREAMS_MAX: u32 = 100;
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
-pub enum Peer {
+pub enum HttpClientOrigin {
     /// A TCP client.
     Tcp {
         address: SocketAddr,
@@ -44,34 +44,36 @@ pub enum Peer {
     },
 }
 
-impl Peer {
+impl HttpClientOrigin {
     /// The peer as it appears in records: `address:port`, or `unix:<node>:<uid>:<pid>`.
     pub fn address_for_audit_record(&self, node_id: u32) -> String {
         match self {
-            Peer::Tcp { address, .. } => address.to_string(),
-            Peer::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
+            HttpClientOrigin::Tcp { address, .. } => address.to_string(),
+            HttpClientOrigin::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
         }
     }
 
     /// The TLS session.
     pub fn tls(&self) -> Option<&TlsFacts> {
         match self {
-            Peer::Tcp { tls, .. } => tls.as_ref(),
-            Peer::Unix { .. } => None,
+            HttpClientOrigin::Tcp { tls, .. } => tls.as_ref(),
+            HttpClientOrigin::Unix { .. } => None,
         }
     }
 
     /// The source under which this peer's failed logins are counted.
     pub fn login_source(&self) -> RequestSource {
         match self {
-            Peer::Tcp { address, .. } => RequestSource::Address(address.ip().to_canonical()),
-            Peer::Unix { .. } => RequestSource::Unix,
+            HttpClientOrigin::Tcp { address, .. } => {
+                RequestSource::Address(address.ip().to_canonical())
+            }
+            HttpClientOrigin::Unix { .. } => RequestSource::Unix,
         }
     }
 
     /// Whether this is the unix socket.
     pub fn is_unix(&self) -> bool {
-        matches!(self, Peer::Unix { .. })
+        matches!(self, HttpClientOrigin::Unix { .. })
     }
 }
 
@@ -85,7 +87,7 @@ pub enum HttpVersion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectionRole {
+pub enum HttpEndpointScope {
     /// All endpoints.
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
@@ -112,12 +114,12 @@ impl Default for ConnectionTimeouts {
 }
 
 #[derive(Debug)]
-pub struct Connection {
+pub struct HttpConnection {
     /// The state that all connections share.
-    pub shared: Arc<FrontShared>,
+    pub shared: Arc<ApiServerSharedState>,
     /// The client at the other end of the connection.
-    pub peer: Peer,
-    pub role: ConnectionRole,
+    pub peer: HttpClientOrigin,
+    pub role: HttpEndpointScope,
     /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
     /// loop has ended.
     pub permit: OwnedSemaphorePermit,
@@ -127,7 +129,7 @@ pub struct Connection {
 ///
 /// hyper treats the end of the client's stream as a disconnect and drops the request. Otherwise a
 /// client that dies during `job_wait` would count against the limit on waiting calls for minutes.
-pub async fn serve_connection<S>(stream: S, version: HttpVersion, connection: Arc<Connection>)
+pub async fn serve_connection<S>(stream: S, version: HttpVersion, connection: Arc<HttpConnection>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

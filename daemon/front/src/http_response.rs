@@ -32,17 +32,19 @@ impl ResponseBody {
     /// Ties the memory guard to the body, so that the body counts against the user's memory limit
     /// until it is freed.
     pub(crate) fn attach_memory_guard(&mut self, charge: CallMemoryGuard) {
-        self.0 =
-            self.0.take().map(|bytes| Bytes::from_owner(ChargedBytes { bytes, _charge: charge }));
+        self.0 = self
+            .0
+            .take()
+            .map(|bytes| Bytes::from_owner(MemoryChargedBytes { bytes, _charge: charge }));
     }
 }
 
-struct ChargedBytes {
+struct MemoryChargedBytes {
     bytes: Bytes,
     _charge: CallMemoryGuard,
 }
 
-impl AsRef<[u8]> for ChargedBytes {
+impl AsRef<[u8]> for MemoryChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -122,7 +124,7 @@ pub fn text_without_newline(status: StatusCode, word: &str) -> HttpResponse {
 }
 
 /// Metrics, as OpenMetrics or in Prometheus' older text format.
-pub fn metrics(text: String, open: bool) -> HttpResponse {
+pub fn with_metrics_body(text: String, open: bool) -> HttpResponse {
     let content_type = if open { OPEN_METRICS } else { METRICS };
     with_body(StatusCode::OK, content_type, text.into_bytes())
 }

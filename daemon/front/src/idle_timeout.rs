@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 #[derive(Debug)]
 pub struct ConnectionActivity {
-    state: Mutex<ActivityState>,
+    state: Mutex<ConnectionActivityState>,
     /// Idle timeout, which runs while no request is open.
     idle: Duration,
     /// Timeout from the first byte of a request head to its last. `None` for HTTP/2, where a byte
@@ -28,7 +28,7 @@ pub struct ConnectionActivity {
 }
 
 #[derive(Debug)]
-struct ActivityState {
+struct ConnectionActivityState {
     open: usize,
     idle_since: Instant,
     head_since: Option<Instant>,
@@ -37,23 +37,24 @@ struct ActivityState {
 impl ConnectionActivity {
     /// Starts tracking a new connection, which has no open request yet.
     pub fn new(idle: Duration, head: Option<Duration>) -> Arc<ConnectionActivity> {
-        let state = ActivityState { open: 0, idle_since: Instant::now(), head_since: None };
+        let state =
+            ConnectionActivityState { open: 0, idle_since: Instant::now(), head_since: None };
         Arc::new(ConnectionActivity { state: Mutex::new(state), idle, head })
     }
 
-    fn with_state<T>(&self, change: impl FnOnce(&mut ActivityState) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut ConnectionActivityState) -> T) -> T {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut state)
     }
 
     /// Counts a request as open until the guard is dropped, which happens once its response is
     /// built.
-    pub fn begin_request(self: &Arc<Self>) -> RequestGuard {
+    pub fn begin_request(self: &Arc<Self>) -> OpenHttpRequestGuard {
         self.with_state(|now| {
             now.open += 1;
             now.head_since = None;
         });
-        RequestGuard(Arc::clone(self))
+        OpenHttpRequestGuard(Arc::clone(self))
     }
 
     /// Whether no request is open.
@@ -61,7 +62,7 @@ impl ConnectionActivity {
         self.with_state(|now| now.open == 0)
     }
 
-    fn record_read(&self) {
+    fn note_request_head_started(&self) {
         if self.head.is_some() {
             self.with_state(|now| {
                 if now.open == 0 {
@@ -111,9 +112,9 @@ impl ConnectionActivity {
 
 /// Counts a request as open until this guard is dropped.
 #[derive(Debug)]
-pub struct RequestGuard(Arc<ConnectionActivity>);
+pub struct OpenHttpRequestGuard(Arc<ConnectionActivity>);
 
-impl Drop for RequestGuard {
+impl Drop for OpenHttpRequestGuard {
     fn drop(&mut self) {
         self.0.with_state(|now| {
             now.open = now.open.saturating_sub(1);
@@ -151,7 +152,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
         let before = into.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, into);
         if into.filled().len() > before {
-            self.activity.record_read();
+            self.activity.note_request_head_started();
         }
         read
     }

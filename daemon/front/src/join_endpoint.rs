@@ -4,12 +4,12 @@
 //! the master handles the request, so that wrong tokens are counted and throttled in one place.
 //! Other nodes redirect to the master. Called by `request_router`.
 
-use super::http_connection::Connection;
+use super::http_connection::HttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::request_body;
 use super::request_metadata::request_facts;
 use super::request_router::{body_error_response, drain_and_respond};
-use super::service_trait::{JoinCall, Routing};
+use super::service_trait::{CallDestination, JoinCall};
 use http::request::Parts;
 use hyper::body::Incoming;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 
 /// Answers one request to join.
 pub async fn handle_join(
-    connection: &Arc<Connection>,
+    connection: &Arc<HttpConnection>,
     mut parts: Parts,
     mut body: Incoming,
 ) -> HttpResponse {
     let shared = &connection.shared;
     match shared.service.routing() {
-        Routing::Here => {}
-        Routing::NoMaster => {
+        CallDestination::Here => {}
+        CallDestination::NoMaster => {
             return drain_and_respond(&parts, body, http_response::no_master()).await;
         }
-        Routing::Master { address } => {
+        CallDestination::Master { address } => {
             let redirect = http_response::redirect(&format!("https://{address}/join"));
             return drain_and_respond(&parts, body, redirect).await;
         }

@@ -17,18 +17,18 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// A parsed JSON-RPC request body.
 #[derive(Debug)]
-pub enum Message {
+pub enum JsonRpcRequestBody {
     /// A single call outside a batch.
-    Single(BatchItem),
+    Single(JsonRpcCall),
     /// A batch with at least one member.
-    Batch(Vec<BatchItem>),
+    Batch(Vec<JsonRpcCall>),
     /// The body is invalid. The response is one error with a null id.
     Refused(RpcError),
 }
 
 /// One call of a message.
 #[derive(Debug)]
-pub struct BatchItem {
+pub struct JsonRpcCall {
     /// The request id. `None` marks a notification.
     pub id: Option<Value>,
     /// The method and parameters, or the reason that the call is invalid.
@@ -37,7 +37,7 @@ pub struct BatchItem {
 
 /// The response. It is empty if there were only notifications.
 #[derive(Debug, Default)]
-pub struct Reply {
+pub struct JsonRpcReply {
     /// The JSON text.
     pub json: Option<String>,
     /// The error code that all calls ended with, notifications included. A batch is redirected only
@@ -46,10 +46,10 @@ pub struct Reply {
 }
 
 /// Parses a body, enforcing the nesting and batch size limits.
-pub fn parse_message(body: &[u8]) -> Message {
+pub fn parse_message(body: &[u8]) -> JsonRpcRequestBody {
     match parse_json(body) {
         Ok(value) => message_from_value(value),
-        Err(error) => Message::Refused(error),
+        Err(error) => JsonRpcRequestBody::Refused(error),
     }
 }
 
@@ -70,8 +70,8 @@ pub fn parse_json(body: &[u8]) -> Result<Value, RpcError> {
     })
 }
 
-fn message_from_value(value: Value) -> Message {
-    let refused = |code, text: &str| Message::Refused(RpcError::new(code, text));
+fn message_from_value(value: Value) -> JsonRpcRequestBody {
+    let refused = |code, text: &str| JsonRpcRequestBody::Refused(RpcError::new(code, text));
     match value {
         Value::Array(members) if members.is_empty() => {
             refused(ErrorCode::InvalidRequest, "a batch has at least one call")
@@ -79,29 +79,31 @@ fn message_from_value(value: Value) -> Message {
         Value::Array(members) if members.len() > BATCH_MAX => {
             refused(ErrorCode::TooLarge, &format!("a batch has at most {BATCH_MAX} calls"))
         }
-        Value::Array(members) => Message::Batch(members.into_iter().map(parse_call).collect()),
-        other => Message::Single(parse_call(other)),
+        Value::Array(members) => {
+            JsonRpcRequestBody::Batch(members.into_iter().map(parse_call).collect())
+        }
+        other => JsonRpcRequestBody::Single(parse_call(other)),
     }
 }
 
 /// Parses one call from its JSON value.
-pub fn parse_call(value: Value) -> BatchItem {
+pub fn parse_call(value: Value) -> JsonRpcCall {
     let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut call) = value else {
-        return BatchItem { id: Some(Value::Null), call: invalid("a call is an object") };
+        return JsonRpcCall { id: Some(Value::Null), call: invalid("a call is an object") };
     };
     let id = match call.remove("id") {
         None => None,
         Some(id @ (Value::Null | Value::Number(_) | Value::String(_))) => Some(id),
         Some(_) => {
             let call = invalid("an id is a string, a number or null");
-            return BatchItem { id: Some(Value::Null), call };
+            return JsonRpcCall { id: Some(Value::Null), call };
         }
     };
     let call = extract_method_and_params(call);
     // An invalid call is not a notification, so it gets a response with the id null.
     let id = if call.is_err() { Some(id.unwrap_or_default()) } else { id };
-    BatchItem { id, call }
+    JsonRpcCall { id, call }
 }
 
 fn extract_method_and_params(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
@@ -121,28 +123,30 @@ fn extract_method_and_params(mut call: Map<String, Value>) -> Result<(String, Pa
     Ok((method, params))
 }
 
-impl Message {
+impl JsonRpcRequestBody {
     /// The calls that can be run.
     pub fn valid_calls(&self) -> impl Iterator<Item = &(String, Params)> {
-        let members: &[BatchItem] = match self {
-            Message::Single(member) => std::slice::from_ref(member),
-            Message::Batch(members) => members,
-            Message::Refused(_) => &[],
+        let members: &[JsonRpcCall] = match self {
+            JsonRpcRequestBody::Single(member) => std::slice::from_ref(member),
+            JsonRpcRequestBody::Batch(members) => members,
+            JsonRpcRequestBody::Refused(_) => &[],
         };
         members.iter().filter_map(|member| member.call.as_ref().ok())
     }
 
     /// Runs every call with `run` and combines the responses. `run` returns `None` if it has sent
     /// the response itself.
-    pub async fn run_calls<F, R>(self, run: F) -> Reply
+    pub async fn run_calls<F, R>(self, run: F) -> JsonRpcReply
     where
         F: Fn(Value, String, Params) -> R,
         R: Future<Output = Option<MethodReply>>,
     {
         match self {
-            Message::Refused(error) => into_reply(Some(error_reply(&Value::Null, &error))),
-            Message::Single(member) => run_item(member, &run).await,
-            Message::Batch(members) => {
+            JsonRpcRequestBody::Refused(error) => {
+                into_reply(Some(error_reply(&Value::Null, &error)))
+            }
+            JsonRpcRequestBody::Single(member) => run_item(member, &run).await,
+            JsonRpcRequestBody::Batch(members) => {
                 let running = members.into_iter().map(|member| run_item(member, &run));
                 combine_replies(join_all(running).await)
             }
@@ -150,7 +154,7 @@ impl Message {
     }
 }
 
-async fn run_item<F, R>(member: BatchItem, run: &F) -> Reply
+async fn run_item<F, R>(member: JsonRpcCall, run: &F) -> JsonRpcReply
 where
     F: Fn(Value, String, Params) -> R,
     R: Future<Output = Option<MethodReply>>,
@@ -161,25 +165,30 @@ where
         Err(error) => Some(error_reply(&id, &error)),
         Ok((method, params)) => run(id, method, params).await,
     };
-    let Reply { json, common_error: every } = into_reply(answered);
-    Reply { json: json.filter(|_text| !is_notification), common_error: every }
+    let JsonRpcReply { json, common_error: every } = into_reply(answered);
+    JsonRpcReply { json: json.filter(|_text| !is_notification), common_error: every }
 }
 
-fn into_reply(answered: Option<MethodReply>) -> Reply {
-    answered
-        .map_or_else(Reply::default, |one| Reply { json: Some(one.json), common_error: one.code })
+fn into_reply(answered: Option<MethodReply>) -> JsonRpcReply {
+    answered.map_or_else(JsonRpcReply::default, |one| JsonRpcReply {
+        json: Some(one.json),
+        common_error: one.code,
+    })
 }
 
-fn combine_replies(replies: Vec<Reply>) -> Reply {
+fn combine_replies(replies: Vec<JsonRpcReply>) -> JsonRpcReply {
     let first = replies.first().and_then(|one| one.common_error);
     let common_error =
         first.filter(|code| replies.iter().all(|one| one.common_error == Some(*code)));
     let texts: Vec<String> = replies.into_iter().filter_map(|one| one.json).collect();
-    Reply { json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))), common_error }
+    JsonRpcReply {
+        json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))),
+        common_error,
+    }
 }
 
-impl From<Reply> for http_response::HttpResponse {
-    fn from(reply: Reply) -> http_response::HttpResponse {
+impl From<JsonRpcReply> for http_response::HttpResponse {
+    fn from(reply: JsonRpcReply) -> http_response::HttpResponse {
         match reply.json {
             Some(json) => http_response::with_body(
                 http::StatusCode::OK,

@@ -47,28 +47,28 @@ pub mod xmlrpc;
 mod tests;
 
 use connection_limits::ConnectionLimits;
-use graceful_shutdown::Drain;
+use graceful_shutdown::ServerShutdownSignals;
 use http_connection::ConnectionTimeouts;
 use method_table::MethodTable;
-use service_trait::{MethodClass, Service};
+use service_trait::{DaemonApiService, RpcMethodPlacement};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use tls_config::TlsState;
+use tls_config::ClientListenerTlsConfig;
 use tls_handshake::PeerAcceptor;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// State shared by all connections.
-pub struct FrontShared {
+pub struct ApiServerSharedState {
     /// The daemon's implementation of logins and RPC methods.
-    pub service: Arc<dyn Service>,
+    pub service: Arc<dyn DaemonApiService>,
     /// The JSON-RPC method table.
     pub table: MethodTable,
     /// Limits on concurrent connections, handshakes and request bodies.
     pub admission: Arc<ConnectionLimits>,
     /// The graceful shutdown signals.
-    pub drain: Drain,
+    pub drain: ServerShutdownSignals,
     /// Connection timeouts.
     pub timers: ConnectionTimeouts,
     /// The next `/ws` session id.
@@ -78,7 +78,7 @@ pub struct FrontShared {
     pub peers: OnceLock<Arc<dyn PeerAcceptor>>,
 }
 
-impl FrontShared {
+impl ApiServerSharedState {
     /// Allocates an id that is unique among the open `/ws` sessions.
     pub fn next_session_id(&self) -> usize {
         self.sessions.fetch_add(1, Ordering::Relaxed)
@@ -87,11 +87,11 @@ impl FrontShared {
     /// Whether this is the name of an RPC method.
     pub fn is_rpc_method(&self, name: &str) -> bool {
         rpc_dispatch::BUILTIN_METHODS.contains(&name)
-            || self.service.method_class(name) != MethodClass::Unknown
+            || self.service.method_class(name) != RpcMethodPlacement::Unknown
     }
 }
 
-impl std::fmt::Debug for FrontShared {
+impl std::fmt::Debug for ApiServerSharedState {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Shared").field("admission", &self.admission).finish_non_exhaustive()
     }
@@ -99,7 +99,7 @@ impl std::fmt::Debug for FrontShared {
 
 /// An error in starting the API server.
 #[derive(Debug, thiserror::Error)]
-pub enum FrontError {
+pub enum ApiServerStartError {
     /// Two RPC methods of the service have the same name.
     #[error("a method is registered twice")]
     Methods(#[source] jsonrpsee::core::RegisterMethodError),
@@ -109,10 +109,10 @@ pub enum FrontError {
 }
 
 /// The daemon's API server. It serves requests from the time it gets its first listener until
-/// [`Front::shut_down_gracefully`] is called.
+/// [`ApiServer::shut_down_gracefully`] is called.
 #[derive(Debug)]
-pub struct Front {
-    shared: Arc<FrontShared>,
+pub struct ApiServer {
+    shared: Arc<ApiServerSharedState>,
 }
 
 /// A handle to a running listener. Dropping the handle does not stop the listener.
@@ -139,36 +139,37 @@ impl ListenerHandle {
     }
 }
 
-impl Front {
+impl ApiServer {
     /// Creates an API server for a service, without any listeners.
     ///
     /// # Errors
     ///
     /// If the service names a method twice.
-    pub fn new(service: Arc<dyn Service>) -> Result<Front, FrontError> {
-        Front::with_timeouts(service, ConnectionTimeouts::default())
+    pub fn new(service: Arc<dyn DaemonApiService>) -> Result<ApiServer, ApiServerStartError> {
+        ApiServer::with_timeouts(service, ConnectionTimeouts::default())
     }
 
     /// Creates an API server with custom connection timeouts, for tests.
     ///
     /// # Errors
     ///
-    /// As [`Front::new`].
+    /// As [`ApiServer::new`].
     pub fn with_timeouts(
-        service: Arc<dyn Service>,
+        service: Arc<dyn DaemonApiService>,
         timers: ConnectionTimeouts,
-    ) -> Result<Front, FrontError> {
-        let table = MethodTable::new(&service.method_names()).map_err(FrontError::Methods)?;
-        let shared = FrontShared {
+    ) -> Result<ApiServer, ApiServerStartError> {
+        let table =
+            MethodTable::new(&service.method_names()).map_err(ApiServerStartError::Methods)?;
+        let shared = ApiServerSharedState {
             service,
             table,
             admission: ConnectionLimits::new(),
-            drain: Drain::new(),
+            drain: ServerShutdownSignals::new(),
             timers,
             sessions: AtomicUsize::new(0),
             peers: OnceLock::new(),
         };
-        Ok(Front { shared: Arc::new(shared) })
+        Ok(ApiServer { shared: Arc::new(shared) })
     }
 
     /// Hands connections from other cluster nodes on all TLS listeners to `acceptor`. Graceful
@@ -181,7 +182,11 @@ impl Front {
 
     /// Serves clients on `listener` with the TLS state, which may be replaced at any time. Like the
     /// other `serve_` methods, this must be called inside a tokio runtime.
-    pub fn serve_tls(&self, listener: TcpListener, tls: Arc<TlsState>) -> ListenerHandle {
+    pub fn serve_tls(
+        &self,
+        listener: TcpListener,
+        tls: Arc<ClientListenerTlsConfig>,
+    ) -> ListenerHandle {
         self.spawn_accept_loop(listener, tcp_listener::ListenerKind::Tls(tls))
     }
 
@@ -199,7 +204,7 @@ impl Front {
         let close = self.shared.drain.listener_token();
         let work =
             tcp_listener::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
-        ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) }
+        ListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) }
     }
 
     /// Creates the unix socket at `path` and serves clients on it.
@@ -207,12 +212,12 @@ impl Front {
     /// # Errors
     ///
     /// If the socket cannot be made.
-    pub fn serve_unix(&self, path: &Path) -> Result<ListenerHandle, FrontError> {
-        let listener = unix_listener::bind(path).map_err(FrontError::Socket)?;
+    pub fn serve_unix(&self, path: &Path) -> Result<ListenerHandle, ApiServerStartError> {
+        let listener = unix_listener::bind(path).map_err(ApiServerStartError::Socket)?;
         let close = self.shared.drain.listener_token();
         let shared = Arc::clone(&self.shared);
         let work = unix_listener::accept_loop(listener, path.to_owned(), shared, close.clone());
-        Ok(ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) })
+        Ok(ListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) })
     }
 
     /// The number of open connections, for the metrics.

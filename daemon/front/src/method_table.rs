@@ -9,7 +9,7 @@
 //! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
 use super::rpc_dispatch::{BUILTIN_METHODS, RequestContext, unknown_method_error};
-use super::service_trait::{Caller, Events, LoginStatus};
+use super::service_trait::{AuthenticatedCaller, Events, LoginStatus};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
 use jsonrpsee::core::id_providers::RandomIntegerIdProvider;
@@ -26,12 +26,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tokio::sync::mpsc;
 
-struct CallExtension {
+struct RpcContextAndParams {
     context: Arc<RequestContext>,
     params: Mutex<Option<Params>>,
 }
 
-impl CallExtension {
+impl RpcContextAndParams {
     fn take_params(&self) -> Params {
         let mut params = self.params.lock().unwrap_or_else(PoisonError::into_inner);
         params.take().unwrap_or_else(Params::none)
@@ -56,7 +56,7 @@ pub struct MethodTable {
 
 /// The subscriptions of one `/ws` connection, and the channel for its notifications.
 #[derive(Debug)]
-pub struct Subscriber {
+pub struct WebSocketSubscriber {
     /// The connection's id, which is unique among the open connections.
     pub connection: usize,
     /// The channel for the connection's outgoing messages.
@@ -76,10 +76,15 @@ impl MethodTable {
         for method in BUILTIN_METHODS.iter().chain(methods) {
             let method: &'static str = method;
             calls.register_async_method(method, move |_raw, _module, extensions| async move {
-                let frame =
-                    extensions.get::<Arc<CallExtension>>().ok_or_else(missing_context_error)?;
+                let frame = extensions
+                    .get::<Arc<RpcContextAndParams>>()
+                    .ok_or_else(missing_context_error)?;
                 let params = frame.take_params();
-                frame.context.call(method, params).await.map_err(|error| to_jsonrpsee_error(&error))
+                frame
+                    .context
+                    .dispatch_rpc_call(method, params)
+                    .await
+                    .map_err(|error| to_jsonrpsee_error(&error))
             })?;
         }
         let mut subscriptions = RpcModule::new(());
@@ -114,7 +119,7 @@ impl MethodTable {
     /// response is sent through the subscriber's channel, ahead of the first event.
     pub async fn call_subscription(
         &self,
-        subscriber: &Subscriber,
+        subscriber: &WebSocketSubscriber,
         context: &Arc<RequestContext>,
         id: &Value,
         method: &str,
@@ -156,7 +161,8 @@ pub fn error_reply(id: &Value, error: &RpcError) -> MethodReply {
 }
 
 fn build_call_extensions(context: &Arc<RequestContext>, params: Params) -> Extensions {
-    let frame = CallExtension { context: Arc::clone(context), params: Mutex::new(Some(params)) };
+    let frame =
+        RpcContextAndParams { context: Arc::clone(context), params: Mutex::new(Some(params)) };
     let mut extensions = Extensions::new();
     extensions.insert(Arc::new(frame));
     extensions
@@ -172,7 +178,7 @@ fn missing_context_error() -> ErrorObjectOwned {
 
 /// Serves one subscription until its event stream ends, the connection closes or the daemon stops.
 async fn serve_subscription(pending: PendingSubscriptionSink, extensions: Extensions) -> Close {
-    let Some(frame) = extensions.get::<Arc<CallExtension>>() else {
+    let Some(frame) = extensions.get::<Arc<RpcContextAndParams>>() else {
         pending.reject(missing_context_error()).await;
         return Close::None;
     };
@@ -207,7 +213,7 @@ async fn forward_events(
     pending: PendingSubscriptionSink,
     mut events: Events,
     context: &RequestContext,
-    caller: &Caller,
+    caller: &AuthenticatedCaller,
 ) -> Close {
     let Ok(sink) = pending.accept().await else { return Close::None };
     loop {

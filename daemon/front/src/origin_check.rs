@@ -6,7 +6,7 @@
 
 use super::api_v1::is_browser_navigation;
 use super::http_response::{self, HttpResponse};
-use super::service_trait::Service;
+use super::service_trait::DaemonApiService;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     HeaderValue, VARY,
@@ -43,7 +43,7 @@ pub fn is_browser_fetch(parts: &Parts) -> bool {
 /// Checks the headers `Origin` and `Sec-Fetch-Site`. Also checks `Host` if `check_host` is set.
 pub fn check_origin(
     parts: &Parts,
-    service: &dyn Service,
+    service: &dyn DaemonApiService,
     check_host: bool,
 ) -> Result<(), OriginError> {
     let header = |name: &str| parts.headers.get(name).map(|value| value.to_str().unwrap_or(""));

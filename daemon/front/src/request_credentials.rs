@@ -2,13 +2,13 @@
 //! socket's peer.
 //!
 //! Nothing is verified here; [`super::service::Service::login`] does that. A header that cannot be
-//! parsed counts as wrong credentials rather than missing ones. [`challenge`] tells a refused
+//! parsed counts as wrong credentials rather than missing ones. [`basic_challenge_response`] tells a refused
 //! client how to log in.
 
-use super::http_connection::Peer;
+use super::http_connection::HttpClientOrigin;
 use super::http_response::{self, HttpResponse};
 use super::origin_check;
-use super::service_trait::Credentials;
+use super::service_trait::RequestCredentials;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
@@ -17,40 +17,40 @@ use http::request::Parts;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-pub enum LoginClaim {
+pub enum UnverifiedCredentials {
     /// The request has no credentials.
     None,
     /// The credentials cannot be parsed. The response is the same as for a wrong password.
     Malformed,
     /// Well-formed credentials that still have to be verified.
-    Login(Credentials),
+    Login(RequestCredentials),
 }
 
 /// Extracts the unverified credentials of a request.
-pub fn extract_credentials(headers: &HeaderMap, peer: &Peer) -> LoginClaim {
-    if let Peer::Unix { uid, pid } = peer {
+pub fn extract_credentials(headers: &HeaderMap, peer: &HttpClientOrigin) -> UnverifiedCredentials {
+    if let HttpClientOrigin::Unix { uid, pid } = peer {
         // The kernel identifies a unix peer. Ignore the header, which could only impersonate
         // another user.
-        return LoginClaim::Login(Credentials::Unix { uid: *uid, pid: *pid });
+        return UnverifiedCredentials::Login(RequestCredentials::Unix { uid: *uid, pid: *pid });
     }
     if let Some(header) = headers.get(AUTHORIZATION) {
         return parse_authorization(header.as_bytes())
-            .map_or(LoginClaim::Malformed, LoginClaim::Login);
+            .map_or(UnverifiedCredentials::Malformed, UnverifiedCredentials::Login);
     }
     match peer {
-        Peer::Tcp { certificate: Some(certificate), .. } => {
-            LoginClaim::Login(Credentials::Certificate(Arc::clone(certificate)))
+        HttpClientOrigin::Tcp { certificate: Some(certificate), .. } => {
+            UnverifiedCredentials::Login(RequestCredentials::Certificate(Arc::clone(certificate)))
         }
-        _ => LoginClaim::None,
+        _ => UnverifiedCredentials::None,
     }
 }
 
-fn parse_authorization(header: &[u8]) -> Option<Credentials> {
+fn parse_authorization(header: &[u8]) -> Option<RequestCredentials> {
     let header = std::str::from_utf8(header).ok()?.trim();
     let (scheme, rest) = header.split_once(' ')?;
     let rest = rest.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(Credentials::Bearer(Zeroizing::new(rest.to_owned())));
+        return Some(RequestCredentials::Bearer(Zeroizing::new(rest.to_owned())));
     }
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
@@ -58,7 +58,7 @@ fn parse_authorization(header: &[u8]) -> Option<Credentials> {
     let decoded = decode_utf8_or_latin1(&Zeroizing::new(STANDARD.decode(rest).ok()?));
     // The first colon ends the name; the password may have more (RFC 7617).
     let (user, password) = decoded.split_once(':')?;
-    Some(Credentials::Basic {
+    Some(RequestCredentials::Basic {
         user: user.to_owned(),
         password: Zeroizing::new(password.to_owned()),
     })
@@ -75,7 +75,7 @@ fn decode_utf8_or_latin1(bytes: &[u8]) -> Zeroizing<String> {
 
 /// Builds the 401 response for wrong or missing credentials. The challenge names the charset (RFC
 /// 7617), except to Perl's LWP, which would then encode the password's bytes a second time.
-pub fn challenge(parts: &Parts) -> HttpResponse {
+pub fn basic_challenge_response(parts: &Parts) -> HttpResponse {
     let agent = parts.headers.get(USER_AGENT).map_or(&b""[..], |agent| agent.as_bytes());
     let is_perl = agent.starts_with(b"libwww-perl") || agent.starts_with(b"RPC::XML");
     http_response::unauthorized(match origin_check::is_browser_fetch(parts) {
@@ -101,7 +101,9 @@ mod tests {
 
     fn basic(text: &str) -> Option<(String, String)> {
         match parse_authorization(format!("Basic {}", STANDARD.encode(text)).as_bytes())? {
-            Credentials::Basic { user, password } => Some((user, password.as_str().to_owned())),
+            RequestCredentials::Basic { user, password } => {
+                Some((user, password.as_str().to_owned()))
+            }
             _ => None,
         }
     }
@@ -122,7 +124,8 @@ mod tests {
     #[test]
     fn accepts_iso_8859_1_credentials() {
         let header = format!("Basic {}", STANDARD.encode(b"j\xf6rg:K\xe4se \xa7:1"));
-        let Some(Credentials::Basic { user, password }) = parse_authorization(header.as_bytes())
+        let Some(RequestCredentials::Basic { user, password }) =
+            parse_authorization(header.as_bytes())
         else {
             panic!("no login")
         };

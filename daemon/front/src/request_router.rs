@@ -9,17 +9,20 @@
 //! calls [`handle_request`] once per request.
 
 use super::api_v1;
-use super::http_connection::{Connection, ConnectionRole};
+use super::http_connection::{HttpConnection, HttpEndpointScope};
 use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use super::join_endpoint;
 use super::origin_check;
 use super::request_body::{self, BodyError, BufferedBody};
-use super::request_credentials::{LoginClaim, challenge, extract_credentials};
+use super::request_credentials::{
+    UnverifiedCredentials, basic_challenge_response, extract_credentials,
+};
 use super::request_metadata::request_facts;
-use super::rpc_body::RpcMessage;
+use super::rpc_body::AnyProtocolRpcRequest;
 use super::rpc_dispatch::RequestContext;
 use super::service_trait::{
-    Caller, ClientCertificate, Credentials, LoginError, MethodClass, Routing,
+    AuthenticatedCaller, CallDestination, ClientCertificate, LoginError, RequestCredentials,
+    RpcMethodPlacement,
 };
 use super::status_endpoints;
 use super::web_console;
@@ -33,7 +36,7 @@ use tiebeam_proto::ErrorCode;
 use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Endpoint {
+enum RoutedHttpEndpoint {
     Rpc,
     Rest,
     /// A route of `/api/v1`, with its allowed HTTP methods.
@@ -51,30 +54,35 @@ enum Endpoint {
     Metrics,
 }
 
-impl Endpoint {
-    fn from_path(path: &str) -> Option<Endpoint> {
+impl RoutedHttpEndpoint {
+    fn from_path(path: &str) -> Option<RoutedHttpEndpoint> {
         Some(match path {
-            "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => Endpoint::Rpc,
-            "/rest" => Endpoint::Rest,
-            "/join" => Endpoint::Join,
-            "/ws" => Endpoint::WebSocket,
-            "/master" => Endpoint::Master,
-            "/is_master" => Endpoint::IsMaster,
-            "/health/live" => Endpoint::Live,
-            "/health/ready" => Endpoint::Ready,
-            "/metrics" => Endpoint::Metrics,
-            _ if api_v1::is_api_path(path) => Endpoint::Facade(api_v1::allowed_methods(path)),
-            web_console::RPC => Endpoint::ConsoleRpc,
-            _ => Endpoint::Console(web_console::allowed_methods(path)?),
+            "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => RoutedHttpEndpoint::Rpc,
+            "/rest" => RoutedHttpEndpoint::Rest,
+            "/join" => RoutedHttpEndpoint::Join,
+            "/ws" => RoutedHttpEndpoint::WebSocket,
+            "/master" => RoutedHttpEndpoint::Master,
+            "/is_master" => RoutedHttpEndpoint::IsMaster,
+            "/health/live" => RoutedHttpEndpoint::Live,
+            "/health/ready" => RoutedHttpEndpoint::Ready,
+            "/metrics" => RoutedHttpEndpoint::Metrics,
+            _ if api_v1::is_api_path(path) => {
+                RoutedHttpEndpoint::Facade(api_v1::allowed_methods(path))
+            }
+            web_console::RPC => RoutedHttpEndpoint::ConsoleRpc,
+            _ => RoutedHttpEndpoint::Console(web_console::allowed_methods(path)?),
         })
     }
 
     /// The allowed HTTP methods, formatted for the `Allow` header.
     const fn allowed_methods(self) -> &'static str {
         match self {
-            Endpoint::Rpc | Endpoint::Rest | Endpoint::Join | Endpoint::ConsoleRpc => "POST",
-            Endpoint::WebSocket => "GET",
-            Endpoint::Facade(methods) | Endpoint::Console(methods) => methods,
+            RoutedHttpEndpoint::Rpc
+            | RoutedHttpEndpoint::Rest
+            | RoutedHttpEndpoint::Join
+            | RoutedHttpEndpoint::ConsoleRpc => "POST",
+            RoutedHttpEndpoint::WebSocket => "GET",
+            RoutedHttpEndpoint::Facade(methods) | RoutedHttpEndpoint::Console(methods) => methods,
             _ => "GET, HEAD",
         }
     }
@@ -86,7 +94,7 @@ impl Endpoint {
 
 /// Answers one request.
 pub async fn handle_request(
-    connection: &Arc<Connection>,
+    connection: &Arc<HttpConnection>,
     request: Request<Incoming>,
 ) -> HttpResponse {
     let origin = request.headers().get(ORIGIN).cloned();
@@ -121,25 +129,32 @@ pub(super) async fn drain_and_respond(
     answer
 }
 
-async fn route_request(connection: &Arc<Connection>, parts: Parts, body: Incoming) -> HttpResponse {
+async fn route_request(
+    connection: &Arc<HttpConnection>,
+    parts: Parts,
+    body: Incoming,
+) -> HttpResponse {
     let has_console = || connection.shared.service.console_cookie_name().is_some();
-    let found = Endpoint::from_path(parts.uri.path())
+    let found = RoutedHttpEndpoint::from_path(parts.uri.path())
         .filter(|found| {
-            !matches!(found, Endpoint::Console(_) | Endpoint::ConsoleRpc) || has_console()
+            !matches!(found, RoutedHttpEndpoint::Console(_) | RoutedHttpEndpoint::ConsoleRpc)
+                || has_console()
         })
-        .filter(|found| connection.role != ConnectionRole::Metrics || *found == Endpoint::Metrics);
+        .filter(|found| {
+            connection.role != HttpEndpointScope::Metrics || *found == RoutedHttpEndpoint::Metrics
+        });
     let Some(found) = found else {
         let line = "not found; calls are POSTed to /rpc2 or /rest";
         return drain_and_respond(&parts, body, http_response::text(StatusCode::NOT_FOUND, line))
             .await;
     };
-    if connection.role == ConnectionRole::Join && found != Endpoint::Join {
+    if connection.role == HttpEndpointScope::Join && found != RoutedHttpEndpoint::Join {
         let line = "a client certificate is required here (ssl.cert_verify)";
         return drain_and_respond(&parts, body, http_response::forbidden(line)).await;
     }
     if parts.method == Method::OPTIONS
         && parts.headers.contains_key(ORIGIN)
-        && !matches!(found, Endpoint::Facade(_))
+        && !matches!(found, RoutedHttpEndpoint::Facade(_))
     {
         return origin_check::cors_preflight_response(found.allowed_methods());
     }
@@ -156,16 +171,16 @@ async fn route_request(connection: &Arc<Connection>, parts: Parts, body: Incomin
     }
     let service = connection.shared.service.as_ref();
     match found {
-        Endpoint::Rpc | Endpoint::Rest | Endpoint::ConsoleRpc => {
+        RoutedHttpEndpoint::Rpc | RoutedHttpEndpoint::Rest | RoutedHttpEndpoint::ConsoleRpc => {
             handle_rpc(connection, parts, body, found).await
         }
         // Box the larger futures. This function's future is moved several times per call, so it
         // should stay small.
-        Endpoint::Console(_) => {
+        RoutedHttpEndpoint::Console(_) => {
             Box::pin(web_console::handle_request(connection, parts, body)).await
         }
         // No `/api/v1` route reads a request body, so the body is only drained.
-        Endpoint::Facade(_) => {
+        RoutedHttpEndpoint::Facade(_) => {
             drain_and_respond(
                 &parts,
                 body,
@@ -173,24 +188,31 @@ async fn route_request(connection: &Arc<Connection>, parts: Parts, body: Incomin
             )
             .await
         }
-        Endpoint::Join => Box::pin(join_endpoint::handle_join(connection, parts, body)).await,
-        Endpoint::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
-        Endpoint::Master => status_endpoints::master_address_response(service, parts.uri.query()),
-        Endpoint::IsMaster => status_endpoints::is_master_response(service).await,
-        Endpoint::Live => status_endpoints::health_response(service.liveness()),
-        Endpoint::Ready => status_endpoints::health_response(service.readiness()),
-        Endpoint::Metrics => handle_metrics(connection, &parts).await,
+        RoutedHttpEndpoint::Join => {
+            Box::pin(join_endpoint::handle_join(connection, parts, body)).await
+        }
+        RoutedHttpEndpoint::WebSocket => {
+            Box::pin(websocket::handle_upgrade(connection, parts)).await
+        }
+        RoutedHttpEndpoint::Master => {
+            status_endpoints::master_address_response(service, parts.uri.query())
+        }
+        RoutedHttpEndpoint::IsMaster => status_endpoints::is_master_response(service).await,
+        RoutedHttpEndpoint::Live => status_endpoints::health_response(service.liveness()),
+        RoutedHttpEndpoint::Ready => status_endpoints::health_response(service.readiness()),
+        RoutedHttpEndpoint::Metrics => handle_metrics(connection, &parts).await,
     }
 }
 
-async fn handle_metrics(connection: &Connection, parts: &Parts) -> HttpResponse {
+async fn handle_metrics(connection: &HttpConnection, parts: &Parts) -> HttpResponse {
     let service = connection.shared.service.as_ref();
-    if connection.role == ConnectionRole::Metrics {
+    if connection.role == HttpEndpointScope::Metrics {
         return status_endpoints::metrics_response(service, None, &parts.headers);
     }
-    let LoginClaim::Login(credentials) = extract_credentials(&parts.headers, &connection.peer)
+    let UnverifiedCredentials::Login(credentials) =
+        extract_credentials(&parts.headers, &connection.peer)
     else {
-        return challenge(parts);
+        return basic_challenge_response(parts);
     };
     match authenticate(connection, parts, credentials).await {
         Ok(caller) => status_endpoints::metrics_response(service, Some(&caller), &parts.headers),
@@ -204,17 +226,17 @@ async fn handle_metrics(connection: &Connection, parts: &Parts) -> HttpResponse 
 ///
 /// The HTTP response for the failed login.
 pub(super) async fn authenticate(
-    connection: &Connection,
+    connection: &HttpConnection,
     parts: &Parts,
-    credentials: Credentials,
-) -> Result<Arc<Caller>, HttpResponse> {
+    credentials: RequestCredentials,
+) -> Result<Arc<AuthenticatedCaller>, HttpResponse> {
     let verified =
         connection.shared.service.login(credentials, connection.peer.login_source()).await;
     verified.map_err(|error| match error {
         LoginError::Wrong if connection.peer.is_unix() => {
             http_response::forbidden("this operating system user is no user of the cluster")
         }
-        LoginError::Wrong => challenge(parts),
+        LoginError::Wrong => basic_challenge_response(parts),
         LoginError::NoMaster => http_response::unavailable(&error.to_string()),
     })
 }
@@ -222,26 +244,28 @@ pub(super) async fn authenticate(
 /// Returns a redirect or 503 if this node neither runs nor forwards calls of this method class. The
 /// call has not been proposed to raft at that point. Calls on the unix socket are never redirected.
 pub(super) fn redirect_to_master(
-    connection: &Connection,
+    connection: &HttpConnection,
     parts: &Parts,
-    class: MethodClass,
+    class: RpcMethodPlacement,
     scheme: &str,
 ) -> Option<HttpResponse> {
-    if class != MethodClass::Master {
+    if class != RpcMethodPlacement::Master {
         return None;
     }
     let service = &connection.shared.service;
     match service.routing() {
-        Routing::Here => None,
-        Routing::NoMaster if !service.waits_for_master() => Some(http_response::no_master()),
+        CallDestination::Here => None,
+        CallDestination::NoMaster if !service.waits_for_master() => {
+            Some(http_response::no_master())
+        }
         _ if connection.peer.is_unix()
             || service.forwards_to_master()
             || parts.uri.path() == web_console::RPC =>
         {
             None
         }
-        Routing::NoMaster => Some(http_response::no_master()),
-        Routing::Master { address } => {
+        CallDestination::NoMaster => Some(http_response::no_master()),
+        CallDestination::Master { address } => {
             let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
             Some(http_response::redirect(&format!("{scheme}://{address}{path}")))
         }
@@ -249,28 +273,28 @@ pub(super) fn redirect_to_master(
 }
 
 async fn handle_rpc(
-    connection: &Arc<Connection>,
+    connection: &Arc<HttpConnection>,
     mut parts: Parts,
     mut body: Incoming,
-    endpoint: Endpoint,
+    endpoint: RoutedHttpEndpoint,
 ) -> HttpResponse {
     if let Some(encoding) = request_body::content_encoding(&parts.headers) {
         return drain_and_respond(&parts, body, http_response::unsupported_encoding(encoding))
             .await;
     }
     let claim = match endpoint {
-        Endpoint::ConsoleRpc => web_console::extract_session_credentials(
+        RoutedHttpEndpoint::ConsoleRpc => web_console::extract_session_credentials(
             &parts.headers,
             connection.shared.service.as_ref(),
         ),
         _ => extract_credentials(&parts.headers, &connection.peer),
     };
     let max = match claim {
-        LoginClaim::Malformed => {
-            return drain_and_respond(&parts, body, challenge(&parts)).await;
+        UnverifiedCredentials::Malformed => {
+            return drain_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
-        LoginClaim::None => BODY_BYTES_BEFORE_LOGIN,
-        LoginClaim::Login(_) => BODY_BYTES_MAX,
+        UnverifiedCredentials::None => BODY_BYTES_BEFORE_LOGIN,
+        UnverifiedCredentials::Login(_) => BODY_BYTES_MAX,
     };
     let shared = &connection.shared;
     let read = request_body::read_body(&mut body, &mut parts, max, &shared.admission).await;
@@ -280,9 +304,9 @@ async fn handle_rpc(
         (Err(BodyError::AwaitsContinue), _) => return http_response::expectation_failed(),
         (
             Err(BodyError::TooLarge | BodyError::TimedOut | BodyError::Broken(_)),
-            LoginClaim::None,
+            UnverifiedCredentials::None,
         ) => {
-            return drain_and_respond(&parts, body, challenge(&parts)).await;
+            return drain_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
         (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
     };
@@ -290,14 +314,14 @@ async fn handle_rpc(
         // If TLS requires client certificates, every request carries a certificate. A login call
         // with a certificate that names no cluster user or node therefore authenticates by its own
         // arguments.
-        LoginClaim::Login(Credentials::Certificate(own))
+        UnverifiedCredentials::Login(RequestCredentials::Certificate(own))
             if message.is_login_call() && is_foreign_cert(&own) =>
         {
             None
         }
-        LoginClaim::Login(credentials) => Some(credentials),
+        UnverifiedCredentials::Login(credentials) => Some(credentials),
         _ if message.is_login_call() => None,
-        _ => return challenge(&parts),
+        _ => return basic_challenge_response(&parts),
     };
     let class = message.strictest_method_class(shared);
     let runs_locally =
@@ -323,10 +347,16 @@ fn is_foreign_cert(certificate: &ClientCertificate) -> bool {
     !certificate.uris.iter().any(|uri| uri.starts_with("tiebeam://"))
 }
 
-fn parse_rpc_body(body: &BufferedBody, endpoint: Endpoint, connection: &Connection) -> RpcMessage {
+fn parse_rpc_body(
+    body: &BufferedBody,
+    endpoint: RoutedHttpEndpoint,
+    connection: &HttpConnection,
+) -> AnyProtocolRpcRequest {
     match endpoint {
-        Endpoint::Rest => RpcMessage::parse_rest(&body.bytes, &connection.shared),
-        _ => RpcMessage::parse(&body.bytes),
+        RoutedHttpEndpoint::Rest => {
+            AnyProtocolRpcRequest::parse_rest_endpoint_body(&body.bytes, &connection.shared)
+        }
+        _ => AnyProtocolRpcRequest::parse(&body.bytes),
     }
 }
 
@@ -354,11 +384,11 @@ pub(super) async fn body_error_response(
 }
 
 async fn run_rpc_message(
-    connection: &Arc<Connection>,
+    connection: &Arc<HttpConnection>,
     parts: &Parts,
-    message: RpcMessage,
-    class: MethodClass,
-    caller: Option<Arc<Caller>>,
+    message: AnyProtocolRpcRequest,
+    class: RpcMethodPlacement,
+    caller: Option<Arc<AuthenticatedCaller>>,
     bytes: usize,
 ) -> HttpResponse {
     let shared = &connection.shared;
@@ -373,12 +403,12 @@ async fn run_rpc_message(
         // Nothing was proposed, so a redirect is safe. The master may have changed while the call
         // was being checked.
         Some(ErrorCode::NoMaster) => {
-            redirect_to_master(connection, parts, MethodClass::Master, "https")
+            redirect_to_master(connection, parts, RpcMethodPlacement::Master, "https")
                 .unwrap_or_else(http_response::no_master)
         }
-        Some(ErrorCode::LoginRequired) => challenge(parts),
+        Some(ErrorCode::LoginRequired) => basic_challenge_response(parts),
         _ => {
-            if class != MethodClass::Master {
+            if class != RpcMethodPlacement::Master {
                 answer
                     .headers_mut()
                     .insert(TIEBEAM_APPLIED, HeaderValue::from(service.applied_index()));

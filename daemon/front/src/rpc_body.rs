@@ -1,64 +1,67 @@
 //! Parses and runs the body of a JSON-RPC, XML-RPC or `/rest` request, which keeps the `http`
 //! module independent of the protocol.
 
-use super::FrontShared;
+use super::ApiServerSharedState;
 use super::http_response::HttpResponse;
 use super::rpc_dispatch::{self, RequestContext, is_login_method};
-use super::service_trait::MethodClass;
+use super::service_trait::RpcMethodPlacement;
 use super::{confd_rest, jsonrpc, xmlrpc};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params};
 
 /// A parsed request body or its parse error. Errors are reported in the request's protocol too.
 #[derive(Debug)]
-pub enum RpcMessage {
+pub enum AnyProtocolRpcRequest {
     /// JSON-RPC.
-    Json(jsonrpc::Message),
+    Json(jsonrpc::JsonRpcRequestBody),
     /// XML-RPC.
     Xml(xmlrpc::Message),
     /// A request in one of the two formats of `/rest`.
-    Rest(confd_rest::Message),
+    Rest(confd_rest::ParsedRestRequest),
 }
 
-impl RpcMessage {
+impl AnyProtocolRpcRequest {
     /// Parses a body sent to an RPC path, as XML if its first non-blank byte is `<` and as JSON
     /// otherwise. `Content-Type` is ignored, because real clients send the wrong one.
-    pub fn parse(body: &[u8]) -> RpcMessage {
+    pub fn parse(body: &[u8]) -> AnyProtocolRpcRequest {
         let without_bom = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
         // A UTF-16 body comes from an XML library, so parse it and respond as XML.
         let is_utf16 = matches!(body, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'<', ..]);
         match without_bom.iter().find(|byte| !byte.is_ascii_whitespace()) {
-            Some(b'<') => RpcMessage::Xml(xmlrpc::parse(body)),
-            _ if is_utf16 => RpcMessage::Xml(xmlrpc::parse(body)),
-            _ => RpcMessage::Json(jsonrpc::parse_message(without_bom)),
+            Some(b'<') => AnyProtocolRpcRequest::Xml(xmlrpc::parse(body)),
+            _ if is_utf16 => AnyProtocolRpcRequest::Xml(xmlrpc::parse(body)),
+            _ => AnyProtocolRpcRequest::Json(jsonrpc::parse_message(without_bom)),
         }
     }
 
     /// Reads a body of `/rest`.
-    pub fn parse_rest(body: &[u8], shared: &FrontShared) -> RpcMessage {
-        RpcMessage::Rest(confd_rest::parse(body, shared))
+    pub fn parse_rest_endpoint_body(
+        body: &[u8],
+        shared: &ApiServerSharedState,
+    ) -> AnyProtocolRpcRequest {
+        AnyProtocolRpcRequest::Rest(confd_rest::parse(body, shared))
     }
 
     /// The protocol's name, as stored in the job's history record.
     pub const fn protocol_name(&self) -> &'static str {
         match self {
-            RpcMessage::Json(_) => "json-rpc",
-            RpcMessage::Xml(_) => "xml-rpc",
-            RpcMessage::Rest(_) => "rest",
+            AnyProtocolRpcRequest::Json(_) => "json-rpc",
+            AnyProtocolRpcRequest::Xml(_) => "xml-rpc",
+            AnyProtocolRpcRequest::Rest(_) => "rest",
         }
     }
 
     /// Decides where the message must run: on the master if any of its calls requires the master. A
     /// message without a valid call is answered on this node.
-    pub fn strictest_method_class(&self, shared: &FrontShared) -> MethodClass {
+    pub fn strictest_method_class(&self, shared: &ApiServerSharedState) -> RpcMethodPlacement {
         let class_of =
             |(method, params): &(String, Params)| rpc_dispatch::call_class(shared, method, params);
         let strictest = match self {
-            RpcMessage::Json(message) => message.valid_calls().map(class_of).max(),
-            RpcMessage::Xml(message) => message.as_ref().ok().map(class_of),
-            RpcMessage::Rest(message) => message.parsed_call().map(class_of),
+            AnyProtocolRpcRequest::Json(message) => message.valid_calls().map(class_of).max(),
+            AnyProtocolRpcRequest::Xml(message) => message.as_ref().ok().map(class_of),
+            AnyProtocolRpcRequest::Rest(message) => message.parsed_call().map(class_of),
         };
-        strictest.unwrap_or(MethodClass::Here)
+        strictest.unwrap_or(RpcMethodPlacement::Here)
     }
 
     /// Whether the body is a single call of a method that needs no login.
@@ -69,10 +72,12 @@ impl RpcMessage {
     /// The method and its parameters, if the message is a single valid call rather than a batch.
     pub fn single_call(&self) -> Option<&(String, Params)> {
         match self {
-            RpcMessage::Json(jsonrpc::Message::Single(member)) => member.call.as_ref().ok(),
-            RpcMessage::Json(_) => None,
-            RpcMessage::Xml(message) => message.as_ref().ok(),
-            RpcMessage::Rest(message) => message.parsed_call(),
+            AnyProtocolRpcRequest::Json(jsonrpc::JsonRpcRequestBody::Single(member)) => {
+                member.call.as_ref().ok()
+            }
+            AnyProtocolRpcRequest::Json(_) => None,
+            AnyProtocolRpcRequest::Xml(message) => message.as_ref().ok(),
+            AnyProtocolRpcRequest::Rest(message) => message.parsed_call(),
         }
     }
 
@@ -80,9 +85,9 @@ impl RpcMessage {
     /// because some codes map to an HTTP status.
     pub async fn run(self, context: Arc<RequestContext>) -> (HttpResponse, Option<ErrorCode>) {
         match self {
-            RpcMessage::Xml(message) => xmlrpc::run(message, &context).await,
-            RpcMessage::Rest(message) => message.run(&context).await,
-            RpcMessage::Json(message) => {
+            AnyProtocolRpcRequest::Xml(message) => xmlrpc::run(message, &context).await,
+            AnyProtocolRpcRequest::Rest(message) => message.run(&context).await,
+            AnyProtocolRpcRequest::Json(message) => {
                 let context = &context;
                 let reply = message
                     .run_calls(|id, method, params| async move {

@@ -4,11 +4,13 @@
 //! XML-RPC's introspection, `system.multicall` and `rpc.discover`. They need no cluster state, so
 //! every node handles them. A panic in a call fails only that call.
 
-use super::FrontShared;
+use super::ApiServerSharedState;
 use super::call_memory_limit::CallMemoryGuard;
-use super::http_connection::Connection;
+use super::http_connection::HttpConnection;
 use super::http_response::ResponseBody;
-use super::service_trait::{Caller, MethodClass, RequestSource, RpcCallContext};
+use super::service_trait::{
+    AuthenticatedCaller, RequestSource, RpcCallContext, RpcMethodPlacement,
+};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde_json::{Map, Value, json};
@@ -35,9 +37,9 @@ pub const BUILTIN_METHODS: [&str; 6] = [
 #[derive(Clone)]
 pub struct RequestContext {
     /// The state that all connections share.
-    pub shared: Arc<FrontShared>,
+    pub shared: Arc<ApiServerSharedState>,
     /// The caller; `None` only before a login.
-    pub caller: Option<Arc<Caller>>,
+    pub caller: Option<Arc<AuthenticatedCaller>>,
     pub facts: Arc<RequestFacts>,
     pub source: RequestSource,
     /// Cancelled when waiting calls must return. See [`Call::stop`].
@@ -53,19 +55,23 @@ pub fn is_login_method(method: &str) -> bool {
 
 /// The class of a call, which determines the node that may run it. A multicall has the strictest
 /// class among its calls.
-pub fn call_class(shared: &FrontShared, method: &str, params: &Params) -> MethodClass {
+pub fn call_class(
+    shared: &ApiServerSharedState,
+    method: &str,
+    params: &Params,
+) -> RpcMethodPlacement {
     if method != MULTICALL {
         return method_class(shared, method);
     }
     let strictest = extract_multicall_calls(params).ok().and_then(|calls| {
         calls.iter().map(|call| method_class(shared, call["methodName"].as_str()?).into()).max()?
     });
-    strictest.unwrap_or(MethodClass::Here)
+    strictest.unwrap_or(RpcMethodPlacement::Here)
 }
 
-fn method_class(shared: &FrontShared, method: &str) -> MethodClass {
+fn method_class(shared: &ApiServerSharedState, method: &str) -> RpcMethodPlacement {
     if BUILTIN_METHODS.contains(&method) {
-        MethodClass::Here
+        RpcMethodPlacement::Here
     } else {
         shared.service.method_class(method)
     }
@@ -101,8 +107,8 @@ fn extract_multicall_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
 impl RequestContext {
     /// The context of one HTTP request.
     pub fn new(
-        connection: &Connection,
-        caller: Option<Arc<Caller>>,
+        connection: &HttpConnection,
+        caller: Option<Arc<AuthenticatedCaller>>,
         facts: Arc<RequestFacts>,
     ) -> RequestContext {
         let shared = Arc::clone(&connection.shared);
@@ -115,7 +121,7 @@ impl RequestContext {
     /// # Errors
     ///
     /// The error for the client.
-    pub async fn call(&self, method: &str, params: Params) -> Result<Value, RpcError> {
+    pub async fn dispatch_rpc_call(&self, method: &str, params: Params) -> Result<Value, RpcError> {
         if method == MULTICALL {
             self.multicall(&params).await
         } else {
@@ -127,7 +133,7 @@ impl RequestContext {
         if let Some(answer) = self.call_builtin(method, &params) {
             return answer;
         }
-        if self.shared.service.method_class(method) == MethodClass::Unknown {
+        if self.shared.service.method_class(method) == RpcMethodPlacement::Unknown {
             return Err(unknown_method_error(method));
         }
         let call = RpcCallContext {

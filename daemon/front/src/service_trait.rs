@@ -2,7 +2,7 @@
 //! replicated state out of this crate.
 //!
 //! The front handles connections, requests and protocols. It knows nothing of State, jobs or
-//! passwords, and reaches them only through [`Service`]. The daemon implements the trait once, and
+//! passwords, and reaches them only through [`DaemonApiService`]. The daemon implements the trait once, and
 //! tests use a small double. This module holds only declarations.
 
 use futures_util::future::BoxFuture;
@@ -57,7 +57,7 @@ impl AuthMethod {
 
 /// A user who is logged in, for the length of one request or one `/ws` connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct AuthenticatedCaller {
     /// The user's name in the cluster.
     pub user: String,
     /// The method of authentication.
@@ -69,7 +69,7 @@ pub struct Caller {
     pub credential_revision: u64,
 }
 
-/// The contents of a client certificate whose chain is verified. [`Service::login`] maps it to a
+/// The contents of a client certificate whose chain is verified. [`DaemonApiService::login`] maps it to a
 /// user, and a node's certificate maps to none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientCertificate {
@@ -86,7 +86,7 @@ pub struct ClientCertificate {
 }
 
 /// The unverified credentials of a request. The type has no `Debug`, because it holds secrets.
-pub enum Credentials {
+pub enum RequestCredentials {
     /// `Authorization: Basic`.
     Basic {
         /// The user name, as sent.
@@ -137,7 +137,7 @@ pub enum LoginError {
 
 /// The node that answers calls on replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Routing {
+pub enum CallDestination {
     /// This node.
     Here,
     /// Another node, which is the master.
@@ -151,7 +151,7 @@ pub enum Routing {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MethodClass {
+pub enum RpcMethodPlacement {
     /// There is no such method.
     Unknown,
     /// The method runs on any node.
@@ -176,7 +176,7 @@ pub enum LoginStatus {
 #[derive(Clone)]
 pub struct RpcCallContext {
     /// The caller; `None` only for `user_login` and `user_init` without credentials.
-    pub caller: Option<Arc<Caller>>,
+    pub caller: Option<Arc<AuthenticatedCaller>>,
     /// The request's details for the job's history record. The service fills in `request_id`.
     pub facts: Arc<RequestFacts>,
     pub source: RequestSource,
@@ -215,14 +215,14 @@ pub type Events = BoxStream<'static, Value>;
 /// The daemon's interface to the front.
 ///
 /// Futures may be dropped at any await point when the client disconnects. The implementation must
-/// therefore propose or spawn any work that must not be lost. A panic in [`Service::call`] is
+/// therefore propose or spawn any work that must not be lost. A panic in [`DaemonApiService::call`] is
 /// logged and answered with -32603, and the connection stays open.
-pub trait Service: Send + Sync + 'static {
+pub trait DaemonApiService: Send + Sync + 'static {
     /// This node's id. History records use it in the peer address `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The node that answers calls on replicated state. Called once per request; must not block.
-    fn routing(&self) -> Routing;
-    /// Whether [`Service::call`] forwards calls of class [`MethodClass::Master`] to the master
+    fn routing(&self) -> CallDestination;
+    /// Whether [`DaemonApiService::call`] forwards calls of class [`RpcMethodPlacement::Master`] to the master
     /// (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if this
     /// returns false.
     fn forwards_to_master(&self) -> bool {
@@ -244,7 +244,7 @@ pub trait Service: Send + Sync + 'static {
     /// All RPC methods except `system.*`, `rpc.discover` and the `subscribe` of `/ws`. Called once.
     fn method_names(&self) -> Vec<&'static str>;
     /// The class of a method, which decides where it runs.
-    fn method_class(&self, method: &str) -> MethodClass;
+    fn method_class(&self, method: &str) -> RpcMethodPlacement;
     /// The text of `system.methodHelp`; `None` if there is no such method.
     fn method_help(&self, method: &str) -> Option<String>;
     /// The signatures of `system.methodSignature`, each result type first, in XML-RPC's names.
@@ -257,14 +257,14 @@ pub trait Service: Send + Sync + 'static {
     /// Verifies credentials. The implementation throttles failures and caches successes.
     fn login(
         &self,
-        credentials: Credentials,
+        credentials: RequestCredentials,
         source: RequestSource,
-    ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>>;
+    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>>;
     /// Whether a login is still valid. Checked for each call on `/ws`.
-    fn login_status(&self, caller: &Caller) -> LoginStatus;
+    fn login_status(&self, caller: &AuthenticatedCaller) -> LoginStatus;
     /// Resolves when the login is revoked, and otherwise stays pending. Used for `/ws` sessions.
     /// Calls that wait over HTTP check for revocation themselves.
-    fn wait_until_revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()>;
+    fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()>;
 
     /// Runs a method.
     ///
@@ -286,7 +286,7 @@ pub trait Service: Send + Sync + 'static {
     /// If the filter is invalid or asks for too much.
     fn subscribe(
         &self,
-        caller: Arc<Caller>,
+        caller: Arc<AuthenticatedCaller>,
         filter: Value,
     ) -> BoxFuture<'static, Result<Events, RpcError>>;
 
@@ -309,7 +309,7 @@ pub trait Service: Send + Sync + 'static {
     /// `Tiebeam-Applied` header.
     fn applied_index(&self) -> u64;
     /// Whether a caller may read `/metrics`.
-    fn may_read_metrics(&self, caller: &Caller) -> bool;
+    fn may_read_metrics(&self, caller: &AuthenticatedCaller) -> bool;
     /// The metrics in Prometheus text format.
     fn metrics_text(&self) -> String;
 
@@ -344,7 +344,7 @@ pub trait Service: Send + Sync + 'static {
 
 pub enum SessionCredential {
     /// A password, or the session that is to be renewed.
-    Login(Credentials),
+    Login(RequestCredentials),
     /// A code issued by the `console_code` method.
     Code(String),
 }

@@ -4,14 +4,17 @@
 //! people can query any node. Called by `request_router`.
 
 use super::http_response::{self, HttpResponse};
-use super::service_trait::{Caller, Service};
+use super::service_trait::{AuthenticatedCaller, DaemonApiService};
 use http::header::ACCEPT;
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Serves `/master`, which returns the master's host, or the master's name with `?info_type=name`.
-pub fn master_address_response(service: &dyn Service, query: Option<&str>) -> HttpResponse {
+pub fn master_address_response(
+    service: &dyn DaemonApiService,
+    query: Option<&str>,
+) -> HttpResponse {
     let Some(master) = service.master() else {
         return http_response::no_master();
     };
@@ -26,7 +29,7 @@ pub fn master_address_response(service: &dyn Service, query: Option<&str>) -> Ht
 }
 
 /// `/is_master`: `true` only if a quorum confirms that this node is the master.
-pub async fn is_master_response(service: &dyn Service) -> HttpResponse {
+pub async fn is_master_response(service: &dyn DaemonApiService) -> HttpResponse {
     if service.confirm_master().await {
         http_response::text_without_newline(StatusCode::OK, "true")
     } else {
@@ -43,8 +46,8 @@ pub fn health_response((is_healthy, details): (bool, Value)) -> HttpResponse {
 /// Serves `/metrics`. `caller` is `None` on the plain loopback listener. The `Accept` header
 /// selects OpenMetrics or the Prometheus text format.
 pub fn metrics_response(
-    service: &dyn Service,
-    caller: Option<&Caller>,
+    service: &dyn DaemonApiService,
+    caller: Option<&AuthenticatedCaller>,
     headers: &HeaderMap,
 ) -> HttpResponse {
     if caller.is_some_and(|caller| !service.may_read_metrics(caller)) {
@@ -53,8 +56,8 @@ pub fn metrics_response(
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let text = service.metrics_text();
     match accept.contains("application/openmetrics-text") {
-        true => http_response::metrics(text, true),
-        false => http_response::metrics(to_prometheus_text(&text), false),
+        true => http_response::with_metrics_body(text, true),
+        false => http_response::with_metrics_body(to_prometheus_text(&text), false),
     }
 }
 

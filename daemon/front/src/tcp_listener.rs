@@ -4,11 +4,13 @@
 //! loop never waits for a client. It exits and drops its listener when its close token is
 //! cancelled.
 
-use super::FrontShared;
-use super::http_connection::{Connection, ConnectionRole, HttpVersion, Peer, serve_connection};
-use super::tls_config::TlsState;
+use super::ApiServerSharedState;
+use super::http_connection::{
+    HttpClientOrigin, HttpConnection, HttpEndpointScope, HttpVersion, serve_connection,
+};
+use super::tls_config::ClientListenerTlsConfig;
 use super::tls_handshake::{
-    HandshakeError, HandshakeOutcome, TlsConnection, accept_tls_connection,
+    ApiTlsHandshakeError, TlsConnection, TlsHandshakeOutcome, accept_tls_connection,
 };
 use std::io;
 use std::net::SocketAddr;
@@ -24,7 +26,7 @@ pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(super) enum ListenerKind {
     /// The full API over TLS.
-    Tls(Arc<TlsState>),
+    Tls(Arc<ClientListenerTlsConfig>),
     /// Metrics in plain HTTP.
     Metrics,
 }
@@ -33,7 +35,7 @@ pub(super) enum ListenerKind {
 pub(super) async fn accept_loop(
     listener: TcpListener,
     kind: ListenerKind,
-    shared: Arc<FrontShared>,
+    shared: Arc<ApiServerSharedState>,
     close: CancellationToken,
 ) {
     loop {
@@ -69,7 +71,7 @@ enum ConnectionPermit {
 
 fn try_acquire_connection_permit(
     kind: &ListenerKind,
-    shared: &FrontShared,
+    shared: &ApiServerSharedState,
 ) -> Option<ConnectionPermit> {
     if let Some(permit) = shared.admission.try_acquire_connection() {
         return Some(ConnectionPermit::Client(permit));
@@ -83,7 +85,7 @@ fn admit_tcp_connection(
     stream: TcpStream,
     address: SocketAddr,
     kind: &ListenerKind,
-    shared: &Arc<FrontShared>,
+    shared: &Arc<ApiServerSharedState>,
 ) {
     let Some(slot) = try_acquire_connection_permit(kind, shared) else {
         tracing::warn!(%address, "too many connections: closed");
@@ -96,8 +98,9 @@ fn admit_tcp_connection(
         match (kind, slot) {
             (ListenerKind::Tls(tls), slot) => serve_tls(stream, address, &tls, shared, slot).await,
             (ListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
-                let peer = Peer::Tcp { address, tls: None, certificate: None };
-                let connection = Connection { shared, peer, role: ConnectionRole::Metrics, permit };
+                let peer = HttpClientOrigin::Tcp { address, tls: None, certificate: None };
+                let connection =
+                    HttpConnection { shared, peer, role: HttpEndpointScope::Metrics, permit };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
             (ListenerKind::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
@@ -124,8 +127,8 @@ fn set_socket_options(stream: &TcpStream) {
 async fn serve_tls(
     stream: TcpStream,
     address: SocketAddr,
-    tls: &TlsState,
-    shared: Arc<FrontShared>,
+    tls: &ClientListenerTlsConfig,
+    shared: Arc<ApiServerSharedState>,
     slot: ConnectionPermit,
 ) {
     let has_permit = matches!(slot, ConnectionPermit::Client(_));
@@ -134,13 +137,13 @@ async fn serve_tls(
         arrival = accept_tls_connection(stream, address, tls, &shared, has_permit) => arrival,
     };
     match (outcome, slot) {
-        (Ok(HandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {
+        (Ok(TlsHandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {
             let TlsConnection { stream, version, role, peer } = *secured;
-            let connection = Connection { shared, peer, role, permit };
+            let connection = HttpConnection { shared, peer, role, permit };
             serve_connection(stream, version, Arc::new(connection)).await;
         }
-        (Ok(_) | Err(HandshakeError::Disconnected | HandshakeError::Plain), _) => {}
-        (Err(HandshakeError::Full), _) => {
+        (Ok(_) | Err(ApiTlsHandshakeError::Disconnected | ApiTlsHandshakeError::Plain), _) => {}
+        (Err(ApiTlsHandshakeError::Full), _) => {
             tracing::warn!(%address, "too many connections: closed");
         }
         (Err(error), _) => {

@@ -1,7 +1,7 @@
 //! The API server's TLS configuration: server certificate, client certificates and ALPN. It can be
 //! replaced at run time.
 //!
-//! [`TlsState`] holds one complete rustls configuration behind an atomic pointer. Each handshake
+//! [`ClientListenerTlsConfig`] holds one complete rustls configuration behind an atomic pointer. Each handshake
 //! uses the current one. A replacement therefore never affects open connections, and it invalidates
 //! the session tickets of the old configuration. This module reads neither files nor State. The
 //! daemon passes in certificates, keys and the mode.
@@ -38,7 +38,7 @@ pub enum ClientCertMode {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum TlsError {
+pub enum ServerTlsConfigError {
     /// A client CA certificate is not usable as a trust anchor.
     #[error("a CA certificate for clients cannot be used")]
     Authority(#[source] rustls::Error),
@@ -56,28 +56,28 @@ pub enum TlsError {
 
 /// The current TLS configuration of client connections.
 #[derive(Debug)]
-pub struct TlsState {
+pub struct ClientListenerTlsConfig {
     config: ArcSwap<ServerConfig>,
     joining: ArcSwapOption<ServerConfig>,
     /// Whether `config` asks every client for a certificate.
     required: AtomicBool,
 }
 
-impl TlsState {
+impl ClientListenerTlsConfig {
     /// Creates a state that serves `chain` (leaf first). Client certificates are requested
     /// according to `mode` and verified against `client_ca`.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] if the arguments do not form a valid configuration.
+    /// [`ServerTlsConfigError`] if the arguments do not form a valid configuration.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         client_ca: &[CertificateDer<'static>],
         mode: ClientCertMode,
-    ) -> Result<TlsState, TlsError> {
+    ) -> Result<ClientListenerTlsConfig, ServerTlsConfigError> {
         let config = build_server_config(chain, key, client_ca, mode)?;
-        Ok(TlsState {
+        Ok(ClientListenerTlsConfig {
             config: ArcSwap::from_pointee(config),
             joining: ArcSwapOption::empty(),
             required: AtomicBool::new(mode == ClientCertMode::Required),
@@ -88,7 +88,7 @@ impl TlsState {
     ///
     /// # Errors
     ///
-    /// Returns [`TlsError`] if the arguments are invalid. The previous configuration then stays in
+    /// Returns [`ServerTlsConfigError`] if the arguments are invalid. The previous configuration then stays in
     /// use.
     pub fn replace_config(
         &self,
@@ -96,7 +96,7 @@ impl TlsState {
         key: PrivateKeyDer<'static>,
         client_ca: &[CertificateDer<'static>],
         mode: ClientCertMode,
-    ) -> Result<(), TlsError> {
+    ) -> Result<(), ServerTlsConfigError> {
         let config = build_server_config(chain, key, client_ca, mode)?;
         self.required.store(mode == ClientCertMode::Required, Ordering::Relaxed);
         self.config.store(Arc::new(config));
@@ -107,12 +107,12 @@ impl TlsState {
     ///
     /// # Errors
     ///
-    /// [`TlsError`]. The previous chain then stays in use.
+    /// [`ServerTlsConfigError`]. The previous chain then stays in use.
     pub fn set_join_chain(
         &self,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-    ) -> Result<(), TlsError> {
+    ) -> Result<(), ServerTlsConfigError> {
         let mut config = build_server_config(chain, key, &[], ClientCertMode::None)?;
         config.alpn_protocols = vec![ALPN_JOIN.to_vec()];
         self.joining.store(Some(Arc::new(config)));
@@ -137,27 +137,29 @@ fn build_server_config(
     key: PrivateKeyDer<'static>,
     client_ca: &[CertificateDer<'static>],
     mode: ClientCertMode,
-) -> Result<ServerConfig, TlsError> {
+) -> Result<ServerConfig, ServerTlsConfigError> {
     // Select the provider explicitly. Auto-detection panics if the process contains two providers.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let versions = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-        .map_err(TlsError::Versions)?;
+        .map_err(ServerTlsConfigError::Versions)?;
     let verified = if mode == ClientCertMode::None {
         versions.with_no_client_auth()
     } else {
         let mut roots = RootCertStore::empty();
         for authority in client_ca {
-            roots.add(authority.clone()).map_err(TlsError::Authority)?;
+            roots.add(authority.clone()).map_err(ServerTlsConfigError::Authority)?;
         }
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = match mode {
             ClientCertMode::Optional => verifier.allow_unauthenticated(),
             ClientCertMode::None | ClientCertMode::Required => verifier,
         };
-        versions.with_client_cert_verifier(verifier.build().map_err(TlsError::Verifier)?)
+        versions
+            .with_client_cert_verifier(verifier.build().map_err(ServerTlsConfigError::Verifier)?)
     };
-    let mut config = verified.with_single_cert(chain, key).map_err(TlsError::Certificate)?;
+    let mut config =
+        verified.with_single_cert(chain, key).map_err(ServerTlsConfigError::Certificate)?;
     config.alpn_protocols = vec![ALPN_H2.to_vec(), ALPN_HTTP1.to_vec()];
     Ok(config)
 }

@@ -4,9 +4,9 @@
 //! handshake permit. A plain-HTTP client gets a one-line error. A peer connection is handed to the
 //! peer acceptor before it takes a permit and before any cryptography. Called by `listen`.
 
-use super::FrontShared;
-use super::http_connection::{ConnectionRole, HttpVersion, Peer};
-use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, TlsState};
+use super::ApiServerSharedState;
+use super::http_connection::{HttpClientOrigin, HttpEndpointScope, HttpVersion};
+use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, ClientListenerTlsConfig};
 use rustls::ProtocolVersion;
 use rustls::server::Acceptor;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     This port speaks TLS only: use https:// instead\n";
 
 #[derive(Debug, thiserror::Error)]
-pub enum HandshakeError {
+pub enum ApiTlsHandshakeError {
     /// The handshake timed out, waiting either for the client or for a handshake permit.
     #[error("the handshake took too long")]
     TimedOut,
@@ -52,11 +52,11 @@ pub enum HandshakeError {
     Tls(#[source] std::io::Error),
 }
 
-impl HandshakeError {
+impl ApiTlsHandshakeError {
     /// Whether the client's certificate was refused. That is logged, because TLS gives the client
     /// no reason.
     pub fn is_refused_certificate(&self) -> bool {
-        let HandshakeError::Tls(error) = self else { return false };
+        let ApiTlsHandshakeError::Tls(error) = self else { return false };
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
     }
@@ -68,13 +68,13 @@ pub struct TlsConnection {
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
     pub version: HttpVersion,
-    pub role: ConnectionRole,
+    pub role: HttpEndpointScope,
     /// The client at the other end of the connection.
-    pub peer: Peer,
+    pub peer: HttpClientOrigin,
 }
 
 #[derive(Debug)]
-pub enum HandshakeOutcome {
+pub enum TlsHandshakeOutcome {
     /// A client connection that has completed its TLS handshake.
     Client(Box<TlsConnection>),
     /// A connection from another cluster node, which was handed to the peer acceptor.
@@ -95,44 +95,48 @@ pub trait PeerAcceptor: Send + Sync + 'static {
 ///
 /// # Errors
 ///
-/// [`HandshakeError`]; the stream is closed then.
+/// [`ApiTlsHandshakeError`]; the stream is closed then.
 pub async fn accept_tls_connection(
     stream: TcpStream,
     address: SocketAddr,
-    tls: &TlsState,
-    shared: &Arc<FrontShared>,
+    tls: &ClientListenerTlsConfig,
+    shared: &Arc<ApiServerSharedState>,
     has_permit: bool,
-) -> Result<HandshakeOutcome, HandshakeError> {
+) -> Result<TlsHandshakeOutcome, ApiTlsHandshakeError> {
     let negotiation = async {
         // Wait for the first byte without a handshake permit, so that silent connections do not
         // block active ones.
         let mut first = [0];
-        match stream.peek(&mut first).await.map_err(HandshakeError::Stream)? {
-            0 => return Err(HandshakeError::Disconnected),
-            _ if !has_permit && first != [HANDSHAKE_RECORD] => return Err(HandshakeError::Full),
+        match stream.peek(&mut first).await.map_err(ApiTlsHandshakeError::Stream)? {
+            0 => return Err(ApiTlsHandshakeError::Disconnected),
+            _ if !has_permit && first != [HANDSHAKE_RECORD] => {
+                return Err(ApiTlsHandshakeError::Full);
+            }
             _ if first != [HANDSHAKE_RECORD] => return reject_plain_http(stream).await,
             _ => {}
         }
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
-        let hello = hello.await.map_err(HandshakeError::Tls)?;
+        let hello = hello.await.map_err(ApiTlsHandshakeError::Tls)?;
         // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
         // The resulting `no_application_protocol` alert tells the peer that this port accepts no
         // peers.
         match shared.peers.get() {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
-                return Ok(HandshakeOutcome::Peer);
+                return Ok(TlsHandshakeOutcome::Peer);
             }
-            _ if !has_permit => return Err(HandshakeError::Full),
+            _ if !has_permit => return Err(ApiTlsHandshakeError::Full),
             _ => {}
         }
         let _permit = shared.admission.acquire_handshake(address.ip()).await;
         complete_handshake(hello, address, tls)
             .await
-            .map(|secured| HandshakeOutcome::Client(Box::new(secured)))
+            .map(|secured| TlsHandshakeOutcome::Client(Box::new(secured)))
     };
     let limit = if has_permit { HANDSHAKE } else { PEER_HELLO_TIMEOUT };
-    tokio::time::timeout(limit, negotiation).await.map_err(|_late| HandshakeError::TimedOut)?
+    tokio::time::timeout(limit, negotiation)
+        .await
+        .map_err(|_late| ApiTlsHandshakeError::TimedOut)?
 }
 
 fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
@@ -142,10 +146,11 @@ fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
 async fn complete_handshake(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
-    tls: &TlsState,
-) -> Result<TlsConnection, HandshakeError> {
+    tls: &ClientListenerTlsConfig,
+) -> Result<TlsConnection, ApiTlsHandshakeError> {
     let joins = offers_alpn(&hello, ALPN_JOIN);
-    let stream = hello.into_stream(tls.current_config(joins)).await.map_err(HandshakeError::Tls)?;
+    let stream =
+        hello.into_stream(tls.current_config(joins)).await.map_err(ApiTlsHandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
     let version = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_H2 => HttpVersion::Http2,
@@ -154,9 +159,9 @@ async fn complete_handshake(
     // A joining node is asked for no certificate, so its connection must not serve client calls.
     let role = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
-            ConnectionRole::Join
+            HttpEndpointScope::Join
         }
-        _ => ConnectionRole::Rpc,
+        _ => HttpEndpointScope::Rpc,
     };
     let certificate = session
         .peer_certificates()
@@ -171,7 +176,7 @@ async fn complete_handshake(
             .unwrap_or_default(),
         client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
     };
-    let peer = Peer::Tcp { address, tls: Some(facts), certificate };
+    let peer = HttpClientOrigin::Tcp { address, tls: Some(facts), certificate };
     Ok(TlsConnection { stream, version, role, peer })
 }
 
@@ -190,9 +195,9 @@ fn iana_suite_name(suite: &str) -> String {
 
 /// Sends a plain-HTTP client a 400 response, then briefly discards its input. Closing with unread
 /// bytes would reset the connection and lose the response.
-async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, HandshakeError> {
-    stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(HandshakeError::Stream)?;
-    stream.shutdown().await.map_err(HandshakeError::Stream)?;
+async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, ApiTlsHandshakeError> {
+    stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(ApiTlsHandshakeError::Stream)?;
+    stream.shutdown().await.map_err(ApiTlsHandshakeError::Stream)?;
     let linger = async {
         let mut scrap = [0; 4096];
         let mut discarded = 0;
@@ -206,7 +211,7 @@ async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, HandshakeError
     // The response is already sent, so it does not matter whether the client closes or the wait
     // times out.
     let _ended = tokio::time::timeout(PLAIN_LINGER, linger).await;
-    Err(HandshakeError::Plain)
+    Err(ApiTlsHandshakeError::Plain)
 }
 
 #[cfg(test)]

@@ -3,8 +3,10 @@
 //! The kernel reports the peer's user id, which the login maps to access rights. This module
 //! creates the socket file with its mode, accepts connections, and removes the file.
 
-use super::FrontShared;
-use super::http_connection::{Connection, ConnectionRole, HttpVersion, Peer, serve_connection};
+use super::ApiServerSharedState;
+use super::http_connection::{
+    HttpClientOrigin, HttpConnection, HttpEndpointScope, HttpVersion, serve_connection,
+};
 use super::tcp_listener::ACCEPT_PAUSE;
 use nix::unistd::{Group, chown};
 use std::fs::Permissions;
@@ -75,7 +77,7 @@ fn remove_stale_socket(path: &Path) -> Result<(), SocketError> {
 pub(super) async fn accept_loop(
     listener: UnixListener,
     path: PathBuf,
-    shared: Arc<FrontShared>,
+    shared: Arc<ApiServerSharedState>,
     close: CancellationToken,
 ) {
     loop {
@@ -97,22 +99,23 @@ pub(super) async fn accept_loop(
     }
 }
 
-fn admit_unix_connection(stream: UnixStream, shared: &Arc<FrontShared>) {
+fn admit_unix_connection(stream: UnixStream, shared: &Arc<ApiServerSharedState>) {
     let Some(permit) = shared.admission.try_acquire_connection() else {
         tracing::warn!("too many connections: closed");
         return;
     };
     let peer = match stream.peer_cred() {
-        Ok(credentials) => {
-            Peer::Unix { uid: credentials.uid(), pid: credentials.pid().unwrap_or_default() }
-        }
+        Ok(credentials) => HttpClientOrigin::Unix {
+            uid: credentials.uid(),
+            pid: credentials.pid().unwrap_or_default(),
+        },
         Err(error) => {
             tracing::warn!(%error, "the peer of the unix socket is unknown: closed");
             return;
         }
     };
     let connection =
-        Connection { shared: Arc::clone(shared), peer, role: ConnectionRole::Rpc, permit };
+        HttpConnection { shared: Arc::clone(shared), peer, role: HttpEndpointScope::Rpc, permit };
     shared.drain.spawn_connection(serve_connection(
         stream,
         HttpVersion::Http1,

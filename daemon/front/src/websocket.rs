@@ -6,15 +6,17 @@
 //! `method_table` lists the differences from jsonrpsee's own server. Called by `http`.
 
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
-use super::http_connection::Connection;
+use super::http_connection::HttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::jsonrpc;
-use super::method_table::{MethodReply, Subscriber, error_reply, login_ended_error};
-use super::request_credentials::{LoginClaim, challenge, extract_credentials};
+use super::method_table::{MethodReply, WebSocketSubscriber, error_reply, login_ended_error};
+use super::request_credentials::{
+    UnverifiedCredentials, basic_challenge_response, extract_credentials,
+};
 use super::request_metadata::request_facts;
 use super::request_router::{authenticate, redirect_to_master};
 use super::rpc_dispatch::{self, RequestContext};
-use super::service_trait::{Caller, LoginStatus, MethodClass, Routing};
+use super::service_trait::{AuthenticatedCaller, CallDestination, LoginStatus, RpcMethodPlacement};
 use http::request::Parts;
 use http::{Request, StatusCode};
 use hyper::upgrade::Upgraded;
@@ -52,12 +54,14 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 type Io = Compat<BufWriter<TokioIo<Upgraded>>>;
 
 /// Handles the upgrade request and spawns the session's task.
-pub async fn handle_upgrade(connection: &Arc<Connection>, parts: Parts) -> HttpResponse {
-    let LoginClaim::Login(credentials) = extract_credentials(&parts.headers, &connection.peer)
+pub async fn handle_upgrade(connection: &Arc<HttpConnection>, parts: Parts) -> HttpResponse {
+    let UnverifiedCredentials::Login(credentials) =
+        extract_credentials(&parts.headers, &connection.peer)
     else {
-        return challenge(&parts);
+        return basic_challenge_response(&parts);
     };
-    if let Some(answer) = redirect_to_master(connection, &parts, MethodClass::Master, "wss") {
+    if let Some(answer) = redirect_to_master(connection, &parts, RpcMethodPlacement::Master, "wss")
+    {
         return answer;
     }
     let caller = match authenticate(connection, &parts, credentials).await {
@@ -90,10 +94,10 @@ pub async fn handle_upgrade(connection: &Arc<Connection>, parts: Parts) -> HttpR
 }
 
 struct WebSocketSession {
-    connection: Arc<Connection>,
-    caller: Arc<Caller>,
+    connection: Arc<HttpConnection>,
+    caller: Arc<AuthenticatedCaller>,
     facts: RequestFacts,
-    subscriber: Subscriber,
+    subscriber: WebSocketSubscriber,
     /// Cancelled when the daemon drains or the login is revoked. Waiting calls then return and
     /// subscriptions end.
     stop: CancellationToken,
@@ -101,13 +105,13 @@ struct WebSocketSession {
     broken: CancellationToken,
 }
 
-enum IncomingFrame {
+enum IncomingWebSocketFrame {
     Message(Vec<u8>),
     Pong,
     TooLarge,
 }
 
-enum CloseReason {
+enum WebSocketCloseReason {
     /// The daemon shuts down. Calls that were already read are answered.
     Drained,
     /// The login was revoked, or a message was too large. The session closes once the running calls
@@ -120,8 +124,8 @@ enum CloseReason {
 async fn serve_websocket(
     upgraded: Upgraded,
     server: Server,
-    connection: Arc<Connection>,
-    caller: Arc<Caller>,
+    connection: Arc<HttpConnection>,
+    caller: Arc<AuthenticatedCaller>,
     facts: RequestFacts,
 ) {
     let io = BufWriter::new(TokioIo::new(upgraded)).compat();
@@ -131,7 +135,7 @@ async fn serve_websocket(
     let (sender, receiver) = builder.finish();
     let (out, outbox) = mpsc::channel(OUTBOX_CAPACITY);
     let (frames, mut inbox) = mpsc::channel(1);
-    let subscriber = Subscriber {
+    let subscriber = WebSocketSubscriber {
         connection: connection.shared.next_session_id(),
         out,
         limit: BoundedSubscriptions::new(SUBSCRIPTIONS_MAX),
@@ -149,19 +153,19 @@ async fn serve_websocket(
     reader.abort();
     session.stop.cancel();
     match end {
-        CloseReason::Drained => {
-            if let Ok(IncomingFrame::Message(message)) = inbox.try_recv() {
+        WebSocketCloseReason::Drained => {
+            if let Ok(IncomingWebSocketFrame::Message(message)) = inbox.try_recv() {
                 calls.spawn(Arc::clone(&session).handle_message(message));
             }
             while calls.join_next().await.is_some() {}
         }
-        CloseReason::Refused => {
+        WebSocketCloseReason::Refused => {
             let answering = async { while calls.join_next().await.is_some() {} };
             // Calls that are still running after the timeout are aborted, because the caller has
             // lost the right to wait for them.
             let _in_time = tokio::time::timeout(IDLE_WHILE_DRAINING, answering).await;
         }
-        CloseReason::Disconnected => {}
+        WebSocketCloseReason::Disconnected => {}
     }
     calls.shutdown().await;
     finished.cancel();
@@ -175,38 +179,38 @@ impl WebSocketSession {
     /// for closing.
     async fn dispatch_loop(
         self: &Arc<Self>,
-        inbox: &mut mpsc::Receiver<IncomingFrame>,
+        inbox: &mut mpsc::Receiver<IncomingWebSocketFrame>,
         calls: &mut JoinSet<()>,
-    ) -> CloseReason {
+    ) -> WebSocketCloseReason {
         let shared = &self.connection.shared;
         let mut revoked = shared.service.wait_until_revoked(Arc::clone(&self.caller));
         let mut last_frame_at = Instant::now();
         loop {
             let frame = tokio::select! {
                 biased;
-                () = shared.drain.stop_token().cancelled() => return CloseReason::Drained,
-                () = &mut revoked => return CloseReason::Refused,
-                () = self.broken.cancelled() => return CloseReason::Disconnected,
-                () = self.subscriber.out.closed() => return CloseReason::Disconnected,
+                () = shared.drain.stop_token().cancelled() => return WebSocketCloseReason::Drained,
+                () = &mut revoked => return WebSocketCloseReason::Refused,
+                () = self.broken.cancelled() => return WebSocketCloseReason::Disconnected,
+                () = self.subscriber.out.closed() => return WebSocketCloseReason::Disconnected,
                 _one = calls.join_next(), if !calls.is_empty() => continue,
                 heard = inbox.recv(), if calls.len() < CALLS_MAX => heard,
                 () = tokio::time::sleep_until(last_frame_at + IDLE), if calls.is_empty() => {
-                    return CloseReason::Disconnected;
+                    return WebSocketCloseReason::Disconnected;
                 }
             };
             last_frame_at = Instant::now();
             match frame {
-                Some(IncomingFrame::Message(message)) => {
+                Some(IncomingWebSocketFrame::Message(message)) => {
                     calls.spawn(Arc::clone(self).handle_message(message));
                 }
-                Some(IncomingFrame::Pong) => {}
-                Some(IncomingFrame::TooLarge) => {
+                Some(IncomingWebSocketFrame::Pong) => {}
+                Some(IncomingWebSocketFrame::TooLarge) => {
                     let message = format!("a message has at most {BODY_BYTES_MAX} bytes");
                     let error = RpcError::new(ErrorCode::TooLarge, message);
                     self.queue_response(error_reply(&Value::Null, &error).json).await;
-                    return CloseReason::Refused;
+                    return WebSocketCloseReason::Refused;
                 }
-                None => return CloseReason::Disconnected,
+                None => return WebSocketCloseReason::Disconnected,
             }
         }
     }
@@ -216,7 +220,10 @@ impl WebSocketSession {
         let message = if charge.try_add(body.len()) {
             jsonrpc::parse_message(&body)
         } else {
-            jsonrpc::Message::Refused(RpcError::new(ErrorCode::TooBusy, "too many bodies now"))
+            jsonrpc::JsonRpcRequestBody::Refused(RpcError::new(
+                ErrorCode::TooBusy,
+                "too many bodies now",
+            ))
         };
         let facts = RequestFacts { bytes: body.len() as u64, ..self.facts.clone() };
         drop((body, charge));
@@ -264,16 +271,18 @@ impl WebSocketSession {
         if service.login_status(&self.caller) != LoginStatus::Valid {
             return Err(login_ended_error());
         }
-        if rpc_dispatch::call_class(shared, method, params) != MethodClass::Master
+        if rpc_dispatch::call_class(shared, method, params) != RpcMethodPlacement::Master
             || self.connection.peer.is_unix()
             || service.forwards_to_master()
         {
             return Ok(());
         }
         match service.routing() {
-            Routing::Here => Ok(()),
-            Routing::NoMaster => Err(RpcError::new(ErrorCode::NoMaster, "there is no master now")),
-            Routing::Master { address } => {
+            CallDestination::Here => Ok(()),
+            CallDestination::NoMaster => {
+                Err(RpcError::new(ErrorCode::NoMaster, "there is no master now"))
+            }
+            CallDestination::Master { address } => {
                 let error = RpcError::new(ErrorCode::NoMaster, "this node is not the master");
                 Err(error.hint(format!("the master is at wss://{address}/ws")))
             }
@@ -292,18 +301,21 @@ impl WebSocketSession {
 }
 
 /// Reads messages one at a time. The next one is read only after the previous one was queued.
-async fn read_loop(mut receiver: soketto::Receiver<Io>, frames: mpsc::Sender<IncomingFrame>) {
+async fn read_loop(
+    mut receiver: soketto::Receiver<Io>,
+    frames: mpsc::Sender<IncomingWebSocketFrame>,
+) {
     loop {
         let mut message = Vec::new();
         let frame = match receiver.receive(&mut message).await {
-            Ok(soketto::Incoming::Data(_)) => IncomingFrame::Message(message),
-            Ok(soketto::Incoming::Pong(_)) => IncomingFrame::Pong,
+            Ok(soketto::Incoming::Data(_)) => IncomingWebSocketFrame::Message(message),
+            Ok(soketto::Incoming::Pong(_)) => IncomingWebSocketFrame::Pong,
             Ok(soketto::Incoming::Closed(_)) => return,
             // The codec reports an oversized frame, and the connection an oversized message.
             Err(
                 soketto::connection::Error::Codec(soketto::base::Error::PayloadTooLarge { .. })
                 | soketto::connection::Error::MessageTooLarge { .. },
-            ) => IncomingFrame::TooLarge,
+            ) => IncomingWebSocketFrame::TooLarge,
             Err(error) => {
                 tracing::debug!(%error, "a WebSocket broke");
                 return;

@@ -22,12 +22,12 @@ pub fn parse(body: &[u8]) -> Message {
 /// any.
 pub async fn run(message: Message, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
     let outcome = match message {
-        Ok((method, params)) => context.call(&method, params).await,
+        Ok((method, params)) => context.dispatch_rpc_call(&method, params).await,
         Err(error) => Err(error),
     };
     match outcome {
         Ok(value) if client_rejects_nil(context) => {
-            (xml_response(xml::write_response(&without_nulls(value))), None)
+            (xml_response(xml::write_response(&remove_or_blank_nulls(value))), None)
         }
         Ok(value) => (xml_response(xml::write_response(&value)), None),
         Err(error) => (xml_response(xml::write_error(&error)), Some(error.code)),
@@ -42,13 +42,13 @@ fn client_rejects_nil(context: &RequestContext) -> bool {
 
 /// Removes null members from objects. Other nulls become empty strings, so that list items keep
 /// their positions.
-fn without_nulls(value: Value) -> Value {
+fn remove_or_blank_nulls(value: Value) -> Value {
     match value {
         Value::Null => Value::String(String::new()),
-        Value::Array(items) => items.into_iter().map(without_nulls).collect(),
+        Value::Array(items) => items.into_iter().map(remove_or_blank_nulls).collect(),
         Value::Object(members) => {
             let given = members.into_iter().filter(|(_, value)| !value.is_null());
-            Value::Object(given.map(|(name, value)| (name, without_nulls(value))).collect())
+            Value::Object(given.map(|(name, value)| (name, remove_or_blank_nulls(value))).collect())
         }
         value => value,
     }

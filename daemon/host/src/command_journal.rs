@@ -6,7 +6,7 @@
 //! [`tiebeam_executor::journal`] defines their meaning and the allowed transitions. This module
 //! neither starts nor signals processes.
 
-use super::{HostError, process_identity::ProcessIdentity};
+use super::{CommandHostError, process_identity::ProcessIdentity};
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
@@ -20,7 +20,7 @@ const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
 /// A line of a command's journal file.
 pub type JournalLine = tiebeam_executor::command_journal::JournalLine<ProcessIdentity>;
-pub type JournalSummary = tiebeam_executor::command_journal::JournalSummary<ProcessIdentity>;
+pub type JournalSummary = tiebeam_executor::command_journal::CommandJournalSummary<ProcessIdentity>;
 
 /// The directory that holds one command's journal and output files.
 #[derive(Clone, Debug)]
@@ -33,24 +33,27 @@ impl CommandDir {
     /// The folder of (`job`, `key`) under `journal`.
     ///
     /// # Errors
-    /// [`HostError::BadName`] unless the id is `<number>.<number>` and the key has 1 to 64
+    /// [`CommandHostError::BadName`] unless the id is `<number>.<number>` and the key has 1 to 64
     /// characters of `a-z 0-9 . _ -`, not all of them dots.
-    pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, HostError> {
+    pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, CommandHostError> {
         if !is_job_id(job) {
-            return Err(HostError::BadName { what: "job id", text: truncate_name(job) });
+            return Err(CommandHostError::BadName { what: "job id", text: truncate_name(job) });
         }
         if !is_command_key(key) {
-            return Err(HostError::BadName { what: "command key", text: truncate_name(key) });
+            return Err(CommandHostError::BadName {
+                what: "command key",
+                text: truncate_name(key),
+            });
         }
         Ok(CommandDir { folder: journal.join(job).join(key) })
     }
 
     /// Creates the directory durably, if it does not exist.
-    pub fn create(&self) -> Result<(), HostError> {
+    pub fn create(&self) -> Result<(), CommandHostError> {
         let job = self.folder.parent().unwrap_or(&self.folder);
         for folder in [job, self.folder.as_path()] {
             create_private_dir(folder)
-                .map_err(HostError::wrap_file_error("create the directory", folder))?;
+                .map_err(CommandHostError::wrap_file_error("create the directory", folder))?;
         }
         Ok(())
     }
@@ -92,22 +95,22 @@ impl CommandDir {
     }
 
     /// Reads the summary without locking, so the result may already be stale. Make decisions only
-    /// under [`Journal::lock`].
-    pub fn read_summary(&self) -> Result<JournalSummary, HostError> {
+    /// under [`LockedCommandJournal::lock`].
+    pub fn read_summary(&self) -> Result<JournalSummary, CommandHostError> {
         let path = self.journal_path();
         match File::open(&path) {
             Ok(mut file) => read_summary(&mut file)
                 .map(|read| read.0)
-                .map_err(HostError::wrap_file_error("read", &path)),
+                .map_err(CommandHostError::wrap_file_error("read", &path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(JournalSummary::default()),
-            Err(error) => Err(HostError::wrap_file_error("read", &path)(error)),
+            Err(error) => Err(CommandHostError::wrap_file_error("read", &path)(error)),
         }
     }
 }
 
 /// A command's journal, exclusively locked until this value is dropped.
 #[derive(Debug)]
-pub struct Journal {
+pub struct LockedCommandJournal {
     file: File,
     path: PathBuf,
     /// The length of the complete lines. Anything after them is a torn write.
@@ -115,10 +118,10 @@ pub struct Journal {
     pub summary: JournalSummary,
 }
 
-impl Journal {
+impl LockedCommandJournal {
     /// Locks and reads a command's journal. Its directory must exist. Blocks while the daemon or
     /// the shim holds the lock.
-    pub fn lock(dir: &CommandDir) -> Result<Journal, HostError> {
+    pub fn lock(dir: &CommandDir) -> Result<LockedCommandJournal, CommandHostError> {
         let path = dir.journal_path();
         let mut file = OpenOptions::new()
             .read(true)
@@ -126,17 +129,17 @@ impl Journal {
             .create(true)
             .mode(0o600)
             .open(&path)
-            .map_err(HostError::wrap_file_error("open", &path))?;
-        file.lock().map_err(HostError::wrap_file_error("lock", &path))?;
+            .map_err(CommandHostError::wrap_file_error("open", &path))?;
+        file.lock().map_err(CommandHostError::wrap_file_error("lock", &path))?;
         let (summary, valid_len) =
-            read_summary(&mut file).map_err(HostError::wrap_file_error("read", &path))?;
-        Ok(Journal { file, path, valid_len, summary })
+            read_summary(&mut file).map_err(CommandHostError::wrap_file_error("read", &path))?;
+        Ok(LockedCommandJournal { file, path, valid_len, summary })
     }
 
     /// Appends a line and syncs it, so that it survives a power cut. On error the file is left
     /// unchanged.
-    pub fn append(&mut self, line: JournalLine) -> Result<(), HostError> {
-        self.write(&line).map_err(HostError::wrap_file_error("append to", &self.path))?;
+    pub fn append(&mut self, line: JournalLine) -> Result<(), CommandHostError> {
+        self.write(&line).map_err(CommandHostError::wrap_file_error("append to", &self.path))?;
         if let Err(error) = self.sync() {
             // Remove the unsynced line, so that a later reader does not mistake it for a durable
             // one.
@@ -147,19 +150,19 @@ impl Journal {
     }
 
     /// Syncs the file. For the first line it also syncs the directory entry.
-    fn sync(&self) -> Result<(), HostError> {
-        self.file.sync_data().map_err(HostError::wrap_file_error("sync", &self.path))?;
+    fn sync(&self) -> Result<(), CommandHostError> {
+        self.file.sync_data().map_err(CommandHostError::wrap_file_error("sync", &self.path))?;
         match self.path.parent().filter(|_| self.valid_len == 0) {
             Some(folder) => {
-                sync_folder_io(folder).map_err(HostError::wrap_file_error("sync", folder))
+                sync_folder_io(folder).map_err(CommandHostError::wrap_file_error("sync", folder))
             }
             None => Ok(()),
         }
     }
 
     /// Appends a line without syncing. The line survives a process crash, but not a power cut.
-    pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), HostError> {
-        self.write(&line).map_err(HostError::wrap_file_error("append to", &self.path))?;
+    pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), CommandHostError> {
+        self.write(&line).map_err(CommandHostError::wrap_file_error("append to", &self.path))?;
         self.apply_appended_line(line)
     }
 
@@ -176,9 +179,12 @@ impl Journal {
         Ok(())
     }
 
-    fn apply_appended_line(&mut self, line: JournalLine) -> Result<(), HostError> {
-        let length =
-            self.file.metadata().map_err(HostError::wrap_file_error("read", &self.path))?.len();
+    fn apply_appended_line(&mut self, line: JournalLine) -> Result<(), CommandHostError> {
+        let length = self
+            .file
+            .metadata()
+            .map_err(CommandHostError::wrap_file_error("read", &self.path))?
+            .len();
         self.valid_len = length;
         self.summary.add_line(line);
         Ok(())
@@ -262,10 +268,10 @@ mod tests {
         fs::create_dir_all(&folder).unwrap();
         let dir = CommandDir::new(&folder, "11.1", "k").unwrap();
         dir.create().unwrap();
-        Journal::lock(&dir).unwrap().append(intent("a")).unwrap();
+        LockedCommandJournal::lock(&dir).unwrap().append(intent("a")).unwrap();
         let mut file = OpenOptions::new().append(true).open(dir.journal_path()).unwrap();
         file.write_all(b"0000 {\"line\":\"refu").unwrap();
-        let mut journal = Journal::lock(&dir).unwrap();
+        let mut journal = LockedCommandJournal::lock(&dir).unwrap();
         assert!(journal.summary.is_attempt_pending("a"));
         journal.append(JournalLine::Void { nonce: "a".into(), why: "x".into() }).unwrap();
         let summary = dir.read_summary().unwrap();
@@ -280,7 +286,7 @@ mod tests {
         fs::create_dir_all(&folder).unwrap();
         let dir = CommandDir::new(&folder, "11.1", "k").unwrap();
         dir.create().unwrap();
-        let mut journal = Journal::lock(&dir).unwrap();
+        let mut journal = LockedCommandJournal::lock(&dir).unwrap();
         // After the rename, syncing the directory under its old path fails.
         fs::rename(&dir.folder, folder.join("moved")).unwrap();
         assert!(journal.append(intent("a")).is_err());

@@ -9,7 +9,7 @@
 //! environment and secrets reach the shim only in that frame, never in a command line, an
 //! environment or a file.
 
-use super::HostError;
+use super::CommandHostError;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use std::{
     path::PathBuf,
 };
 pub use tiebeam_executor::command_result::{
-    CommandEnd, CommandResult, CommandState, FenceResult, JournalEndLine,
+    CommandEnd, CommandFenceResult, CommandResult, CommandState, JournalEndLine,
 };
 use zeroize::Zeroizing;
 
@@ -79,8 +79,8 @@ impl CommandSpec {
     }
 
     /// Checks that the arguments, environment, working directory and input are valid for a process.
-    pub(crate) fn validate(&self) -> Result<(), HostError> {
-        let bad = |reason: &str| Err(HostError::BadSpec { reason: reason.to_owned() });
+    pub(crate) fn validate(&self) -> Result<(), CommandHostError> {
+        let bad = |reason: &str| Err(CommandHostError::BadSpec { reason: reason.to_owned() });
         if self.argv.first().is_none_or(String::is_empty) {
             return bad("argv is empty");
         }
@@ -91,7 +91,7 @@ impl CommandSpec {
             name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')
         };
         if let Some((name, _)) = self.env.iter().find(|(name, value)| is_invalid(name, value)) {
-            return Err(HostError::BadSpec {
+            return Err(CommandHostError::BadSpec {
                 reason: format!("env {name:?} is no name and value of an environment"),
             });
         }
@@ -117,7 +117,7 @@ impl std::fmt::Debug for CommandSpec {
 
 /// The source of a command's program, which determines the exec policy rules that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProgramOrigin {
+pub enum CommandProgramOrigin {
     /// The caller chose the program (`command_run`). `exec.allow` and `exec.users` apply.
     Caller,
     /// A job's declaration fixes program and arguments (`systemctl start …`): only
@@ -140,7 +140,7 @@ pub struct CommandStart {
     /// The digest of the command's arguments, from its intent entry in the log. Reusing a key with
     /// a different digest is an error.
     pub digest: String,
-    pub origin: ProgramOrigin,
+    pub origin: CommandProgramOrigin,
     pub spec: CommandSpec,
 }
 

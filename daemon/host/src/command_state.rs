@@ -5,8 +5,8 @@
 //! it for every status query. It starts no process.
 
 use super::{
-    CommandEnd, CommandResult, CommandState, HostError, HostInner,
-    command_journal::{CommandDir, Journal, JournalLine, JournalSummary},
+    CommandEnd, CommandHostError, CommandHostInner, CommandResult, CommandState,
+    command_journal::{CommandDir, JournalLine, JournalSummary, LockedCommandJournal},
     command_spec::JournalEndLine,
     output_capture::read_excerpt,
     process_identity::ProcessIdentity,
@@ -17,21 +17,21 @@ use std::{
     fs,
     path::{Path, PathBuf},
 };
-use tiebeam_executor::command_journal::JournalStatus;
+use tiebeam_executor::command_journal::CommandJournalStatus;
 use tiebeam_proto::report;
 use tiebeamd_store::durable_file::sync_folder_io;
 
 /// The command's state. Appends `lost` to the journal if its shim vanished.
 pub(super) fn resolve_command_state(
-    inner: &HostInner,
+    inner: &CommandHostInner,
     dir: &CommandDir,
-) -> Result<CommandState, HostError> {
+) -> Result<CommandState, CommandHostError> {
     let summary = dir.read_summary()?;
     if let Some(state) = recorded_state(inner, dir, &summary)? {
         return Ok(state);
     }
     // The shim is gone, so its last writes are visible. Read the journal again under the lock.
-    let mut journal = Journal::lock(dir)?;
+    let mut journal = LockedCommandJournal::lock(dir)?;
     if let Some(state) = recorded_state(inner, dir, &journal.summary)? {
         return Ok(state);
     }
@@ -42,20 +42,20 @@ pub(super) fn resolve_command_state(
 
 /// The command's state; `None` if its shim vanished and the journal does not say so yet.
 fn recorded_state(
-    inner: &HostInner,
+    inner: &CommandHostInner,
     dir: &CommandDir,
     summary: &JournalSummary,
-) -> Result<Option<CommandState>, HostError> {
+) -> Result<Option<CommandState>, CommandHostError> {
     Ok(Some(match summary.status(ProcessIdentity::is_running) {
-        JournalStatus::Vanished => return Ok(None),
-        JournalStatus::NotStarted => CommandState::NotStarted,
-        JournalStatus::Starting => CommandState::Starting,
-        JournalStatus::Running => CommandState::Running,
-        JournalStatus::Ended(end) => {
+        CommandJournalStatus::Vanished => return Ok(None),
+        CommandJournalStatus::NotStarted => CommandState::NotStarted,
+        CommandJournalStatus::Starting => CommandState::Starting,
+        CommandJournalStatus::Running => CommandState::Running,
+        CommandJournalStatus::Ended(end) => {
             CommandState::Ended(build_command_result(inner, dir, summary, end)?.into())
         }
-        JournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
-        JournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
+        CommandJournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
+        CommandJournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
     }))
 }
 
@@ -92,11 +92,11 @@ fn kill_leftover_processes(summary: &JournalSummary) -> String {
 pub(super) fn build_indeterminate_result(
     dir: &CommandDir,
     evidence: String,
-) -> Result<CommandEnd, HostError> {
+) -> Result<CommandEnd, CommandHostError> {
     let (path, summary) = (dir.output_path(), dir.read_summary()?);
     let bytes = fs::metadata(&path).map_or(0, |found| found.len());
     let (output, truncated) = read_excerpt(&path, &dir.output_tail_path(), bytes, bytes)
-        .map_err(HostError::wrap_file_error("read", &path))?;
+        .map_err(CommandHostError::wrap_file_error("read", &path))?;
     Ok(CommandEnd {
         started_us: summary.running.map_or(0, |(_, _, at_us)| at_us),
         output,
@@ -108,11 +108,11 @@ pub(super) fn build_indeterminate_result(
 
 /// Marks a start attempt as void in the journal if no shim has taken it over. Call this only for
 /// attempts from before the daemon's start.
-pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), HostError> {
+pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandHostError> {
     if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
     }
-    let mut journal = Journal::lock(dir)?;
+    let mut journal = LockedCommandJournal::lock(dir)?;
     match journal.summary.orphaned_attempt_nonce().map(str::to_owned) {
         Some(nonce) => {
             let why = "the daemon ended before the shim began".to_owned();
@@ -124,15 +124,15 @@ pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), HostError> {
 
 /// Builds the command's result with an excerpt of its output. A long output becomes a blob.
 fn build_command_result(
-    inner: &HostInner,
+    inner: &CommandHostInner,
     dir: &CommandDir,
     summary: &JournalSummary,
     end: &JournalEndLine,
-) -> Result<CommandEnd, HostError> {
+) -> Result<CommandEnd, CommandHostError> {
     remove_stale_cgroup(summary);
     let excerpt_of = |path: &Path| {
         read_excerpt(path, &dir.output_tail_path(), end.kept_bytes, end.output_bytes)
-            .map_err(HostError::wrap_file_error("read", path))
+            .map_err(CommandHostError::wrap_file_error("read", path))
     };
     let own = dir.output_path();
     let (mut output, mut truncated) = excerpt_of(&own)?;
@@ -176,10 +176,10 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
 /// Moves an output that does not fit in the record to the blob store. Returns its path and whether
 /// it is a blob. The shim has already synced the file. Idempotent.
 fn move_output_to_blobs(
-    inner: &HostInner,
+    inner: &CommandHostInner,
     dir: &CommandDir,
     end: &JournalEndLine,
-) -> Result<(PathBuf, bool), HostError> {
+) -> Result<(PathBuf, bool), CommandHostError> {
     let own = dir.output_path();
     let Some(digest) = &end.output_sha256 else { return Ok((own, false)) };
     let blob = inner.blobs.folder().join(digest);
@@ -192,10 +192,11 @@ fn move_output_to_blobs(
             tracing::warn!(digest, why, "a long output stays with its command");
             return Ok((own, false));
         }
-        Err(error) => return Err(HostError::Blob(error)),
+        Err(error) => return Err(CommandHostError::Blob(error)),
     };
     if needs_move {
-        sync_folder_io(&dir.folder).map_err(HostError::wrap_file_error("sync", &dir.folder))?;
+        sync_folder_io(&dir.folder)
+            .map_err(CommandHostError::wrap_file_error("sync", &dir.folder))?;
     }
     Ok((blob, is_blob))
 }
@@ -228,7 +229,10 @@ mod tests {
                 output_sha256: Some(digest.clone()),
                 evidence: None,
             };
-            Journal::lock(&dir).unwrap().append(JournalLine::Ended(Box::new(end))).unwrap();
+            LockedCommandJournal::lock(&dir)
+                .unwrap()
+                .append(JournalLine::Ended(Box::new(end)))
+                .unwrap();
             let first = resolve_command_state(&host.inner, &dir).unwrap();
             assert_eq!(resolve_command_state(&host.inner, &dir).unwrap(), first, "asked again");
             let CommandState::Ended(end) = &first else { panic!("{first:?}") };

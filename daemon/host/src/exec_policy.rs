@@ -5,8 +5,8 @@
 //! process.
 
 use super::{
-    HostError,
-    command_spec::{CommandSpec, LaunchSpec, OsAccount, ProgramOrigin},
+    CommandHostError,
+    command_spec::{CommandProgramOrigin, CommandSpec, LaunchSpec, OsAccount},
     open_file_limit,
 };
 use nix::unistd::{Uid, User};
@@ -86,13 +86,13 @@ impl ExecPolicy {
     /// Checks that command execution is enabled on this node.
     ///
     /// # Errors
-    /// [`HostError::NotAllowed`].
-    pub fn check_enabled(&self) -> Result<(), HostError> {
+    /// [`CommandHostError::NotAllowed`].
+    pub fn check_enabled(&self) -> Result<(), CommandHostError> {
         if self.enabled {
             return Ok(());
         }
         let reason = "this node runs no commands".to_owned();
-        Err(HostError::NotAllowed { setting: "exec.enabled", reason })
+        Err(CommandHostError::NotAllowed { setting: "exec.enabled", reason })
     }
 
     /// Authorizes the program of a custom device health check, under the same rules as a user's
@@ -103,28 +103,28 @@ impl ExecPolicy {
     pub fn authorize_check_program(
         &self,
         argv: &[String],
-    ) -> Result<(PathBuf, Option<(u32, u32)>), HostError> {
+    ) -> Result<(PathBuf, Option<(u32, u32)>), CommandHostError> {
         let LaunchSpec { program, account, .. } =
-            self.authorize_command(&CommandSpec::new(argv), ProgramOrigin::Caller)?;
+            self.authorize_command(&CommandSpec::new(argv), CommandProgramOrigin::Caller)?;
         Ok((program, account.change.then_some((account.uid, account.gid))))
     }
 
     /// Checks a command against the policy, and resolves its program and user.
     ///
     /// # Errors
-    /// [`HostError::NotAllowed`] with the setting that forbids it; [`HostError::BadSpec`] if
+    /// [`CommandHostError::NotAllowed`] with the setting that forbids it; [`CommandHostError::BadSpec`] if
     /// there is no such program or user.
     pub(crate) fn authorize_command(
         &self,
         spec: &CommandSpec,
-        origin: ProgramOrigin,
-    ) -> Result<LaunchSpec, HostError> {
-        if origin != ProgramOrigin::BuiltIn {
+        origin: CommandProgramOrigin,
+    ) -> Result<LaunchSpec, CommandHostError> {
+        if origin != CommandProgramOrigin::BuiltIn {
             self.check_enabled()?;
         }
         let program = self.resolve_allowed_program(spec, origin)?;
         let account = self.resolve_os_account(spec, origin)?;
-        if origin == ProgramOrigin::Caller {
+        if origin == CommandProgramOrigin::Caller {
             reject_unsafe_env(spec)?;
         }
         let path: Vec<&str> = self.search.iter().filter_map(|folder| folder.to_str()).collect();
@@ -144,11 +144,11 @@ impl ExecPolicy {
     fn resolve_allowed_program(
         &self,
         spec: &CommandSpec,
-        origin: ProgramOrigin,
-    ) -> Result<PathBuf, HostError> {
+        origin: CommandProgramOrigin,
+    ) -> Result<PathBuf, CommandHostError> {
         let named = spec.argv.first().map(String::as_str).unwrap_or_default();
         let found = self.find_program(named)?;
-        if origin != ProgramOrigin::Caller {
+        if origin != CommandProgramOrigin::Caller {
             return Ok(found);
         }
         if self.allow.iter().filter_map(|path| canonicalize_parent(path)).any(|path| path == found)
@@ -156,17 +156,18 @@ impl ExecPolicy {
             return Ok(found);
         }
         let reason = format!("this node does not allow the program {}", found.display());
-        Err(HostError::NotAllowed { setting: "exec.allow", reason })
+        Err(CommandHostError::NotAllowed { setting: "exec.allow", reason })
     }
 
     /// Resolves a program's name or absolute path to its file.
-    fn find_program(&self, named: &str) -> Result<PathBuf, HostError> {
-        let absent = || HostError::BadSpec { reason: format!("there is no program {named:?}") };
+    fn find_program(&self, named: &str) -> Result<PathBuf, CommandHostError> {
+        let absent =
+            || CommandHostError::BadSpec { reason: format!("there is no program {named:?}") };
         if named.contains('/') {
             let path = Path::new(named);
             if !path.is_absolute() {
                 let reason = format!("the program {named:?} is neither a name nor absolute");
-                return Err(HostError::BadSpec { reason });
+                return Err(CommandHostError::BadSpec { reason });
             }
             return canonicalize_parent(path).filter(|path| path.is_file()).ok_or_else(absent);
         }
@@ -181,20 +182,21 @@ impl ExecPolicy {
     fn resolve_os_account(
         &self,
         spec: &CommandSpec,
-        origin: ProgramOrigin,
-    ) -> Result<OsAccount, HostError> {
+        origin: CommandProgramOrigin,
+    ) -> Result<OsAccount, CommandHostError> {
         let own = Uid::effective();
         let name = match (&spec.user, origin) {
             (Some(name), _) => Some(name.as_str()),
-            (None, ProgramOrigin::Caller) => self.users.first().map(String::as_str),
-            (None, ProgramOrigin::Declared | ProgramOrigin::BuiltIn) => None,
+            (None, CommandProgramOrigin::Caller) => self.users.first().map(String::as_str),
+            (None, CommandProgramOrigin::Declared | CommandProgramOrigin::BuiltIn) => None,
         };
         let Some(user) = lookup_user(name, own)? else {
             let reason = format!("this node has no user {:?}", name.unwrap_or_default());
-            return Err(HostError::BadSpec { reason });
+            return Err(CommandHostError::BadSpec { reason });
         };
-        let refused = |reason: String| HostError::NotAllowed { setting: "exec.users", reason };
-        if origin == ProgramOrigin::Caller {
+        let refused =
+            |reason: String| CommandHostError::NotAllowed { setting: "exec.users", reason };
+        if origin == CommandProgramOrigin::Caller {
             // Also check the uid, because an alias of uid 0 is still root.
             let is_listed = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
             if !is_listed(&user.name) || (user.uid.is_root() && !is_listed("root")) {
@@ -217,12 +219,14 @@ impl ExecPolicy {
     }
 }
 
-fn lookup_user(name: Option<&str>, own: Uid) -> Result<Option<User>, HostError> {
+fn lookup_user(name: Option<&str>, own: Uid) -> Result<Option<User>, CommandHostError> {
     let found = match name {
         Some(name) => User::from_name(name),
         None => User::from_uid(own),
     };
-    found.map_err(|error| HostError::BadSpec { reason: format!("the user database: {error}") })
+    found.map_err(|error| CommandHostError::BadSpec {
+        reason: format!("the user database: {error}"),
+    })
 }
 
 /// Canonicalizes a path's directory but leaves its file name unresolved.
@@ -236,13 +240,13 @@ fn canonicalize_parent(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
-fn reject_unsafe_env(spec: &CommandSpec) -> Result<(), HostError> {
+fn reject_unsafe_env(spec: &CommandSpec) -> Result<(), CommandHostError> {
     let refused = |name: &str| {
         ENV_REFUSED.contains(&name)
             || ENV_REFUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     };
     match spec.env.keys().find(|name| refused(name)) {
-        Some(name) => Err(HostError::NotAllowed {
+        Some(name) => Err(CommandHostError::NotAllowed {
             setting: "exec.allow",
             reason: format!("the variable {name} could make an allowed program run another"),
         }),
@@ -258,9 +262,9 @@ mod tests {
         ExecPolicy { allow: vec!["/bin/ls".into()], ..ExecPolicy::default() }
     }
 
-    fn setting(result: Result<LaunchSpec, HostError>) -> &'static str {
+    fn setting(result: Result<LaunchSpec, CommandHostError>) -> &'static str {
         match result {
-            Err(HostError::NotAllowed { setting, .. }) => setting,
+            Err(CommandHostError::NotAllowed { setting, .. }) => setting,
             Err(other) => panic!("{other}"),
             Ok(_) => "",
         }
@@ -271,19 +275,21 @@ mod tests {
         let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
         let policy = ExecPolicy { users: vec![own], ..policy() };
         let ask = |argv0: &str| {
-            policy.authorize_command(&CommandSpec::new([argv0]), ProgramOrigin::Caller)
+            policy.authorize_command(&CommandSpec::new([argv0]), CommandProgramOrigin::Caller)
         };
         assert_eq!(setting(ask("/bin/ls")), "");
         assert_eq!(setting(ask("ls")), "");
         assert_eq!(setting(ask("/bin/../bin/ls")), "");
         assert_eq!(setting(ask("/bin/sh")), "exec.allow");
         assert_eq!(setting(ask("sh")), "exec.allow");
-        assert!(matches!(ask("bin/ls"), Err(HostError::BadSpec { .. })));
-        assert!(matches!(ask("no-such-program"), Err(HostError::BadSpec { .. })));
-        let declared = policy.authorize_command(&CommandSpec::new(["sh"]), ProgramOrigin::Declared);
+        assert!(matches!(ask("bin/ls"), Err(CommandHostError::BadSpec { .. })));
+        assert!(matches!(ask("no-such-program"), Err(CommandHostError::BadSpec { .. })));
+        let declared =
+            policy.authorize_command(&CommandSpec::new(["sh"]), CommandProgramOrigin::Declared);
         assert_eq!(setting(declared), "");
         let off = ExecPolicy { enabled: false, ..policy.clone() };
-        let declared = off.authorize_command(&CommandSpec::new(["sh"]), ProgramOrigin::Declared);
+        let declared =
+            off.authorize_command(&CommandSpec::new(["sh"]), CommandProgramOrigin::Declared);
         assert_eq!(setting(declared), "exec.enabled");
     }
 
@@ -300,7 +306,7 @@ mod tests {
         let policy = ExecPolicy { allow, users: vec![own], ..ExecPolicy::default() };
         let ask = |name: &str| {
             let argv0 = folder.join(name).to_string_lossy().into_owned();
-            policy.authorize_command(&CommandSpec::new([argv0]), ProgramOrigin::Caller)
+            policy.authorize_command(&CommandSpec::new([argv0]), CommandProgramOrigin::Caller)
         };
         assert_eq!(setting(ask("allowed")), "");
         assert_eq!(setting(ask("other")), "exec.allow");
@@ -313,14 +319,17 @@ mod tests {
             let users = users.iter().map(ToString::to_string).collect();
             let spec =
                 CommandSpec { user: user.map(str::to_owned), ..CommandSpec::new(["/bin/ls"]) };
-            ExecPolicy { users, ..policy() }.authorize_command(&spec, ProgramOrigin::Caller)
+            ExecPolicy { users, ..policy() }.authorize_command(&spec, CommandProgramOrigin::Caller)
         };
         assert_eq!(setting(ask(&["nobody"], Some("root"))), "exec.users");
         assert!(
-            matches!(ask(&[], None), Err(HostError::NotAllowed { .. }))
+            matches!(ask(&[], None), Err(CommandHostError::NotAllowed { .. }))
                 || !Uid::effective().is_root()
         );
-        assert!(matches!(ask(&["nobody"], Some("no-such-user")), Err(HostError::BadSpec { .. })));
+        assert!(matches!(
+            ask(&["nobody"], Some("no-such-user")),
+            Err(CommandHostError::BadSpec { .. })
+        ));
         if Uid::effective().is_root() {
             assert_eq!(ask(&["root"], None).ok().unwrap().account.uid, 0);
             assert!(ask(&["nobody"], None).ok().unwrap().account.change);

@@ -39,17 +39,19 @@ mod stdin_writer;
 mod tests;
 
 pub use command_spec::{
-    CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, FenceResult,
-    OUTPUT_BYTES_MAX, ProgramOrigin, STDIN_BYTES_MAX, STOP_GRACE_US,
+    CommandEnd, CommandFenceResult, CommandProgramOrigin, CommandResult, CommandSpec, CommandStart,
+    CommandState, OUTPUT_BYTES_MAX, STDIN_BYTES_MAX, STOP_GRACE_US,
 };
-pub use error::HostError;
+pub use error::CommandHostError;
 pub use exec_policy::ExecPolicy;
 pub use output_capture::EXCERPT_BYTES;
 pub use shim_supervisor::{SHIM_ARGUMENT, shim_main};
 pub use tiebeamd_store::crash_point::crash_point;
 
 use arc_swap::ArcSwap;
-use command_journal::{CommandDir, Journal, JournalLine, create_private_dir, list_subdirs};
+use command_journal::{
+    CommandDir, JournalLine, LockedCommandJournal, create_private_dir, list_subdirs,
+};
 use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
@@ -84,13 +86,13 @@ pub struct RecoveredCommand {
     /// line.
     pub epoch: u64,
     /// The command's state at startup.
-    pub state: RecoveredState,
+    pub state: RecoveredCommandState,
 }
 
 /// A command's state when the daemon started. The output of an ended command is read on demand
 /// ([`CommandHost::wait`]), because the journal may hold a week of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RecoveredState {
+pub enum RecoveredCommandState {
     /// The command has not run and may be started.
     NotStarted,
     /// The shim is still running. [`CommandHost::wait`] attaches to it.
@@ -118,10 +120,10 @@ pub struct OutputChunk {
 /// Runs and tracks this node's commands. Clones share the same state.
 #[derive(Clone)]
 pub struct CommandHost {
-    inner: Arc<HostInner>,
+    inner: Arc<CommandHostInner>,
 }
 
-struct HostInner {
+struct CommandHostInner {
     journal: PathBuf,
     blobs: BlobStore,
     shim: PathBuf,
@@ -147,11 +149,11 @@ impl CommandHost {
         data: &Path,
         shim: PathBuf,
         policy: ExecPolicy,
-    ) -> Result<(CommandHost, Vec<RecoveredCommand>), HostError> {
+    ) -> Result<(CommandHost, Vec<RecoveredCommand>), CommandHostError> {
         // Use an absolute path, because the shim has a different working directory.
-        let data =
-            &std::path::absolute(data).map_err(HostError::wrap_file_error("resolve", data))?;
-        let inner = HostInner {
+        let data = &std::path::absolute(data)
+            .map_err(CommandHostError::wrap_file_error("resolve", data))?;
+        let inner = CommandHostInner {
             journal: data.join("journal"),
             blobs: BlobStore::new(data),
             shim,
@@ -161,9 +163,9 @@ impl CommandHost {
         };
         for folder in [inner.journal.as_path(), inner.blobs.folder()] {
             create_private_dir(folder)
-                .map_err(HostError::wrap_file_error("create the directory", folder))?;
+                .map_err(CommandHostError::wrap_file_error("create the directory", folder))?;
         }
-        inner.blobs.remove_temp_files().map_err(HostError::Blob)?;
+        inner.blobs.remove_temp_files().map_err(CommandHostError::Blob)?;
         let found = inner.recover_all_commands()?;
         Ok((CommandHost { inner: Arc::new(inner) }, found))
     }
@@ -195,8 +197,8 @@ impl CommandHost {
     /// The start completes even if the returned future is dropped.
     ///
     /// # Errors
-    /// Every error except [`HostError::Unknown`] guarantees that the command did not run.
-    pub async fn start(&self, command: CommandStart) -> Result<(), HostError> {
+    /// Every error except [`CommandHostError::Unknown`] guarantees that the command did not run.
+    pub async fn start(&self, command: CommandStart) -> Result<(), CommandHostError> {
         self.run_blocking(move |inner| start_command::start_command(inner, &command)).await
     }
 
@@ -204,8 +206,8 @@ impl CommandHost {
     /// whose result is unknown, counts as ended with that result.
     ///
     /// # Errors
-    /// [`HostError::NotStarted`], or a journal that cannot be read.
-    pub async fn wait(&self, job: &str, key: &str) -> Result<CommandEnd, HostError> {
+    /// [`CommandHostError::NotStarted`], or a journal that cannot be read.
+    pub async fn wait(&self, job: &str, key: &str) -> Result<CommandEnd, CommandHostError> {
         let dir = self.command_dir(job, key)?;
         loop {
             match self.read_command_state(dir.clone()).await? {
@@ -221,7 +223,7 @@ impl CommandHost {
                         .await;
                 }
                 CommandState::NotStarted => {
-                    return Err(HostError::NotStarted { job: job.into(), key: key.into() });
+                    return Err(CommandHostError::NotStarted { job: job.into(), key: key.into() });
                 }
                 CommandState::Starting => tokio::time::sleep(POLL_INTERVAL).await,
                 CommandState::Running => self.wait_for_shim_exit(&dir).await?,
@@ -229,19 +231,19 @@ impl CommandHost {
         }
     }
 
-    async fn wait_for_shim_exit(&self, dir: &CommandDir) -> Result<(), HostError> {
+    async fn wait_for_shim_exit(&self, dir: &CommandDir) -> Result<(), CommandHostError> {
         let Some((shim, ..)) = dir.read_summary()?.running else {
             return Ok(());
         };
         let pid = shim.pid;
-        let watch = |source| HostError::Process { operation: "watch", pid, source };
+        let watch = |source| CommandHostError::Process { operation: "watch", pid, source };
         shim.wait_for_exit().await.map_err(watch)
     }
 
     /// Returns a command's state, and detects a vanished shim. No shim will take over a start
     /// attempt that an earlier daemon left unfinished. For such an attempt, this waits until the
     /// disk has room to mark it as void.
-    pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, HostError> {
+    pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, CommandHostError> {
         let dir = self.command_dir(job, key)?;
         loop {
             let state = self.read_command_state(dir.clone()).await?;
@@ -254,7 +256,7 @@ impl CommandHost {
         }
     }
 
-    async fn read_command_state(&self, dir: CommandDir) -> Result<CommandState, HostError> {
+    async fn read_command_state(&self, dir: CommandDir) -> Result<CommandState, CommandHostError> {
         self.run_blocking(move |inner| {
             inner.retry_voiding_attempt(&dir);
             command_state::resolve_command_state(inner, &dir)
@@ -266,7 +268,7 @@ impl CommandHost {
     /// `cancelled`, or `failed` if the stop marker cannot be written. A command that has ended is
     /// unaffected, and one that has not started needs [`CommandHost::fence`]. Returns immediately.
     /// Use [`CommandHost::wait`] to wait for the end.
-    pub async fn stop(&self, job: &str, key: &str) -> Result<(), HostError> {
+    pub async fn stop(&self, job: &str, key: &str) -> Result<(), CommandHostError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |_| stop_command(&dir)).await
     }
@@ -279,7 +281,7 @@ impl CommandHost {
         key: &str,
         epoch: u64,
         why: &str,
-    ) -> Result<FenceResult, HostError> {
+    ) -> Result<CommandFenceResult, CommandHostError> {
         let dir = self.command_dir(job, key)?;
         let why = why.to_owned();
         self.run_blocking(move |inner| fence_command(inner, &dir, epoch, why)).await
@@ -292,12 +294,12 @@ impl CommandHost {
         job: &str,
         key: &str,
         offset: u64,
-    ) -> Result<OutputChunk, HostError> {
+    ) -> Result<OutputChunk, CommandHostError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
             let bytes = output_capture::read_file_range(&path, offset, TAIL_BYTES)
-                .map_err(HostError::wrap_file_error("read", &path))?;
+                .map_err(CommandHostError::wrap_file_error("read", &path))?;
             Ok(OutputChunk { offset: offset + bytes.len() as u64, bytes })
         })
         .await
@@ -310,14 +312,14 @@ impl CommandHost {
         job: &str,
         key: &str,
         bytes_max: usize,
-    ) -> Result<OutputChunk, HostError> {
+    ) -> Result<OutputChunk, CommandHostError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
             let stored = fs::metadata(&path).map_or(0, |file| file.len());
             let from = stored.saturating_sub(bytes_max as u64);
             let bytes = output_capture::read_file_range(&path, from, bytes_max)
-                .map_err(HostError::wrap_file_error("read", &path))?;
+                .map_err(CommandHostError::wrap_file_error("read", &path))?;
             Ok(OutputChunk { offset: from + bytes.len() as u64, bytes })
         })
         .await
@@ -331,9 +333,10 @@ impl CommandHost {
         &self,
         now_us: i64,
         archived_us: impl Fn(&str) -> Option<i64>,
-    ) -> Result<usize, HostError> {
+    ) -> Result<usize, CommandHostError> {
         let journal = &self.inner.journal;
-        let jobs = list_subdirs(journal).map_err(HostError::wrap_file_error("list", journal))?;
+        let jobs =
+            list_subdirs(journal).map_err(CommandHostError::wrap_file_error("list", journal))?;
         let mut dropped = 0;
         for job in jobs.iter().filter(|job| command_journal::is_job_id(job)) {
             let old =
@@ -348,7 +351,7 @@ impl CommandHost {
             }
         }
         if dropped > 0 {
-            sync_folder_io(journal).map_err(HostError::wrap_file_error("sync", journal))?;
+            sync_folder_io(journal).map_err(CommandHostError::wrap_file_error("sync", journal))?;
         }
         Ok(dropped)
     }
@@ -364,27 +367,31 @@ impl CommandHost {
         written.map(|file| file.mtime().saturating_mul(1_000_000)).max()
     }
 
-    fn command_dir(&self, job: &str, key: &str) -> Result<CommandDir, HostError> {
+    fn command_dir(&self, job: &str, key: &str) -> Result<CommandDir, CommandHostError> {
         CommandDir::new(&self.inner.journal, job, key)
     }
 
     async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Arc<HostInner>) -> Result<T, HostError> + Send + 'static,
-    ) -> Result<T, HostError> {
+        work: impl FnOnce(&Arc<CommandHostInner>) -> Result<T, CommandHostError> + Send + 'static,
+    ) -> Result<T, CommandHostError> {
         let inner = Arc::clone(&self.inner);
-        tokio::task::spawn_blocking(move || work(&inner)).await.map_err(|_| HostError::Stopping)?
+        tokio::task::spawn_blocking(move || work(&inner))
+            .await
+            .map_err(|_| CommandHostError::Stopping)?
     }
 }
 
-impl HostInner {
-    fn recover_all_commands(&self) -> Result<Vec<RecoveredCommand>, HostError> {
+impl CommandHostInner {
+    fn recover_all_commands(&self) -> Result<Vec<RecoveredCommand>, CommandHostError> {
         let mut found = Vec::new();
         for job in list_subdirs(&self.journal)
-            .map_err(HostError::wrap_file_error("list", &self.journal))?
+            .map_err(CommandHostError::wrap_file_error("list", &self.journal))?
         {
             let folder = self.journal.join(&job);
-            for key in list_subdirs(&folder).map_err(HostError::wrap_file_error("list", &folder))? {
+            for key in
+                list_subdirs(&folder).map_err(CommandHostError::wrap_file_error("list", &folder))?
+            {
                 let Ok(dir) = CommandDir::new(&self.journal, &job, &key) else {
                     tracing::warn!(folder = %folder.display(), key, "not a command's directory");
                     continue;
@@ -394,7 +401,7 @@ impl HostInner {
                 let (epoch, state) = self.recover_command(&dir).unwrap_or_else(|error| {
                     let evidence = error.format_with_sources();
                     tracing::warn!(job, key, evidence, "what became of a command is not known");
-                    (0, RecoveredState::Unknown { evidence })
+                    (0, RecoveredCommandState::Unknown { evidence })
                 });
                 found.push(RecoveredCommand { job: job.clone(), key, epoch, state });
             }
@@ -402,13 +409,16 @@ impl HostInner {
         Ok(found)
     }
 
-    fn recover_command(&self, dir: &CommandDir) -> Result<(u64, RecoveredState), HostError> {
+    fn recover_command(
+        &self,
+        dir: &CommandDir,
+    ) -> Result<(u64, RecoveredCommandState), CommandHostError> {
         command_state::void_orphaned_attempt(dir).inspect_err(|_| {
             self.lock_orphaned_attempts().insert(dir.folder.clone());
         })?;
         let summary = dir.read_summary()?;
         let epoch = summary.intent.as_ref().map_or(0, |intent| intent.1);
-        Ok((epoch, self.recovered_state(dir, &summary)?))
+        Ok((epoch, self.command_state_after_restart(dir, &summary)?))
     }
 
     fn lock_orphaned_attempts(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
@@ -425,39 +435,42 @@ impl HostInner {
         }
     }
 
-    fn recovered_state(
+    fn command_state_after_restart(
         &self,
         dir: &CommandDir,
         summary: &command_journal::JournalSummary,
-    ) -> Result<RecoveredState, HostError> {
+    ) -> Result<RecoveredCommandState, CommandHostError> {
         if summary.ended.is_some() {
             command_state::remove_stale_cgroup(summary);
-            return Ok(RecoveredState::Ended);
+            return Ok(RecoveredCommandState::Ended);
         }
         Ok(match command_state::resolve_command_state(self, dir)? {
-            CommandState::NotStarted | CommandState::Starting => RecoveredState::NotStarted,
-            CommandState::Running => RecoveredState::Running,
-            CommandState::Ended(_) => RecoveredState::Ended,
-            CommandState::Refused { .. } => RecoveredState::Refused,
-            CommandState::Unknown { evidence } => RecoveredState::Unknown { evidence },
+            CommandState::NotStarted | CommandState::Starting => RecoveredCommandState::NotStarted,
+            CommandState::Running => RecoveredCommandState::Running,
+            CommandState::Ended(_) => RecoveredCommandState::Ended,
+            CommandState::Refused { .. } => RecoveredCommandState::Refused,
+            CommandState::Unknown { evidence } => RecoveredCommandState::Unknown { evidence },
         })
     }
 
     /// Removes a job's journals. Returns false, and removes nothing, if one of its shims is still
     /// running.
-    fn remove_job_journals(&self, job: &str) -> Result<bool, HostError> {
+    fn remove_job_journals(&self, job: &str) -> Result<bool, CommandHostError> {
         let runs = self.has_running_shim(job)?;
         if !runs {
             let folder = self.journal.join(job);
-            fs::remove_dir_all(&folder).map_err(HostError::wrap_file_error("remove", &folder))?;
+            fs::remove_dir_all(&folder)
+                .map_err(CommandHostError::wrap_file_error("remove", &folder))?;
         }
         Ok(!runs)
     }
 
     /// Whether any shim of this job is still running.
-    fn has_running_shim(&self, job: &str) -> Result<bool, HostError> {
+    fn has_running_shim(&self, job: &str) -> Result<bool, CommandHostError> {
         let folder = self.journal.join(job);
-        for key in list_subdirs(&folder).map_err(HostError::wrap_file_error("list", &folder))? {
+        for key in
+            list_subdirs(&folder).map_err(CommandHostError::wrap_file_error("list", &folder))?
+        {
             let Ok(dir) = CommandDir::new(&self.journal, job, &key) else {
                 continue;
             };
@@ -479,7 +492,7 @@ impl HostInner {
     }
 }
 
-fn stop_command(dir: &CommandDir) -> Result<(), HostError> {
+fn stop_command(dir: &CommandDir) -> Result<(), CommandHostError> {
     let summary = dir.read_summary()?;
     if !summary.has_active_attempt() {
         return Ok(());
@@ -491,21 +504,22 @@ fn stop_command(dir: &CommandDir) -> Result<(), HostError> {
     // Stop the command even if the marker could not be written, for example on a full disk. The
     // shim then reports an external stop.
     if let Some((shim, ..)) = dir.read_summary()?.running {
-        let signal = |source| HostError::Process { operation: "signal", pid: shim.pid, source };
+        let signal =
+            |source| CommandHostError::Process { operation: "signal", pid: shim.pid, source };
         shim.signal(Signal::TERM).map(drop).map_err(signal)?;
     }
-    marker.map(drop).map_err(HostError::wrap_file_error("write", &path))
+    marker.map(drop).map_err(CommandHostError::wrap_file_error("write", &path))
 }
 
 fn fence_command(
-    inner: &HostInner,
+    inner: &CommandHostInner,
     dir: &CommandDir,
     epoch: u64,
     why: String,
-) -> Result<FenceResult, HostError> {
+) -> Result<CommandFenceResult, CommandHostError> {
     dir.create()?;
     {
-        let mut journal = Journal::lock(dir)?;
+        let mut journal = LockedCommandJournal::lock(dir)?;
         if journal.summary.can_fence_command() {
             journal.append(JournalLine::Refused {
                 epoch,
@@ -515,14 +529,14 @@ fn fence_command(
         }
     }
     Ok(match command_state::resolve_command_state(inner, dir)? {
-        CommandState::Ended(end) => FenceResult::Ended(end),
-        CommandState::Unknown { evidence } => FenceResult::Unknown { evidence },
-        CommandState::Running => FenceResult::Started,
-        CommandState::Refused { .. } => FenceResult::Refused,
+        CommandState::Ended(end) => CommandFenceResult::Ended(end),
+        CommandState::Unknown { evidence } => CommandFenceResult::Unknown { evidence },
+        CommandState::Running => CommandFenceResult::Started,
+        CommandState::Refused { .. } => CommandFenceResult::Refused,
         // Neither state can occur after the refusal was journaled above. If either occurs anyway,
         // report an unknown result, because the refusal is not proven.
         CommandState::NotStarted | CommandState::Starting => {
-            FenceResult::Unknown { evidence: "the refusal is not in the journal".to_owned() }
+            CommandFenceResult::Unknown { evidence: "the refusal is not in the journal".to_owned() }
         }
     })
 }

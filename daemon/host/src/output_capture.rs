@@ -76,7 +76,7 @@ impl Redactor {
         for four in secrets.iter().filter_map(|secret| secret.first_chunk::<4>()) {
             prefix_filter[prefix_filter_slot(*four)] = true;
         }
-        let longest_prefix = longest_prefix_indexes(&secrets);
+        let longest_prefix = longest_prefix_secret_indexes(&secrets);
         Redactor { secrets, longest_prefix, prefix_filter, held: Zeroizing::default(), replaced: 0 }
     }
 
@@ -139,7 +139,7 @@ impl Redactor {
 }
 
 /// For each of the sorted secrets, the index of the longest other secret that is a prefix of it.
-fn longest_prefix_indexes(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<usize>> {
+fn longest_prefix_secret_indexes(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<usize>> {
     let mut prefixes: Vec<Option<usize>> = Vec::with_capacity(secrets.len());
     for (at, secret) in secrets.iter().enumerate() {
         let mut before = at.checked_sub(1);
@@ -303,7 +303,7 @@ pub(crate) fn read_excerpt(
         return Ok(truncate_text(
             &String::from_utf8_lossy(&complete),
             2 * EXCERPT_BYTES,
-            KeepSide::First,
+            TruncationKeepSide::First,
         ));
     }
     let first = read_file_range(output, 0, EXCERPT_BYTES)?;
@@ -315,24 +315,27 @@ pub(crate) fn read_excerpt(
     }
     let between = total.saturating_sub((first.len() + last.len()) as u64);
     let (first, _) =
-        truncate_text(&String::from_utf8_lossy(&first), EXCERPT_BYTES, KeepSide::First);
-    let (last, _) = truncate_text(&String::from_utf8_lossy(&last), EXCERPT_BYTES, KeepSide::Last);
+        truncate_text(&String::from_utf8_lossy(&first), EXCERPT_BYTES, TruncationKeepSide::First);
+    let (last, _) =
+        truncate_text(&String::from_utf8_lossy(&last), EXCERPT_BYTES, TruncationKeepSide::Last);
     Ok((format!("{first}\n[{between} bytes not shown]\n{last}"), true))
 }
 
 /// The end of a string that survives truncation.
 #[derive(Clone, Copy)]
-enum KeepSide {
+enum TruncationKeepSide {
     First,
     Last,
 }
 
 /// Truncates a string to at most `bytes` bytes. This is needed because lossy decoding expands each
 /// invalid byte to three.
-fn truncate_text(text: &str, bytes: usize, side: KeepSide) -> (String, bool) {
+fn truncate_text(text: &str, bytes: usize, side: TruncationKeepSide) -> (String, bool) {
     let part = match side {
-        KeepSide::First => text.get(..text.floor_char_boundary(bytes)),
-        KeepSide::Last => text.get(text.ceil_char_boundary(text.len().saturating_sub(bytes))..),
+        TruncationKeepSide::First => text.get(..text.floor_char_boundary(bytes)),
+        TruncationKeepSide::Last => {
+            text.get(text.ceil_char_boundary(text.len().saturating_sub(bytes))..)
+        }
     };
     (part.unwrap_or_default().to_owned(), text.len() > bytes)
 }

@@ -6,8 +6,8 @@
 //! as `tiebeamd exec-shim`. It knows nothing of jobs or the cluster, and uses none of the daemon's
 //! files outside its command's directory.
 
-use super::HostError;
-use super::command_journal::{CommandDir, Journal, JournalLine};
+use super::CommandHostError;
+use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
 use super::command_spec::{
     CommandResult, JournalEndLine, LaunchSpec, ShimRequest, read_shim_frame, write_shim_frame,
 };
@@ -66,7 +66,7 @@ pub fn shim_main() -> ExitCode {
     let Some(nonce) = arguments.nonce else {
         return super::exec_program::exec_or_report_error(&dir);
     };
-    match Supervisor::claim_and_start(&dir, &nonce) {
+    match CommandSupervisor::claim_and_start(&dir, &nonce) {
         Ok(Some(supervisor)) => supervisor.run(),
         Ok(None) => ExitCode::SUCCESS,
         Err(reason) => {
@@ -99,7 +99,7 @@ impl ShimArguments {
 
 /// Marks a pending start attempt as void in the journal, to record that the program did not run.
 fn void_start_attempt(dir: &CommandDir, nonce: &str, why: &str) {
-    let Ok(mut journal) = Journal::lock(dir) else {
+    let Ok(mut journal) = LockedCommandJournal::lock(dir) else {
         return;
     };
     if journal.summary.is_attempt_pending(nonce) {
@@ -162,7 +162,7 @@ pub(crate) fn wall_clock_us() -> i64 {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum StopCause {
+enum CommandStopCause {
     Timeout,
     Cancelled,
     /// A process other than the daemon sent SIGTERM to the shim, for example at system shutdown.
@@ -170,7 +170,7 @@ enum StopCause {
 }
 
 /// Supervises one running command.
-struct Supervisor<'a> {
+struct CommandSupervisor<'a> {
     dir: &'a CommandDir,
     signals: SignalFd,
     tree: ProcessTree,
@@ -182,19 +182,22 @@ struct Supervisor<'a> {
     started_us: i64,
     deadline: Option<Instant>,
     grace: Duration,
-    stop: Option<StopCause>,
+    stop: Option<CommandStopCause>,
     kill_at: Option<Instant>,
     exit: Option<(ChildExit, Instant)>,
     leave_running: bool,
 }
 
-impl<'a> Supervisor<'a> {
+impl<'a> CommandSupervisor<'a> {
     /// Reads the request, claims the attempt in the journal, and starts the program.
     ///
     /// Returns `None` if the command has already ended and the journal records that, because it was
     /// stopped early or could not start. On error the program did not run, and the attempt may be
     /// voided.
-    fn claim_and_start(dir: &'a CommandDir, nonce: &str) -> Result<Option<Supervisor<'a>>, String> {
+    fn claim_and_start(
+        dir: &'a CommandDir,
+        nonce: &str,
+    ) -> Result<Option<CommandSupervisor<'a>>, String> {
         let signals = harden_process()?;
         let (mut request, input) = read_shim_request()?;
         let mut tree = ProcessTree::for_own_descendants(&cgroup_name(dir, nonce));
@@ -216,7 +219,7 @@ impl<'a> Supervisor<'a> {
         tree.create_cgroup();
         request.launch.cgroup.clone_from(&tree.cgroup);
         request.launch.parent = nix::unistd::getpid().as_raw();
-        match Supervisor::spawn_program(dir, signals, tree.clone(), request, &input) {
+        match CommandSupervisor::spawn_program(dir, signals, tree.clone(), request, &input) {
             Ok(supervisor) => Ok(Some(supervisor)),
             Err(error) => {
                 let why = format!("the program could not be started: {error}");
@@ -232,7 +235,7 @@ impl<'a> Supervisor<'a> {
         tree: ProcessTree,
         request: ShimRequest,
         input: &[u8],
-    ) -> io::Result<Supervisor<'a>> {
+    ) -> io::Result<CommandSupervisor<'a>> {
         let (output, end) = (dir.output_path(), dir.output_tail_path());
         let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
         let redactor = Redactor::new(request.secrets, secret_input);
@@ -240,7 +243,7 @@ impl<'a> Supervisor<'a> {
         let (started, started_us) = (Instant::now(), wall_clock_us());
         let timeout = request.timeout_us.map(Duration::from_micros);
         let (program, stdin, output_pipe) = spawn_launcher(dir, &request.launch, input)?;
-        Ok(Supervisor {
+        Ok(CommandSupervisor {
             dir,
             signals,
             tree,
@@ -261,7 +264,7 @@ impl<'a> Supervisor<'a> {
 
     /// Supervises until the program and its process tree have ended, then journals the result.
     fn run(mut self) -> ExitCode {
-        if let Ok(mut journal) = Journal::lock(self.dir) {
+        if let Ok(mut journal) = LockedCommandJournal::lock(self.dir) {
             let _ = journal.append_unsynced(JournalLine::Spawned { pid: self.program });
         }
         crash_point("shim.spawned");
@@ -324,7 +327,11 @@ impl<'a> Supervisor<'a> {
                 // When the daemon cancels a command, it writes the stop marker file before sending
                 // SIGTERM.
                 let asked = self.dir.stop_marker_path().exists();
-                self.begin_stop(if asked { StopCause::Cancelled } else { StopCause::External });
+                self.begin_stop(if asked {
+                    CommandStopCause::Cancelled
+                } else {
+                    CommandStopCause::External
+                });
             }
         }
         for exit in reap_exited_children() {
@@ -359,7 +366,7 @@ impl<'a> Supervisor<'a> {
     fn enforce_deadlines(&mut self) {
         let now = Instant::now();
         if self.deadline.is_some_and(|at| now >= at) {
-            self.begin_stop(StopCause::Timeout);
+            self.begin_stop(CommandStopCause::Timeout);
         }
         if self.kill_at.is_some_and(|at| now >= at) {
             self.tree.kill();
@@ -368,7 +375,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Begins to stop the command's processes. They are killed after the grace period.
-    fn begin_stop(&mut self, why: StopCause) {
+    fn begin_stop(&mut self, why: CommandStopCause) {
         if self.stop.is_some() || self.exit.is_some() {
             return;
         }
@@ -389,14 +396,14 @@ impl<'a> Supervisor<'a> {
         if !launched {
             remarks.insert(0, format!("the program could not be started: {}", refusal.trim()));
         }
-        if self.stop == Some(StopCause::External) {
+        if self.stop == Some(CommandStopCause::External) {
             remarks.push("stopped by SIGTERM from outside, as when its host shuts down".to_owned());
         }
         let result = match (self.stop, status) {
-            (Some(StopCause::Timeout), _) => CommandResult::Timeout,
-            (Some(StopCause::Cancelled), _) => CommandResult::Cancelled,
+            (Some(CommandStopCause::Timeout), _) => CommandResult::Timeout,
+            (Some(CommandStopCause::Cancelled), _) => CommandResult::Cancelled,
             (None, Some(0)) if launched => CommandResult::Ok,
-            (None | Some(StopCause::External), _) => CommandResult::Failed,
+            (None | Some(CommandStopCause::External), _) => CommandResult::Failed,
         };
         let took = i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX);
         let end = JournalEndLine {
@@ -458,7 +465,8 @@ fn cgroup_name(dir: &CommandDir, nonce: &str) -> String {
 /// Appends a `running` line to the journal. Fails if the start attempt was voided or the command
 /// was refused meanwhile.
 fn claim_start_attempt(dir: &CommandDir, nonce: &str, tree: &ProcessTree) -> Result<(), String> {
-    let mut journal = Journal::lock(dir).map_err(|error| error.format_with_sources())?;
+    let mut journal =
+        LockedCommandJournal::lock(dir).map_err(|error| error.format_with_sources())?;
     if !journal.summary.can_start_program(nonce, &NoFaults) {
         return Err("the attempt was taken back".to_owned());
     }
@@ -519,8 +527,8 @@ fn record_not_started(dir: &CommandDir, tree: &ProcessTree, result: CommandResul
 /// Appends the result to the journal, retrying for up to an hour.
 fn append_result_with_retry(dir: &CommandDir, end: JournalEndLine) {
     let begun = Instant::now();
-    let append = || -> Result<(), HostError> {
-        Journal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))
+    let append = || -> Result<(), CommandHostError> {
+        LockedCommandJournal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))
     };
     while let Err(error) = append() {
         // If the directory was removed, no process waits for the result.

@@ -6,11 +6,11 @@
 //! standard library fork, because copying a large daemon's page tables stalls all its threads.
 //! Called only by [`super::CommandHost::start`].
 
-use super::command_journal::{CommandDir, Journal, JournalLine};
+use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
 use super::command_spec::{CommandStart, ShimRequest, write_shim_frame};
 use super::process_identity::ProcessIdentity;
 use super::shim_supervisor::{RUNNING, SHIM_ARGUMENT, wall_clock_us};
-use super::{COMMANDS_MAX, HostError, HostInner, command_state};
+use super::{COMMANDS_MAX, CommandHostError, CommandHostInner, command_state};
 use crate::CommandState;
 use std::{
     fs::OpenOptions,
@@ -19,7 +19,7 @@ use std::{
     process::{Child, Command, Stdio},
     sync::{Arc, atomic::Ordering},
 };
-use tiebeam_executor::command_journal::{FailedStart, StartDecision};
+use tiebeam_executor::command_journal::{CommandStartDecision, FailedCommandStartOutcome};
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeamd_store::crash_point::crash_point;
 
@@ -28,14 +28,14 @@ const MESSAGE_BYTES_MAX: u64 = 4096;
 
 /// Starts a command, unless it was already started.
 pub(super) fn start_command(
-    inner: &Arc<HostInner>,
+    inner: &Arc<CommandHostInner>,
     command: &CommandStart,
-) -> Result<(), HostError> {
+) -> Result<(), CommandHostError> {
     let dir = CommandDir::new(&inner.journal, &command.job, &command.key)?;
     command.spec.validate()?;
     let launch = inner.policy.load().authorize_command(&command.spec, command.origin)?;
     if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
-        return Err(HostError::TooMany { limit: COMMANDS_MAX });
+        return Err(CommandHostError::TooMany { limit: COMMANDS_MAX });
     }
     let request = ShimRequest {
         launch,
@@ -60,40 +60,42 @@ pub(super) fn start_command(
 /// Appends an `intent` line to the command's journal and returns the nonce that identifies this
 /// start attempt. Returns `None` if the command is already running or has ended.
 fn journal_start_intent(
-    inner: &HostInner,
+    inner: &CommandHostInner,
     dir: &CommandDir,
     command: &CommandStart,
-) -> Result<Option<String>, HostError> {
+) -> Result<Option<String>, CommandHostError> {
     dir.create()?;
     let (job, key) = (command.job.clone(), command.key.clone());
-    let mut journal = Journal::lock(dir)?;
-    match journal.summary.decide_start(&command.digest, &NoFaults) {
-        StartDecision::OtherArguments => return Err(HostError::OtherArguments { job, key }),
-        StartDecision::Begin => {
+    let mut journal = LockedCommandJournal::lock(dir)?;
+    match journal.summary.decide_command_start(&command.digest, &NoFaults) {
+        CommandStartDecision::OtherArguments => {
+            return Err(CommandHostError::OtherArguments { job, key });
+        }
+        CommandStartDecision::Begin => {
             let nonce = uuid::Uuid::now_v7().simple().to_string();
             let (epoch, digest) = (command.epoch, command.digest.clone());
             let at_us = wall_clock_us();
             journal.append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us })?;
             return Ok(Some(nonce));
         }
-        StartDecision::Known => {}
+        CommandStartDecision::Known => {}
     }
     drop(journal);
     match command_state::resolve_command_state(inner, dir)? {
-        CommandState::Refused { why } => Err(HostError::Refused { job, key, why }),
-        CommandState::Unknown { evidence } => Err(HostError::Unknown { job, key, evidence }),
+        CommandState::Refused { why } => Err(CommandHostError::Refused { job, key, why }),
+        CommandState::Unknown { evidence } => Err(CommandHostError::Unknown { job, key, evidence }),
         _ => Ok(None),
     }
 }
 
 /// Spawns the shim, sends it the request and waits for its confirmation.
 fn launch_and_confirm_shim(
-    inner: &Arc<HostInner>,
+    inner: &Arc<CommandHostInner>,
     dir: &CommandDir,
     nonce: &str,
     request: &ShimRequest,
     input: &[u8],
-) -> Result<(), HostError> {
+) -> Result<(), CommandHostError> {
     let mut child = spawn_shim(inner, dir, nonce)?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     reap_in_background(inner, child);
@@ -110,19 +112,25 @@ fn launch_and_confirm_shim(
     }
     match message.trim() {
         RUNNING => Ok(()),
-        "" => Err(HostError::ShimFailed { reason: "the shim ended without a word".to_owned() }),
-        reason => Err(HostError::ShimFailed { reason: reason.to_owned() }),
+        "" => {
+            Err(CommandHostError::ShimFailed { reason: "the shim ended without a word".to_owned() })
+        }
+        reason => Err(CommandHostError::ShimFailed { reason: reason.to_owned() }),
     }
 }
 
-fn spawn_shim(inner: &HostInner, dir: &CommandDir, nonce: &str) -> Result<Child, HostError> {
+fn spawn_shim(
+    inner: &CommandHostInner,
+    dir: &CommandDir,
+    nonce: &str,
+) -> Result<Child, CommandHostError> {
     let path = dir.shim_stderr_path();
     let stderr = OpenOptions::new()
         .append(true)
         .create(true)
         .mode(0o600)
         .open(&path)
-        .map_err(HostError::wrap_file_error("open", &path))?;
+        .map_err(CommandHostError::wrap_file_error("open", &path))?;
     let mut command = Command::new(&inner.shim);
     command
         .arg0("tiebeamd")
@@ -137,12 +145,14 @@ fn spawn_shim(inner: &HostInner, dir: &CommandDir, nonce: &str) -> Result<Child,
     for name in tiebeamd_store::crash_point::VARIABLES {
         command.envs(std::env::var_os(name).map(|value| (name, value)));
     }
-    command.spawn().map_err(|source| HostError::Spawn { program: inner.shim.clone(), source })
+    command
+        .spawn()
+        .map_err(|source| CommandHostError::Spawn { program: inner.shim.clone(), source })
 }
 
 /// Reaps the shim when it ends, so that no zombie remains. The command's result is read from the
 /// journal later.
-fn reap_in_background(inner: &Arc<HostInner>, mut child: Child) {
+fn reap_in_background(inner: &Arc<CommandHostInner>, mut child: Child) {
     inner.shims.fetch_add(1, Ordering::Relaxed);
     let inner = Arc::clone(inner);
     tokio::spawn(async move {
@@ -162,20 +172,22 @@ fn void_failed_start(
     dir: &CommandDir,
     nonce: &str,
     command: &CommandStart,
-    error: HostError,
-) -> Result<(), HostError> {
+    error: CommandHostError,
+) -> Result<(), CommandHostError> {
     let (job, key) = (command.job.clone(), command.key.clone());
-    let mut journal = Journal::lock(dir)?;
+    let mut journal = LockedCommandJournal::lock(dir)?;
     match journal.summary.classify_failed_start(nonce) {
-        FailedStart::Void => {
+        FailedCommandStartOutcome::Void => {
             journal.append(JournalLine::Void {
                 nonce: nonce.to_owned(),
                 why: error.format_with_sources(),
             })?;
             Err(error)
         }
-        FailedStart::Begun => Ok(()),
-        FailedStart::Refused(why) => Err(HostError::Refused { job, key, why: why.to_owned() }),
-        FailedStart::AlreadyVoid => Err(error),
+        FailedCommandStartOutcome::Begun => Ok(()),
+        FailedCommandStartOutcome::Refused(why) => {
+            Err(CommandHostError::Refused { job, key, why: why.to_owned() })
+        }
+        FailedCommandStartOutcome::AlreadyVoid => Err(error),
     }
 }

@@ -4,9 +4,10 @@
 //! binary's directory.
 
 use super::{
-    CommandEnd, CommandHost, CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy,
-    FenceResult, HostError, ProgramOrigin, RecoveredCommand, RecoveredState,
-    command_journal::{CommandDir, Journal, JournalLine},
+    CommandEnd, CommandFenceResult, CommandHost, CommandHostError, CommandProgramOrigin,
+    CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy, RecoveredCommand,
+    RecoveredCommandState,
+    command_journal::{CommandDir, JournalLine, LockedCommandJournal},
     process_identity::{ProcessIdentity, read_proc_stat},
 };
 use rustix::process::Signal;
@@ -87,7 +88,7 @@ fn command(key: &str, spec: CommandSpec) -> CommandStart {
         key: key.into(),
         epoch: 7,
         digest: "d".into(),
-        origin: ProgramOrigin::Caller,
+        origin: CommandProgramOrigin::Caller,
         spec,
     }
 }
@@ -159,8 +160,8 @@ async fn starting_again_does_nothing_and_other_arguments_are_an_error() {
     run(&host, once.clone()).await;
     assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
     let other = CommandStart { digest: "other".into(), ..once };
-    assert!(matches!(host.start(other).await, Err(HostError::OtherArguments { .. })));
-    assert!(matches!(host.wait(JOB, "never").await, Err(HostError::NotStarted { .. })));
+    assert!(matches!(host.start(other).await, Err(CommandHostError::OtherArguments { .. })));
+    assert!(matches!(host.wait(JOB, "never").await, Err(CommandHostError::NotStarted { .. })));
 }
 
 #[tokio::test]
@@ -255,7 +256,7 @@ async fn an_unreadable_journal_does_not_prevent_startup() {
     let data = HostTestDir::new();
     fs::create_dir_all(data.command_dir("bad").journal_path()).unwrap();
     let (host, found) = data.open();
-    assert!(matches!(found[0].state, RecoveredState::Unknown { .. }), "{found:?}");
+    assert!(matches!(found[0].state, RecoveredCommandState::Unknown { .. }), "{found:?}");
     assert_eq!(run(&host, shell("good", "true")).await.result, CommandResult::Ok);
 }
 
@@ -409,8 +410,11 @@ async fn unsafe_names_are_rejected_and_old_journals_are_swept() {
     let data = HostTestDir::new();
     let (host, _) = data.open();
     for (job, key) in [("../x", "k"), (JOB, ".."), (JOB, "a/b")] {
-        assert!(matches!(host.status(job, key).await, Err(HostError::BadName { .. })));
-        assert!(matches!(host.fence(job, key, 1, "x").await, Err(HostError::BadName { .. })));
+        assert!(matches!(host.status(job, key).await, Err(CommandHostError::BadName { .. })));
+        assert!(matches!(
+            host.fence(job, key, 1, "x").await,
+            Err(CommandHostError::BadName { .. })
+        ));
     }
     run(&host, shell("old", "true")).await;
     // The shim exits shortly after it writes the result to the journal.

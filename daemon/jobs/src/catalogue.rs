@@ -1,7 +1,7 @@
 //! The list of all jobs.
 
 use crate::job_definition::Job;
-use tiebeam_core::job_declaration::{Declaration, Params, Principal};
+use tiebeam_core::job_declaration::{JobDeclaration, Params, Principal};
 use tiebeam_core::raft_proposal::RequiredRights;
 use tiebeam_core::{State, feature_level};
 
@@ -133,7 +133,7 @@ pub fn find_job_at_level(name: &str, level: u32) -> Option<&'static Job> {
 }
 
 /// The access rights that a job with these parameters requires. The job's log entry carries them.
-pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredRights {
+pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> RequiredRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
     let self_user = declaration.self_param.and_then(|name| params.get(name)?.as_str());
     RequiredRights {
@@ -150,7 +150,7 @@ pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredRi
 pub fn rights_with_permit_scope(
     state: &State,
     caller: Principal<'_>,
-    declaration: &Declaration,
+    declaration: &JobDeclaration,
     params: &Params,
 ) -> RequiredRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use tiebeam_core::config_tree::TreeError;
 use tiebeam_core::config_validation::ConfigViolation;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::live_job::CommandRefusal;
+use tiebeam_core::live_job::CommandGiveUpReason;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
 /// The error of a job function. The message is shown to the caller. It names the problem and the
@@ -84,15 +84,15 @@ impl JobError {
     }
 }
 
-impl From<CommandRefusal> for JobError {
-    fn from(refusal: CommandRefusal) -> JobError {
+impl From<CommandGiveUpReason> for JobError {
+    fn from(refusal: CommandGiveUpReason) -> JobError {
         match refusal {
-            CommandRefusal::NotRun(text) => JobError::NotRun(text),
-            CommandRefusal::Silent(text) => JobError::Silent(text),
-            CommandRefusal::Denied(text) => JobError::Declined(text),
-            CommandRefusal::Cancelled(text) => JobError::Cancelled(text),
-            CommandRefusal::Late(text) => JobError::Timeout(text),
-            CommandRefusal::Indeterminate(text) => JobError::Indeterminate(text),
+            CommandGiveUpReason::NotRun(text) => JobError::NotRun(text),
+            CommandGiveUpReason::Silent(text) => JobError::Silent(text),
+            CommandGiveUpReason::Denied(text) => JobError::Declined(text),
+            CommandGiveUpReason::Cancelled(text) => JobError::Cancelled(text),
+            CommandGiveUpReason::Late(text) => JobError::Timeout(text),
+            CommandGiveUpReason::Indeterminate(text) => JobError::Indeterminate(text),
         }
     }
 }

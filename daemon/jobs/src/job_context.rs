@@ -4,7 +4,7 @@
 use crate::error::JobError;
 use crate::reader::HistoryReader;
 use crate::world_traits::{ChildJob, CommandRequest, World};
-use crate::world_traits::{Clock, Cluster, Devices, History, Secrets};
+use crate::world_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -13,9 +13,9 @@ use tiebeam_core::account_identity::JobViewer;
 use tiebeam_core::config_transaction::ConfigDraft;
 use tiebeam_core::job_declaration::{Params, Principal};
 use tiebeam_core::membership::MemberChange;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::raft_proposal::{DerivedSecretRef, Plan, Write};
-use tiebeam_core::{Path, State, Tree, config_tree};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::{DerivedSecretRef, JobPlan, PlannedStateWrite};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config_tree};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, CommandRecord};
 
@@ -47,7 +47,7 @@ impl Run {
         self.shared.draft.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_requested_keys(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn lock_requested_keys_mutex(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.shared.requested.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -71,7 +71,7 @@ impl Run {
     }
 
     /// Runs a job function that scans the history, on a thread where it may block.
-    pub fn read_history(
+    pub fn run_blocking_with_history(
         self,
         function: fn(&Run, &dyn HistoryReader) -> Result<Value, JobError>,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
@@ -100,7 +100,7 @@ impl Run {
     }
 
     /// Waits for one more lock, which the job then holds until its end.
-    pub async fn acquire_lock(&self, lock: Lock) -> Result<(), JobError> {
+    pub async fn acquire_lock(&self, lock: JobPathLock) -> Result<(), JobError> {
         while self.world().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
             self.ensure_not_stopped()?;
             match self
@@ -155,8 +155,8 @@ impl Run {
     }
 
     /// A path parameter; the root if it was not given.
-    pub fn path_param(&self, name: &str) -> Path {
-        self.str_param(name).and_then(|text| Path::parse(text).ok()).unwrap_or_default()
+    pub fn path_param(&self, name: &str) -> ConfigPath {
+        self.str_param(name).and_then(|text| ConfigPath::parse(text).ok()).unwrap_or_default()
     }
 
     /// The interface to everything outside the job.
@@ -170,22 +170,22 @@ impl Run {
     }
 
     /// Hashing, encryption and certificates.
-    pub fn secrets(&self) -> &dyn Secrets {
+    pub fn secrets(&self) -> &dyn SecretsAccess {
         self.world().secrets()
     }
 
     /// Access to archived jobs and old config revisions.
-    pub fn history(&self) -> &dyn History {
+    pub fn history(&self) -> &dyn HistoryAccess {
         self.world().history()
     }
 
     /// Access to the cluster's nodes and their status, as seen from the master.
-    pub fn cluster(&self) -> &dyn Cluster {
+    pub fn cluster(&self) -> &dyn ClusterAccess {
         self.world().cluster()
     }
 
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    pub fn devices(&self) -> &dyn Devices {
+    pub fn device_requests(&self) -> &dyn DeviceAccess {
         self.world().devices()
     }
 
@@ -218,59 +218,59 @@ impl Run {
 
     /// Returns the config value at a path, with secrets replaced by their hashes. Adds the path to
     /// the read set.
-    pub fn get_config(&self, path: &Path) -> Option<Value> {
+    pub fn get_config(&self, path: &ConfigPath) -> Option<Value> {
         self.lock_draft().get(path)
     }
 
     /// Whether a path exists. Adds the path to the read set.
-    pub fn has_config_path(&self, path: &Path) -> bool {
+    pub fn has_config_path(&self, path: &ConfigPath) -> bool {
         self.lock_draft().has_path(path)
     }
 
     /// Returns the revision of the last change at or below a path. Adds the path to the read set.
-    pub fn revision_at(&self, path: &Path) -> Option<u64> {
+    pub fn last_change_revision(&self, path: &ConfigPath) -> Option<u64> {
         self.lock_draft().revision_at(path)
     }
 
     /// The configuration including this job's uncommitted changes, with secrets encrypted. Does not
     /// add to the read set.
-    pub fn config(&self) -> Tree {
+    pub fn config(&self) -> ConfigTree {
         self.lock_draft().config().clone()
     }
 
     /// Puts a value into the configuration.
-    pub fn set_config(&self, path: &Path, value: Value) -> Result<(), JobError> {
+    pub fn set_config(&self, path: &ConfigPath, value: Value) -> Result<(), JobError> {
         Ok(self.lock_draft().set(path, value)?)
     }
 
     /// Encrypts a secret and stores it in the configuration. An unchanged secret is not encrypted
     /// again, because the new ciphertext would differ and create a config revision.
-    pub fn set_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
+    pub fn set_secret(&self, path: &ConfigPath, value: &Value) -> Result<(), JobError> {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
             config_tree::sealed_ciphertext(stored)
                 .is_some_and(|text| self.world().secrets().is_sealed_value(text, value))
         };
         if let Some(stored) = stored.filter(is_same) {
-            self.revision_at(path);
+            self.last_change_revision(path);
             return self.set_config(path, stored);
         }
         self.replace_secret(path, value)
     }
 
     /// Like [`Run::set_secret`], but creates a revision even if the value is unchanged.
-    pub fn replace_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
+    pub fn replace_secret(&self, path: &ConfigPath, value: &Value) -> Result<(), JobError> {
         let sealed = self.world().secrets().seal(path, value)?;
         self.set_config(path, config_tree::encode_sealed_secret(&sealed.text, &sealed.digest))
     }
 
     /// Removes a path from the configuration.
-    pub fn remove_config(&self, path: &Path) -> Result<(), JobError> {
+    pub fn remove_config(&self, path: &ConfigPath) -> Result<(), JobError> {
         Ok(self.lock_draft().remove(path)?)
     }
 
     /// Adds a write to the part of the replicated state that is outside the configuration tree.
-    pub fn add_state_write(&self, write: Write) {
+    pub fn add_state_write(&self, write: PlannedStateWrite) {
         self.lock_draft().add_state_write(write);
     }
 
@@ -331,13 +331,13 @@ impl Run {
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        self.lock_requested_keys().insert(request.key.clone());
+        self.lock_requested_keys_mutex().insert(request.key.clone());
         self.shared.world.run_command(request)
     }
 
     /// Returns the value that an earlier execution of this job stored under `key`. If there is
     /// none, runs `decide` and stores its result.
-    pub async fn memoize<T: serde::Serialize + serde::de::DeserializeOwned>(
+    pub async fn memoize_across_reruns<T: serde::Serialize + serde::de::DeserializeOwned>(
         &self,
         key: &str,
         decide: impl Future<Output = Result<T, JobError>>,
@@ -357,7 +357,7 @@ impl Run {
     /// executions recorded. If a command is missing, the job's code has changed, and the result
     /// does not describe what was done.
     fn check_commands_replayed(&self) -> Result<(), JobError> {
-        match self.shared.world.unrequested_recorded_command(&self.lock_requested_keys()) {
+        match self.shared.world.unrequested_recorded_command(&self.lock_requested_keys_mutex()) {
             None => Ok(()),
             Some(key) => Err(JobError::Indeterminate(format!(
                 "the job's code changed: it does not ask any more for {key}, which was recorded"
@@ -367,7 +367,7 @@ impl Run {
 
     /// Converts the job's pending changes and its result into a `Plan` that can be committed. With
     /// `dry_run`, the plan contains the diff but no writes.
-    pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> Plan {
+    pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> JobPlan {
         let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
         let result = match ended {
             Outcome::Ok | Outcome::Failed => self.check_commands_replayed().and(result),
@@ -381,10 +381,10 @@ impl Run {
         match validated {
             Err(error) => {
                 let output = error.partial_output().cloned().map(Arc::new);
-                Plan { output, ..draft.into_failed_plan(error.outcome(), error.to_string()) }
+                JobPlan { output, ..draft.into_failed_plan(error.outcome(), error.to_string()) }
             }
             Ok(output) if dry_run && self.is_action_dry_run() => {
-                Plan { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
+                JobPlan { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
             }
             Ok(_) if dry_run => dry_run_plan(&draft),
             Ok(output) => draft.into_ok_plan((!output.is_null()).then_some(output)),
@@ -392,7 +392,7 @@ impl Run {
     }
 }
 
-fn dry_run_plan(draft: &ConfigDraft) -> Plan {
+fn dry_run_plan(draft: &ConfigDraft) -> JobPlan {
     let plan = json!({
         "base_revision": draft.base_state().revision,
         "diff": draft.changes(),
@@ -400,5 +400,5 @@ fn dry_run_plan(draft: &ConfigDraft) -> Plan {
         "locks": [],
     });
     let done = draft.clone().into_ok_plan(None);
-    Plan { writes: Vec::new(), member: None, derived: Vec::new(), dry_run: Some(plan), ..done }
+    JobPlan { writes: Vec::new(), member: None, derived: Vec::new(), dry_run: Some(plan), ..done }
 }

@@ -30,7 +30,7 @@ pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
 /// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
 pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
     let batch = params.get("batch").and_then(Value::as_str);
-    if batch.is_some_and(|text| BatchPolicy::parse_size(text, 1).is_none()) {
+    if batch.is_some_and(|text| NodeBatchPolicy::parse_size(text, 1).is_none()) {
         return Err(invalid_param(
             "batch",
             "`batch` must be a number of nodes or a share: 3 or \"20%\"",
@@ -111,20 +111,20 @@ fn error_result_name(error: &JobError) -> &'static str {
 
 /// The batch size, and the number of failures after which to stop.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BatchPolicy {
+pub(crate) struct NodeBatchPolicy {
     /// The number of nodes per batch.
     pub size: usize,
     /// The number of failed nodes at which no further batch is started.
     pub failures_max: usize,
 }
 
-impl BatchPolicy {
+impl NodeBatchPolicy {
     /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
-    pub fn from_params(run: &Run, nodes: usize) -> BatchPolicy {
-        let size = run.str_param("batch").and_then(|text| BatchPolicy::parse_size(text, nodes));
+    pub fn from_params(run: &Run, nodes: usize) -> NodeBatchPolicy {
+        let size = run.str_param("batch").and_then(|text| NodeBatchPolicy::parse_size(text, nodes));
         let failures =
             run.int_param("stop_after_failures").and_then(|most| usize::try_from(most).ok());
-        BatchPolicy {
+        NodeBatchPolicy {
             size: size.unwrap_or(usize::MAX),
             failures_max: failures.unwrap_or(usize::MAX),
         }
@@ -148,7 +148,7 @@ impl BatchPolicy {
 pub(crate) async fn run_in_batches(
     run: &Run,
     nodes: &[u32],
-    batches: BatchPolicy,
+    batches: NodeBatchPolicy,
     each: impl Fn(u32) -> BoxFuture<'static, NodeResult>,
 ) -> Result<Value, JobError> {
     let mut ends: Vec<(u32, NodeResult)> = Vec::new();

@@ -16,7 +16,7 @@ use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
 use cluster::{Cluster, command_record};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, ParamType, Secrecy};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, ParamType, Secrecy};
 use tiebeam_proto::{Kind, Outcome, RpcError};
 
 fn all_jobs() -> Vec<&'static Job> {
@@ -28,7 +28,7 @@ fn examples(job: &Job) -> Vec<Map<String, Value>> {
     examples.map(|example| example.as_object().expect("an example is an object").clone()).collect()
 }
 
-fn expect_param_error(declaration: &Declaration, given: &Map<String, Value>) -> RpcError {
+fn expect_param_error(declaration: &JobDeclaration, given: &Map<String, Value>) -> RpcError {
     match check_params(declaration, given) {
         Err(error) => error,
         Ok(_) => panic!("{} takes {given:?}", declaration.name),

@@ -12,14 +12,14 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tiebeam_core::credential_expiry::Now;
-use tiebeam_core::device_action::RequestPolicy;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::device_action::DeviceRequestPolicy;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::{Path, State, Tree};
-use tiebeam_devices::action_request::DeviceAction;
-use tiebeam_devices::firmware::image_store_protocol::ImageRequest;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_devices::action_request::PreparedDeviceRequest;
+use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -63,11 +63,11 @@ pub struct CommandRequest {
     pub leave: bool,
     /// A device action to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub act: Option<Box<DeviceAction>>,
+    pub act: Option<Box<PreparedDeviceRequest>>,
     /// The request policy that is stored in the command's intent entry in the log. The policy is
     /// not part of the command's digest.
     #[serde(skip)]
-    pub terms: RequestPolicy,
+    pub terms: DeviceRequestPolicy,
 }
 
 /// A variable whose name contains one of these strings is secret, regardless of its value.
@@ -141,7 +141,7 @@ pub struct CertificateInput {
 }
 
 #[derive(Clone, Debug)]
-pub struct DebugRequest {
+pub struct SupportArchiveRequest {
     /// The nodes to collect from.
     pub nodes: Vec<u32>,
     /// The start of the period. The default is one day ago.
@@ -164,11 +164,11 @@ pub struct ChildJob {
     pub key: String,
     /// The child's deadline in seconds.
     pub deadline_s: u64,
-    pub child_options: ChildOptions,
+    pub child_options: ChildJobOptions,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ChildOptions {
+pub struct ChildJobOptions {
     /// Whether the child keeps running when its parent is stopped. The parent then receives the
     /// child's unfinished record.
     pub outlives_parent: bool,
@@ -184,11 +184,11 @@ impl ChildJob {
     pub fn for_config_write(
         job: &'static str,
         params: Value,
-        child_options: &ChildOptions,
+        child_options: &ChildJobOptions,
     ) -> ChildJob {
         let (params, child_options) = (
             params.as_object().cloned().unwrap_or_default(),
-            ChildOptions { outlives_parent: false, ..child_options.clone() },
+            ChildJobOptions { outlives_parent: false, ..child_options.clone() },
         );
         ChildJob { job, params, key: job.to_owned(), deadline_s: 600, child_options }
     }
@@ -223,13 +223,13 @@ pub trait World: Send + Sync {
     /// Wall clock and cluster time.
     fn clock(&self) -> &dyn Clock;
     /// Hashing, encryption and certificates.
-    fn secrets(&self) -> &dyn Secrets;
+    fn secrets(&self) -> &dyn SecretsAccess;
     /// Access to archived jobs and old config revisions.
-    fn history(&self) -> &dyn History;
+    fn history(&self) -> &dyn HistoryAccess;
     /// Access to the cluster's nodes and their status, as seen from the master.
-    fn cluster(&self) -> &dyn Cluster;
+    fn cluster(&self) -> &dyn ClusterAccess;
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    fn devices(&self) -> &dyn Devices;
+    fn devices(&self) -> &dyn DeviceAccess;
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
     /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
     /// instead, which tracks the requested keys.
@@ -241,7 +241,7 @@ pub trait World: Send + Sync {
     /// in a single log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take another lock. Check [`World::own_job`] to see whether it succeeded.
-    fn try_acquire_lock(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>>;
+    fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>>;
     /// Returns the key of a command that an earlier execution of the job function recorded, but
     /// that is not in `asked`.
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String>;
@@ -284,20 +284,20 @@ pub trait Clock: Send + Sync {
     /// any decision that depends on this time.
     fn cluster_time_us(&self) -> u64;
     /// The current time, for checking whether permits and tokens have expired.
-    fn expiry_clock(&self) -> Now;
+    fn expiry_clock(&self) -> ClusterAndWallTime;
     /// Sleeps, but returns early once the job is cancelled or past its deadline.
     fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
 }
 
 /// Hashing, encryption and certificates. A job never sees a key.
-pub trait Secrets: Send + Sync {
+pub trait SecretsAccess: Send + Sync {
     /// Hashes a password (argon2id), off the async threads.
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
     /// Validates a precomputed password hash, such as one from a migration. The error lists the
     /// accepted formats.
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError>;
     /// Encrypts a secret value that will be stored at the given config path.
-    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError>;
+    fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError>;
     /// Whether the ciphertext `sealed` contains `value` and was encrypted with the newest key.
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool;
     /// Derives a secret for `subject`. The job's caller receives the secret, which is never stored.
@@ -311,7 +311,7 @@ pub trait Secrets: Send + Sync {
 }
 
 /// Access to archived jobs and old config revisions.
-pub trait History: Send + Sync {
+pub trait HistoryAccess: Send + Sync {
     /// The record of the job that created this config revision. `None` for a cluster's first
     /// revision.
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
@@ -325,7 +325,7 @@ pub trait History: Send + Sync {
     /// The last successful job before this one that had the same name and parameters.
     fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
     /// The configuration at a revision that is still retained.
-    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError>;
+    fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError>;
     /// Verifies the entire stored history against the hash chain.
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
     /// The record of a job, live or archived.
@@ -335,7 +335,7 @@ pub trait History: Send + Sync {
 }
 
 /// Access to the cluster's nodes and their status, as seen from the master.
-pub trait Cluster: Send + Sync {
+pub trait ClusterAccess: Send + Sync {
     /// The id of the master, which runs this job, and its raft term.
     fn master_and_term(&self) -> (u32, u64);
     /// The facts of a live node: version, applied index, uptime, load, disk, …
@@ -355,7 +355,7 @@ pub trait Cluster: Send + Sync {
     fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
     /// Describes the daemon process on a node. If `ending` is the id of that process, the daemon
     /// restarts.
-    fn daemon_instance(
+    fn query_or_restart_daemon(
         &self,
         node: u32,
         ending: String,
@@ -376,13 +376,13 @@ pub trait Cluster: Send + Sync {
     /// Collects diagnostic data into one archive, without secrets.
     fn collect_debug(
         &self,
-        request: DebugRequest,
+        request: SupportArchiveRequest,
     ) -> BoxFuture<'static, Result<DebugArchive, JobError>>;
 }
 
 /// Requests to the nodes' device probe processes and firmware image stores. These requests write
 /// nothing to the raft log.
-pub trait Devices: Send + Sync {
+pub trait DeviceAccess: Send + Sync {
     /// Asks a node to probe devices.
     fn send_probe_request(
         &self,
@@ -393,6 +393,6 @@ pub trait Devices: Send + Sync {
     fn image_request(
         &self,
         node: u32,
-        request: ImageRequest,
+        request: FirmwareImageStoreRequest,
     ) -> BoxFuture<'static, Result<Value, String>>;
 }

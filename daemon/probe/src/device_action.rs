@@ -9,9 +9,9 @@ use crate::{action_deadline, site_program, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use tiebeam_devices::action_request::{
-    BMC_RESPONSE_S, DeviceAction, DeviceRequest, INCOMPLETE, NOT_SENT,
+    BMC_RESPONSE_S, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
 };
-use tiebeam_devices::check_result::{self, CheckFailureKind};
+use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
 use tiebeam_devices::site_program::SiteProgram;
 
 /// Executes the request from standard input once.
@@ -30,10 +30,10 @@ async fn execute_request() -> ActCompletion {
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
     // Discard the parse error, because it might quote a secret.
     let unreadable =
-        |_| CheckFailureKind::Failed.into_failure("this version cannot read the action");
-    let act: DeviceAction = serde_json::from_str(&input).map_err(unreadable)?;
+        |_| DeviceCheckFailureKind::Failed.into_failure("this version cannot read the action");
+    let act: PreparedDeviceRequest = serde_json::from_str(&input).map_err(unreadable)?;
     match &act.to {
-        DeviceRequest::Power(to) => {
+        DeviceActionRequest::Power(to) => {
             let purpose = BmcOperation::Switch { to: *to, needed_s: BMC_RESPONSE_S };
             print_progress(format!(
                 "sent {}",
@@ -41,11 +41,11 @@ async fn execute_request() -> ActCompletion {
             ));
             Ok(true)
         }
-        DeviceRequest::Cycle { down_s, feeds } => {
+        DeviceActionRequest::Cycle { down_s, feeds } => {
             PowerSwitch { act: &act, feeds }.power_cycle(*down_s).await
         }
-        DeviceRequest::Feed(feeds) => Ok(PowerSwitch { act: &act, feeds }.power_on().await),
-        DeviceRequest::Update(update) => {
+        DeviceActionRequest::Feed(feeds) => Ok(PowerSwitch { act: &act, feeds }.power_on().await),
+        DeviceActionRequest::Update(update) => {
             let receipt =
                 bmc::run_operation(&act.target, &act.logins, BmcOperation::Update(update))
                     .await?
@@ -53,18 +53,22 @@ async fn execute_request() -> ActCompletion {
             print_progress(serde_json::json!(receipt));
             Ok(receipt.is_accepted() == Some(true))
         }
-        DeviceRequest::Maintenance { host, enters } => {
+        DeviceActionRequest::Maintenance { host, enters } => {
             vcenter::set_maintenance_mode(&act.target, &act.logins, host, *enters).await
         }
-        DeviceRequest::Ssh => reboot_via_ssh(&act).await,
-        DeviceRequest::Program { program, words } => run_site_program(&act, program, words).await,
-        DeviceRequest::Slurm { change, node, reason } => {
+        DeviceActionRequest::Ssh => reboot_via_ssh(&act).await,
+        DeviceActionRequest::Program { program, words } => {
+            run_site_program(&act, program, words).await
+        }
+        DeviceActionRequest::Slurm { change, node, reason } => {
             slurm::drain_or_resume(*change, node, reason).await
         }
     }
 }
 
-async fn reboot_via_ssh(DeviceAction { target, logins, .. }: &DeviceAction) -> ActCompletion {
+async fn reboot_via_ssh(
+    PreparedDeviceRequest { target, logins, .. }: &PreparedDeviceRequest,
+) -> ActCompletion {
     let custom = target.ssh.as_ref().filter(|config| !config.reboot.is_empty());
     let line = custom
         .map_or("systemctl reboot".to_owned(), |config| ssh::quote_command_line(&config.reboot));
@@ -80,13 +84,13 @@ async fn reboot_via_ssh(DeviceAction { target, logins, .. }: &DeviceAction) -> A
 }
 
 async fn run_site_program(
-    act: &DeviceAction,
+    act: &PreparedDeviceRequest,
     program: &SiteProgram,
     words: &BTreeMap<String, String>,
 ) -> ActCompletion {
     let grant =
         act.grant.clone().unwrap_or(Err("the node does not allow any program to run".to_owned()));
-    let grant = grant.map_err(|why| CheckFailureKind::Refused.into_failure(why))?;
+    let grant = grant.map_err(|why| DeviceCheckFailureKind::Refused.into_failure(why))?;
     action_deadline::ensure_time_left(program.effective_timeout_s())?;
     let ended =
         site_program::run_site_program((program, &grant), &act.target, &act.logins, words).await?;

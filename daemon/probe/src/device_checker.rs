@@ -1,7 +1,7 @@
 //! Runs the checks of one device, and derives its state.
 
-use crate::bmc::{self, BmcOperation, BmcReport};
-use crate::result_cache::{ResultCache, lock_ignoring_poison};
+use crate::bmc::{self, BmcOperation, BmcOperationReport};
+use crate::result_cache::{ProbeResultCache, lock_ignoring_poison};
 use crate::ssh::facts::{self, SshFacts};
 use crate::subprocess::SubprocessOutput;
 use crate::survey_context::SurveyContext;
@@ -11,17 +11,18 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::device_state::{self, DeviceState};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport};
 use tiebeam_devices::site_program::ProgramResult;
 
-static CELLS: ResultCache<Cell> = ResultCache::new();
-static LOGINS: ResultCache<SshFacts> = ResultCache::new();
-static BMCS: ResultCache<Result<BmcReport, CheckFailure>> = ResultCache::new();
-static READINGS: ResultCache<ProgramResult> = ResultCache::new();
+static CELLS: ProbeResultCache<Cell> = ProbeResultCache::new();
+static LOGINS: ProbeResultCache<SshFacts> = ProbeResultCache::new();
+static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceCheckFailure>> =
+    ProbeResultCache::new();
+static READINGS: ProbeResultCache<ProgramResult> = ProbeResultCache::new();
 /// The last known state of each device. A probe request that times out reports this state instead.
 static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
 
@@ -37,7 +38,7 @@ pub struct DeviceChecker<'a> {
     /// The device to check.
     pub target: &'a ProbeTarget,
     /// The checks that were asked for.
-    pub checks: &'a [Check],
+    pub checks: &'a [DeviceCheck],
 }
 
 impl DeviceChecker<'_> {
@@ -45,7 +46,7 @@ impl DeviceChecker<'_> {
     pub async fn run_checks(&self) -> DeviceReport {
         let readings = join_all(self.checks.iter().map(|check| self.run_check_with_details(check)));
         let state = async {
-            if self.checks.contains(&Check::State) {
+            if self.checks.contains(&DeviceCheck::State) {
                 Some(self.determine_state().await)
             } else {
                 None
@@ -70,7 +71,9 @@ impl DeviceChecker<'_> {
                 let age = last.map(|(when, _)| json!(when.elapsed().as_secs()));
                 report.details.extend(age.map(|age| ("state_age_s".to_owned(), age)));
                 report.state = Some(last.map_or(DeviceState::Unknown, |(_, state)| *state));
-                report.cells.insert(Check::State, Err(crate::survey_context::deadline_failure()));
+                report
+                    .cells
+                    .insert(DeviceCheck::State, Err(crate::survey_context::deadline_failure()));
             }
             None => {}
         }
@@ -80,40 +83,45 @@ impl DeviceChecker<'_> {
     /// Determines the device's state. The remaining checks are skipped as soon as a check proves
     /// that the device is up.
     async fn determine_state(&self) -> Option<DeviceState> {
-        let ports: Vec<Check> = self.target.ports.iter().copied().map(Check::Port).collect();
+        let ports: Vec<DeviceCheck> =
+            self.target.ports.iter().copied().map(DeviceCheck::Port).collect();
         let (proofs, hints) = match self.target.ssh {
-            Some(_) => (vec![Check::Ssh], [ports, vec![Check::Echo]].concat()),
-            None => (ports, vec![Check::Echo]),
+            Some(_) => (vec![DeviceCheck::Ssh], [ports, vec![DeviceCheck::Echo]].concat()),
+            None => (ports, vec![DeviceCheck::Echo]),
         };
         let proofs = join_all(proofs.iter().map(|check| self.run_check(check))).await;
         if proofs.iter().any(Result::is_ok) {
             return Some(DeviceState::Up);
         }
         let hints = join_all(hints.iter().map(|check| self.run_check(check)));
-        let (hints, power) = tokio::join!(hints, self.run_check(&Check::Power));
+        let (hints, power) = tokio::join!(hints, self.run_check(&DeviceCheck::Power));
         device_state::derive_state(&[proofs, hints].concat(), &power)
     }
 
-    async fn run_check_with_details(&self, check: &Check) -> ProgramResult {
-        let Check::Program(name) = check else { return (self.run_check(check).await, Map::new()) };
+    async fn run_check_with_details(&self, check: &DeviceCheck) -> ProgramResult {
+        let DeviceCheck::Program(name) = check else {
+            return (self.run_check(check).await, Map::new());
+        };
         let reading = self.context.with_deadline(self.run_check_program(name).boxed()).await;
         reading.unwrap_or_else(|failure| (Err(failure), Map::new()))
     }
 
-    async fn run_check(&self, check: &Check) -> Cell {
+    async fn run_check(&self, check: &DeviceCheck) -> Cell {
         let ProbeTarget { address, bmc, ssh, .. } = self.target;
         // Box the futures, so that thousands of queued polls use little memory.
         let probe = match (check, bmc) {
-            (Check::Echo, _) => {
+            (DeviceCheck::Echo, _) => {
                 self.run_cached(&CELLS, json!(check), ping::ping(&address.host)).boxed()
             }
-            (Check::Port(port), _) => {
-                self.run_cached(&CELLS, json!(check), net::check_port(&address.host, *port)).boxed()
-            }
-            (Check::Bmc, Some(bmc)) => {
+            (DeviceCheck::Port(port), _) => self
+                .run_cached(&CELLS, json!(check), net::probe_tcp_port(&address.host, *port))
+                .boxed(),
+            (DeviceCheck::Bmc, Some(bmc)) => {
                 self.run_cached(&CELLS, json!(check), bmc::check_reachable(bmc)).boxed()
             }
-            (Check::Power | Check::Health, Some(_)) => self.check_via_bmc(check).boxed(),
+            (DeviceCheck::Power | DeviceCheck::Health, Some(_)) => {
+                self.check_via_bmc(check).boxed()
+            }
             _ if check.uses_ssh() && ssh.is_some() => self.check_via_ssh(check).boxed(),
             _ => return Ok(Value::Null),
         };
@@ -124,7 +132,7 @@ impl DeviceChecker<'_> {
     /// credentials are unchanged.
     fn run_cached<'a, T: Clone + Send + Sync>(
         &'a self,
-        cache: &'a ResultCache<T>,
+        cache: &'a ProbeResultCache<T>,
         check_key: Value,
         compute: impl Future<Output = T> + Send + 'a,
     ) -> impl Future<Output = T> + Send + 'a {
@@ -135,40 +143,45 @@ impl DeviceChecker<'_> {
         async move { cache.get_or_compute(&key, self.context.fresh, compute).await }
     }
 
-    async fn check_via_bmc(&self, check: &Check) -> Cell {
+    async fn check_via_bmc(&self, check: &DeviceCheck) -> Cell {
         let status =
             bmc::run_operation(self.target, &self.context.survey.logins, BmcOperation::ReadStatus);
         let report = self.run_cached(&BMCS, Value::Null, status).await?;
         let BmcSystem { power, health, .. } = report.systems.into_iter().next().unwrap_or_default();
         match (check, health.as_deref()) {
-            (Check::Power, _) => power.map(Value::from).ok_or_else(|| {
-                CheckFailureKind::Failed.into_failure("the BMC names no power state")
+            (DeviceCheck::Power, _) => power.map(Value::from).ok_or_else(|| {
+                DeviceCheckFailureKind::Failed.into_failure("the BMC names no power state")
             }),
             (_, None) => Ok(Value::Null),
-            (_, Some("OK")) => check_result::ok_cell(),
+            (_, Some("OK")) => check_result::ok_check_result(),
             (_, Some(word)) => {
-                Err(CheckFailureKind::Bad.into_failure(format!("the BMC says {word}")))
+                Err(DeviceCheckFailureKind::Bad.into_failure(format!("the BMC says {word}")))
             }
         }
     }
 
-    async fn check_via_ssh(&self, check: &Check) -> Cell {
-        let mut wanted = vec![&Check::Ssh];
-        wanted.extend(self.checks.iter().filter(|check| check.uses_ssh() && **check != Check::Ssh));
+    async fn check_via_ssh(&self, check: &DeviceCheck) -> Cell {
+        let mut wanted = vec![&DeviceCheck::Ssh];
+        wanted.extend(
+            self.checks.iter().filter(|check| check.uses_ssh() && **check != DeviceCheck::Ssh),
+        );
         let login = facts::collect_facts(self.target, &self.context.survey.logins, &wanted);
         match self.run_cached(&LOGINS, json!(wanted), login).await {
             Ok(mut cells) => cells.remove(check).unwrap_or(Ok(Value::Null)),
-            Err(failure) if *check == Check::Ssh => Err(failure),
-            Err(failure) => Err(CheckFailure { fault: CheckFailureKind::Skipped, ..failure }),
+            Err(failure) if *check == DeviceCheck::Ssh => Err(failure),
+            Err(failure) => {
+                Err(DeviceCheckFailure { fault: DeviceCheckFailureKind::Skipped, ..failure })
+            }
         }
     }
 
-    async fn run_check_program(&self, name: &str) -> Result<ProgramResult, CheckFailure> {
+    async fn run_check_program(&self, name: &str) -> Result<ProgramResult, DeviceCheckFailure> {
         let SurveyContext { survey, grants, .. } = self.context;
         let known = survey.programs.get(name).zip(grants.get(name));
-        let (program, grant) =
-            known.ok_or_else(|| CheckFailureKind::Failed.into_failure("no such check here"))?;
-        let grant = grant.as_ref().map_err(|why| CheckFailureKind::Failed.into_failure(why))?;
+        let (program, grant) = known
+            .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("no such check here"))?;
+        let grant =
+            grant.as_ref().map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
         let run = async {
             match site_program::run_site_program(
                 (program, grant),

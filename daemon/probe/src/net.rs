@@ -4,7 +4,7 @@ use crate::concurrency_limits::with_socket_permit;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
@@ -26,24 +26,27 @@ pub async fn resolve_all_addresses(host: &str) -> Vec<IpAddr> {
 
 /// Resolves a host to its first address. An unknown name is classified as `Failed`, because a DNS
 /// failure reveals nothing about the device.
-pub async fn resolve_first_address(host: &str, port: u16) -> Result<SocketAddr, CheckFailure> {
+pub async fn resolve_first_address(
+    host: &str,
+    port: u16,
+) -> Result<SocketAddr, DeviceCheckFailure> {
     let first = resolve_all_addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
     first.ok_or_else(|| {
-        CheckFailureKind::Failed.into_failure(format!("the name {host} cannot be resolved"))
+        DeviceCheckFailureKind::Failed.into_failure(format!("the name {host} cannot be resolved"))
     })
 }
 
 /// Opens a TCP connection with a timeout, and classifies a failure.
-pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
+pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, DeviceCheckFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected.map_err(io::Error::from).flatten().map_err(|error| {
         let port = address.port();
         match error.kind() {
             ErrorKind::ConnectionRefused => {
-                CheckFailureKind::Refused.into_failure(format!("port {port} is closed"))
+                DeviceCheckFailureKind::Refused.into_failure(format!("port {port} is closed"))
             }
             ErrorKind::TimedOut | ErrorKind::HostUnreachable => {
-                CheckFailureKind::Silent.into_failure(format!("no answer on port {port}"))
+                DeviceCheckFailureKind::Silent.into_failure(format!("no answer on port {port}"))
             }
             _ => local_send_failure(&error),
         }
@@ -53,23 +56,23 @@ pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, CheckFailure>
 }
 
 /// The failure for a request that this node could not send.
-pub fn local_send_failure(error: &io::Error) -> CheckFailure {
-    CheckFailureKind::Failed
+pub fn local_send_failure(error: &io::Error) -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Failed
         .into_failure(format!("this node cannot send to that address (see `via`): {error}"))
 }
 
 /// Checks that a TCP port accepts connections.
-pub async fn check_port(host: &str, port: u16) -> Cell {
+pub async fn probe_tcp_port(host: &str, port: u16) -> Cell {
     let address = resolve_first_address(host, port).await?;
-    with_socket_permit(connect_tcp(address)).await.and(check_result::ok_cell())
+    with_socket_permit(connect_tcp(address)).await.and(check_result::ok_check_result())
 }
 
 /// Sends a datagram up to twice, and returns whether a matching reply arrived.
-pub async fn has_datagram_reply(
+pub async fn send_datagram_and_await_reply(
     socket: &UdpSocket,
     (address, request): (SocketAddr, &[u8]),
     is_reply: impl Fn(&[u8]) -> bool,
-) -> Result<bool, CheckFailure> {
+) -> Result<bool, DeviceCheckFailure> {
     socket.connect(address).await.map_err(|error| local_send_failure(&error))?;
     let mut buffer = [0; 256];
     for _ in 0..2 {

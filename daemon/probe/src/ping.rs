@@ -3,7 +3,7 @@
 use crate::concurrency_limits::with_socket_permit;
 use crate::net;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
-use tiebeam_devices::check_result::{self, Cell, CheckFailureKind};
+use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailureKind};
 use tokio::net::UdpSocket;
 
 /// An echo request without payload: type, code, checksum, identifier, sequence number. The sequence
@@ -24,11 +24,11 @@ pub async fn ping(host: &str) -> Cell {
     with_socket_permit(async {
         let socket = open_icmp_socket(address.is_ipv4()).map_err(|error| {
             let help = "give the daemon CAP_NET_RAW, or add its group to net.ipv4.ping_group_range";
-            CheckFailureKind::Failed.into_failure(format!("{help}: {error}"))
+            DeviceCheckFailureKind::Failed.into_failure(format!("{help}: {error}"))
         })?;
-        match net::has_datagram_reply(&socket, (address, &request), is_reply).await? {
-            true => check_result::ok_cell(),
-            false => Err(CheckFailureKind::Silent.into_failure("no answer to two pings")),
+        match net::send_datagram_and_await_reply(&socket, (address, &request), is_reply).await? {
+            true => check_result::ok_check_result(),
+            false => Err(DeviceCheckFailureKind::Silent.into_failure("no answer to two pings")),
         }
     })
     .await

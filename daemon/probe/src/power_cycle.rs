@@ -7,8 +7,8 @@ use crate::bmc::{self, BmcOperation};
 use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
-use tiebeam_devices::action_request::{DeviceAction, POWER_ON_RESERVE_S, PowerRequest};
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::action_request::{POWER_ON_RESERVE_S, PowerRequest, PreparedDeviceRequest};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::pdu::PowerFeed;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,7 +28,7 @@ const SEND_ON_EVERY: Duration = Duration::from_secs(1);
 /// Controls a machine's power through its PDU outlets or, if there are none, through its BMC.
 pub struct PowerSwitch<'a> {
     /// The device action, with the target device and its credentials.
-    pub act: &'a DeviceAction,
+    pub act: &'a PreparedDeviceRequest,
     /// The PDU outlets. If empty, the BMC is used.
     pub feeds: &'a [PowerFeed],
 }
@@ -64,8 +64,10 @@ impl PowerSwitch<'_> {
     async fn send_power_on(&self) {
         let began = Instant::now();
         while let Err(failure) = self.send_power_request(PowerRequest::On, 0).await {
-            let is_hopeless =
-                matches!(failure.fault, CheckFailureKind::Late | CheckFailureKind::Changed);
+            let is_hopeless = matches!(
+                failure.fault,
+                DeviceCheckFailureKind::Late | DeviceCheckFailureKind::Changed
+            );
             if is_hopeless || began.elapsed() >= SEND_ON_WITHIN {
                 return print_progress(failure);
             }
@@ -77,8 +79,8 @@ impl PowerSwitch<'_> {
         &self,
         to: PowerRequest,
         needed_s: u64,
-    ) -> Result<(), CheckFailure> {
-        let DeviceAction { target, logins, .. } = self.act;
+    ) -> Result<(), DeviceCheckFailure> {
+        let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let report =
                 bmc::run_operation(target, logins, BmcOperation::Switch { to, needed_s }).await?;
@@ -100,8 +102,8 @@ impl PowerSwitch<'_> {
 
     /// Reads the power state once, and returns whether it equals `power`. With PDU outlets, all
     /// outlets must match.
-    async fn has_power_state(&self, power: PowerRequest) -> Result<bool, CheckFailure> {
-        let DeviceAction { target, logins, .. } = self.act;
+    async fn has_power_state(&self, power: PowerRequest) -> Result<bool, DeviceCheckFailure> {
+        let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let systems =
                 bmc::run_operation(target, logins, BmcOperation::ReadStatus).await?.systems;

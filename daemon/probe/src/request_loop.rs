@@ -5,7 +5,7 @@ use crate::survey;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::process::ExitCode;
-use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::SurveyResult;
 use tokio::sync::mpsc;
 
@@ -50,7 +50,7 @@ async fn handle_request(line: &str) -> (Value, SurveyResult) {
         // Discard the parse error, because it might quote a secret.
         Err(_) => (
             number,
-            Err(CheckFailureKind::Failed.into_failure("this version cannot read the request")),
+            Err(DeviceCheckFailureKind::Failed.into_failure("this version cannot read the request")),
         ),
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const ENTRIES_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Freshness {
+pub struct ProbeCacheFreshness {
     /// The time at which the probe request started.
     pub began: Instant,
     /// The maximum age of a cached result. With zero, even a check that is already running is not
@@ -20,13 +20,13 @@ pub struct Freshness {
     pub max_age: Duration,
 }
 
-struct CacheSlot<T> {
+struct ProbeResultCacheSlot<T> {
     began: Instant,
     result: OnceCell<(Instant, T)>,
 }
 
 /// Caches results by the hash of their key.
-pub struct ResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<CacheSlot<T>>>>);
+pub struct ProbeResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<ProbeResultCacheSlot<T>>>>);
 
 /// Locks a mutex and ignores poisoning, so that a panic in another task does not make the table
 /// unusable.
@@ -34,10 +34,10 @@ pub fn lock_ignoring_poison<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
     table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<T: Clone> ResultCache<T> {
+impl<T: Clone> ProbeResultCache<T> {
     /// Creates an empty cache.
-    pub const fn new() -> ResultCache<T> {
-        ResultCache(Mutex::new(BTreeMap::new()))
+    pub const fn new() -> ProbeResultCache<T> {
+        ProbeResultCache(Mutex::new(BTreeMap::new()))
     }
 
     /// Returns a fresh cached result for `key`, or otherwise runs `compute`. If the probe request
@@ -45,7 +45,7 @@ impl<T: Clone> ResultCache<T> {
     pub async fn get_or_compute(
         &self,
         key: &str,
-        fresh: Freshness,
+        fresh: ProbeCacheFreshness,
         compute: impl Future<Output = T>,
     ) -> T {
         let slot = self.fresh_or_new_slot(Sha256::digest(key).into(), fresh);
@@ -59,10 +59,10 @@ impl<T: Clone> ResultCache<T> {
     fn fresh_or_new_slot(
         &self,
         key: [u8; 32],
-        Freshness { began, max_age }: Freshness,
-    ) -> Arc<CacheSlot<T>> {
+        ProbeCacheFreshness { began, max_age }: ProbeCacheFreshness,
+    ) -> Arc<ProbeResultCacheSlot<T>> {
         let mut slots = lock_ignoring_poison(&self.0);
-        let is_fresh = |slot: &&Arc<CacheSlot<T>>| match max_age.is_zero() {
+        let is_fresh = |slot: &&Arc<ProbeResultCacheSlot<T>>| match max_age.is_zero() {
             true => slot.began >= began,
             false => slot.result.get().is_none_or(|(ended, _)| *ended + max_age >= began),
         };
@@ -72,7 +72,8 @@ impl<T: Clone> ResultCache<T> {
         if slots.len() >= ENTRIES_MAX {
             slots.clear();
         }
-        let slot = Arc::new(CacheSlot { began: Instant::now(), result: OnceCell::new() });
+        let slot =
+            Arc::new(ProbeResultCacheSlot { began: Instant::now(), result: OnceCell::new() });
         slots.insert(key, slot.clone());
         slot
     }
@@ -84,8 +85,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_result_is_reused_while_it_is_fresh() {
-        let (memo, hour) = (ResultCache::new(), Duration::from_secs(3600));
-        let later = |max_age| Freshness { began: Instant::now() + hour, max_age };
+        let (memo, hour) = (ProbeResultCache::new(), Duration::from_secs(3600));
+        let later = |max_age| ProbeCacheFreshness { began: Instant::now() + hour, max_age };
         assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 1 }).await, 1);
         assert_eq!(memo.get_or_compute("a", later(2 * hour), async { 2 }).await, 1);
         assert_eq!(memo.get_or_compute("b", later(2 * hour), async { 3 }).await, 3);

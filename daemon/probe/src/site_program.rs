@@ -5,39 +5,39 @@ use crate::{credential_lookup, ssh};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
-use tiebeam_devices::probe_protocol::{DeviceCredentials, ExecGrant};
-use tiebeam_devices::site_program::{ProgramLocation, SiteProgram};
+use tiebeam_devices::probe_protocol::{DeviceCredentials, SiteProgramGrant};
+use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
 
 /// The failure for a program that timed out.
-pub fn timeout_failure(program: &SiteProgram) -> CheckFailure {
-    CheckFailureKind::Silent
+pub fn timeout_failure(program: &SiteProgram) -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Silent
         .into_failure(format!("the program did not end within {} s", program.effective_timeout_s()))
 }
 
 /// Runs a program for one device. An error means that the program did not start.
 pub async fn run_site_program(
-    (program, grant): (&SiteProgram, &ExecGrant),
+    (program, grant): (&SiteProgram, &SiteProgramGrant),
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     placeholders: &BTreeMap<String, String>,
-) -> Result<SubprocessOutput, CheckFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let argv: Result<Vec<_>, _> =
         program.argv.iter().map(|word| target.expand_template(word, placeholders)).collect();
-    let argv = argv.map_err(|why| CheckFailureKind::Failed.into_failure(why))?;
+    let argv = argv.map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
     // Placeholders such as the reason are caller input, so they must not inject options.
     if argv
         .iter()
         .zip(&program.argv)
         .any(|(word, own)| word.starts_with('-') && own.starts_with('{'))
     {
-        return Err(CheckFailureKind::Refused
+        return Err(DeviceCheckFailureKind::Refused
             .into_failure("a placeholder would begin an argument with `-`"));
     }
     let limit = Duration::from_secs(program.effective_timeout_s());
     match program.on {
-        ProgramLocation::Device => {
+        SiteProgramRunsOn::Device => {
             let ended = ssh::run_script(
                 target,
                 logins,
@@ -45,21 +45,24 @@ pub async fn run_site_program(
                 limit,
             )
             .await;
-            ended.map_err(|failure| CheckFailure { fault: CheckFailureKind::Skipped, ..failure })
+            ended.map_err(|failure| DeviceCheckFailure {
+                fault: DeviceCheckFailureKind::Skipped,
+                ..failure
+            })
         }
-        ProgramLocation::Member => {
+        SiteProgramRunsOn::Member => {
             run_locally((program, grant), &argv, target, logins, limit).await
         }
     }
 }
 
 async fn run_locally(
-    (program, grant): (&SiteProgram, &ExecGrant),
+    (program, grant): (&SiteProgram, &SiteProgramGrant),
     argv: &[String],
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     limit: Duration,
-) -> Result<SubprocessOutput, CheckFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let mut command = subprocess::new_command(&grant.program);
     command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
     if let Some((uid, gid)) = grant.account {

@@ -6,9 +6,9 @@ use crate::{action_deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::action_request::{DrainRequest, NOT_RESPONDING, REASON_KEPT};
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind};
+use tiebeam_devices::action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::probe_protocol::{DeviceReport, SurveyResult};
 use tiebeam_devices::{hostlist, slurm_node_state};
 
@@ -24,7 +24,10 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 const RECORD_SEPARATOR: char = '\u{1e}';
 
 /// Runs one of Slurm's programs and returns its output.
-async fn run_slurm_command(program: &str, arguments: &[&str]) -> Result<String, CheckFailure> {
+async fn run_slurm_command(
+    program: &str,
+    arguments: &[&str],
+) -> Result<String, DeviceCheckFailure> {
     let mut command = subprocess::new_command(program);
     command.args(arguments).env("TZ", "UTC");
     let ended = subprocess::run_with_limits(
@@ -34,11 +37,13 @@ async fn run_slurm_command(program: &str, arguments: &[&str]) -> Result<String, 
     )
     .await?;
     if ended.timed_out || ended.errors.contains("Unable to contact slurm controller") {
-        return Err(CheckFailureKind::Silent.into_failure("Slurm's controller does not answer"));
+        return Err(
+            DeviceCheckFailureKind::Silent.into_failure("Slurm's controller does not answer")
+        );
     }
     match ended.status {
         Some(0) => Ok(ended.output),
-        _ => Err(CheckFailureKind::Failed
+        _ => Err(DeviceCheckFailureKind::Failed
             .into_failure(format!("{program} failed: {}", ended.last_error_line()))),
     }
 }
@@ -59,31 +64,35 @@ pub async fn query_nodes_with_jobs() -> SurveyResult {
     let counts = count_jobs_per_node().await;
     for (name, report) in &mut nodes {
         let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
-        report.cells.insert(Check::Jobs, count.map_err(CheckFailure::clone));
+        report.cells.insert(DeviceCheck::Jobs, count.map_err(DeviceCheckFailure::clone));
     }
     Ok(nodes)
 }
 
-async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, CheckFailure> {
+async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, DeviceCheckFailure> {
     // By default `squeue` lists every job that has not ended. A pending job has no nodes.
     let queue = run_slurm_command("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
     let mut counts = BTreeMap::new();
     for list in queue.lines() {
         let names = hostlist::expand(list);
-        let names =
-            names.map_err(|why| CheckFailureKind::Failed.into_failure(format!("squeue: {why}")))?;
+        let names = names
+            .map_err(|why| DeviceCheckFailureKind::Failed.into_failure(format!("squeue: {why}")))?;
         names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
     }
     Ok(counts)
 }
 
 /// Drains or resumes a node. A drain that a person has set is never overwritten or lifted.
-pub async fn drain_or_resume(change: DrainRequest, node: &str, our_reason: &str) -> ActCompletion {
+pub async fn drain_or_resume(
+    change: SlurmDrainRequest,
+    node: &str,
+    our_reason: &str,
+) -> ActCompletion {
     let found = query_nodes().await?.remove(node);
-    let found =
-        found.ok_or_else(|| CheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
-    let state = found.check_value(&Check::Slurm).as_str().unwrap_or_default();
-    let reason = found.check_value(&Check::Reason).as_str();
+    let found = found
+        .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
+    let state = found.value_of_check(&DeviceCheck::Slurm).as_str().unwrap_or_default();
+    let reason = found.value_of_check(&DeviceCheck::Reason).as_str();
     let reason_arg = format!("Reason={our_reason}");
     let same_reason = format!("Reason={}", reason.unwrap_or_default());
     let is_ours = |reason: &str| {
@@ -91,18 +100,20 @@ pub async fn drain_or_resume(change: DrainRequest, node: &str, our_reason: &str)
             == slurm_node_state::parse_drain_job_id(our_reason)
     };
     let update: &[&str] = match (change, reason) {
-        (DrainRequest::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &reason_arg],
-        (DrainRequest::Drain, Some(reason)) if slurm_node_state::is_in_service(state) => &[
+        (SlurmDrainRequest::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &reason_arg],
+        (SlurmDrainRequest::Drain, Some(reason)) if slurm_node_state::is_in_service(state) => &[
             "State=DRAIN",
             &format!("Reason={}", slurm_node_state::append_former_reason(our_reason, reason)),
         ],
         // Keep the existing reason. It may belong to a manual drain that the state name does not
         // show.
-        (DrainRequest::Drain, Some(_)) if !slurm_node_state::is_out_of_service(state) => {
+        (SlurmDrainRequest::Drain, Some(_)) if !slurm_node_state::is_out_of_service(state) => {
             &["State=DRAIN", &same_reason]
         }
-        (DrainRequest::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
-        (DrainRequest::Resume, Some(reason)) if slurm_node_state::is_restart_reason(reason) => {
+        (SlurmDrainRequest::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
+        (SlurmDrainRequest::Resume, Some(reason))
+            if slurm_node_state::is_restart_reason(reason) =>
+        {
             &["State=RESUME"]
         }
         (_, None) => return Ok(true),
@@ -112,7 +123,7 @@ pub async fn drain_or_resume(change: DrainRequest, node: &str, our_reason: &str)
         }
     };
     action_deadline::ensure_time_left(2 * TIMEOUT.as_secs())?;
-    if change == DrainRequest::Resume && state.starts_with("drained") {
+    if change == SlurmDrainRequest::Resume && state.starts_with("drained") {
         // Set the node down first, because Slurm expects a restart of a node that is resumed from
         // down. Otherwise Slurm would report an unexpected reboot if slurmd starts after sshd.
         run_scontrol_update(node, &["State=DOWN", &reason_arg]).await;
@@ -125,7 +136,9 @@ async fn run_scontrol_update(node: &str, update: &[&str]) -> bool {
         run_slurm_command("scontrol", &[&["update", &format!("NodeName={node}")], update].concat())
             .await;
     print_progress(
-        result.as_ref().map_or_else(CheckFailure::to_string, |_| format!("sent {}", update[0])),
+        result
+            .as_ref()
+            .map_or_else(DeviceCheckFailure::to_string, |_| format!("sent {}", update[0])),
     );
     result.is_ok()
 }
@@ -139,10 +152,10 @@ fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceReport> {
         let reason = Some(check_result::printable_chars(reason).collect::<String>());
         let reason = reason.filter(|reason| !["", "none"].contains(&reason.as_str()));
         let since = since.starts_with(char::is_numeric).then(|| format!("{}Z", since.trim()));
-        let cells: [(Check, Value); 3] = [
-            (Check::Slurm, json!(check_result::sanitize_line(state))),
-            (Check::Since, json!(since)),
-            (Check::Reason, json!(reason)),
+        let cells: [(DeviceCheck, Value); 3] = [
+            (DeviceCheck::Slurm, json!(check_result::sanitize_line(state))),
+            (DeviceCheck::Since, json!(since)),
+            (DeviceCheck::Reason, json!(reason)),
         ];
         let cells = cells.map(|(check, value)| (check, Ok(value))).into();
         Some((name.trim().to_owned(), DeviceReport { cells, ..DeviceReport::default() }))

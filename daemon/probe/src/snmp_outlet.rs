@@ -4,8 +4,8 @@ use crate::{credential_lookup, net};
 use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
 use tiebeam_devices::action_request::PowerRequest;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::pdu::{PowerFeed, SnmpSwitch};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::pdu::{PowerFeed, SnmpOutletSwitch};
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// The timeout for one response.
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of attempts. Packets can get lost, and setting a value twice is harmless.
 const TRIES: usize = 2;
 
-fn power_to_snmp_value(switch: &SnmpSwitch, power: PowerRequest) -> i64 {
+fn power_to_snmp_value(switch: &SnmpOutletSwitch, power: PowerRequest) -> i64 {
     if power == PowerRequest::On { switch.on } else { switch.off }
 }
 
@@ -22,14 +22,14 @@ fn power_to_snmp_value(switch: &SnmpSwitch, power: PowerRequest) -> i64 {
 pub async fn read_outlet(
     feed: &PowerFeed,
     logins: &DeviceCredentials,
-) -> Result<PowerRequest, CheckFailure> {
-    let SnmpSwitch { oid, on, off, .. } = &feed.status;
+) -> Result<PowerRequest, DeviceCheckFailure> {
+    let SnmpOutletSwitch { oid, on, off, .. } = &feed.status;
     let value = get_or_set_oid(feed, logins, oid, None).await?;
     let power = [PowerRequest::On, PowerRequest::Off]
         .into_iter()
         .find(|one| power_to_snmp_value(&feed.status, *one) == value);
     power.ok_or_else(|| {
-        CheckFailureKind::Failed.into_failure(format!(
+        DeviceCheckFailureKind::Failed.into_failure(format!(
             "{} reads {value}, which is neither on ({on}) nor off ({off}); see `pdu.status`",
             feed.name
         ))
@@ -41,7 +41,7 @@ pub async fn switch_outlet(
     feed: &PowerFeed,
     logins: &DeviceCredentials,
     to: PowerRequest,
-) -> Result<(), CheckFailure> {
+) -> Result<(), DeviceCheckFailure> {
     let off_oid = feed.control.off_oid.as_ref().filter(|_| to == PowerRequest::Off);
     let oid = off_oid.unwrap_or(&feed.control.oid);
     get_or_set_oid(feed, logins, oid, Some(power_to_snmp_value(&feed.control, to))).await.map(drop)
@@ -52,9 +52,9 @@ async fn get_or_set_oid(
     logins: &DeviceCredentials,
     object: &[u64],
     new: Option<i64>,
-) -> Result<i64, CheckFailure> {
+) -> Result<i64, DeviceCheckFailure> {
     let failed = |why: &dyn std::fmt::Display| {
-        CheckFailureKind::Failed.into_failure(format!("{}: {why}", feed.name))
+        DeviceCheckFailureKind::Failed.into_failure(format!("{}: {why}", feed.name))
     };
     let community =
         credential_lookup::find_credential(logins, Some(&feed.credential))?.secret.as_bytes();
@@ -81,6 +81,6 @@ async fn get_or_set_oid(
             return answer;
         }
     }
-    Err(CheckFailureKind::Silent
+    Err(DeviceCheckFailureKind::Silent
         .into_failure(format!("{}: no answer to SNMP, or a wrong community", feed.name)))
 }

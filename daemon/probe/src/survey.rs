@@ -2,28 +2,31 @@
 
 use crate::bmc::{self, BmcOperation};
 use crate::device_checker::{self, DeviceChecker};
-use crate::result_cache::{Freshness, ResultCache};
+use crate::result_cache::{ProbeCacheFreshness, ProbeResultCache};
 use crate::survey_context::SurveyContext;
 use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{self, CheckFailureKind};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
-use tiebeam_devices::probe_protocol::{DeviceReport, ProbeRequest, SurveyKind, SurveyResult};
+use tiebeam_devices::probe_protocol::{DeviceReport, ProbeRequest, ProbeRequestKind, SurveyResult};
 use tokio::time::Instant;
 
-static SLURM: ResultCache<SurveyResult> = ResultCache::new();
+static SLURM: ProbeResultCache<SurveyResult> = ProbeResultCache::new();
 
 /// Runs a read-only probe request and returns a report for each device.
 pub async fn run_probe_request(
     ProbeRequest { mut survey, grants, .. }: ProbeRequest,
 ) -> SurveyResult {
     let mut targets = std::mem::take(&mut survey.targets);
-    let fresh = Freshness { began: Instant::now(), max_age: Duration::from_secs(survey.max_age_s) };
+    let fresh = ProbeCacheFreshness {
+        began: Instant::now(),
+        max_age: Duration::from_secs(survey.max_age_s),
+    };
     let scope = Arc::new(SurveyContext { survey, grants, fresh });
-    if scope.survey.question == SurveyKind::Slurm {
+    if scope.survey.question == ProbeRequestKind::Slurm {
         if scope.survey.counts_jobs {
             return scope
                 .with_deadline(SLURM.get_or_compute("jobs", fresh, slurm::query_nodes_with_jobs()))
@@ -34,7 +37,7 @@ pub async fn run_probe_request(
     // Start with the least recently checked devices. The devices that a timed-out request missed
     // then come first in the next request.
     targets.sort_by_cached_key(|(target, _)| device_checker::last_state_time(&target.name));
-    let start = |(target, checks): (ProbeTarget, Vec<Check>)| {
+    let start = |(target, checks): (ProbeTarget, Vec<DeviceCheck>)| {
         let scope = scope.clone();
         (
             target.name.clone(),
@@ -45,37 +48,38 @@ pub async fn run_probe_request(
     for (name, task) in targets.into_iter().map(start).collect::<Vec<_>>() {
         findings.insert(
             name,
-            task.await.map_err(|_| CheckFailureKind::Failed.into_failure("the probe failed"))?,
+            task.await
+                .map_err(|_| DeviceCheckFailureKind::Failed.into_failure("the probe failed"))?,
         );
     }
     Ok(findings)
 }
 
 impl SurveyContext {
-    async fn probe_device(&self, target: &ProbeTarget, checks: &[Check]) -> DeviceReport {
+    async fn probe_device(&self, target: &ProbeTarget, checks: &[DeviceCheck]) -> DeviceReport {
         match &self.survey.question {
-            SurveyKind::Checks | SurveyKind::Slurm => {
+            ProbeRequestKind::Checks | ProbeRequestKind::Slurm => {
                 DeviceChecker { context: self, target, checks }.run_checks().await
             }
-            SurveyKind::Machine => {
+            ProbeRequestKind::Machine => {
                 let addresses = net::resolve_all_addresses(&target.address.host).await;
                 DeviceReport {
                     addresses,
                     ..Box::pin(self.query_bmc(target, BmcOperation::Identify)).await
                 }
             }
-            SurveyKind::Firmware(depth) => {
+            ProbeRequestKind::Firmware(depth) => {
                 Box::pin(self.query_bmc(target, BmcOperation::Inventory(depth))).await
             }
-            SurveyKind::Hosts(name) => {
+            ProbeRequestKind::Hosts(name) => {
                 let ask =
                     Box::pin(vcenter::query_hosts(target, &self.survey.logins, name.as_deref()));
                 self.with_deadline(ask).await.unwrap_or_else(|failure| {
                     DeviceReport::with_all_checks_failed(checks, &failure)
                 })
             }
-            SurveyKind::Trust => Box::pin(self.fetch_keys_to_pin(target)).await,
-            SurveyKind::Discover(credentials) => {
+            ProbeRequestKind::Trust => Box::pin(self.fetch_keys_to_pin(target)).await,
+            ProbeRequestKind::Discover(credentials) => {
                 Box::pin(self.discover_bmc_credential(target, credentials)).await
             }
         }
@@ -88,8 +92,9 @@ impl SurveyContext {
         }
         let report =
             self.with_deadline(bmc::run_operation(target, &self.survey.logins, operation)).await;
-        let cells = [(Check::Bmc, report.clone().and(check_result::ok_cell()))].into();
-        let bmc::BmcReport { pins, systems, firmware, .. } = report.unwrap_or_default();
+        let cells =
+            [(DeviceCheck::Bmc, report.clone().and(check_result::ok_check_result()))].into();
+        let bmc::BmcOperationReport { pins, systems, firmware, .. } = report.unwrap_or_default();
         DeviceReport { cells, pins, systems, firmware, ..DeviceReport::default() }
     }
 
@@ -102,7 +107,7 @@ impl SurveyContext {
             tokio::join!(self.query_bmc(target, BmcOperation::Trust), host_key);
         if let Some(host_key) = host_key {
             finding.pins.ssh = host_key.clone().ok();
-            finding.cells.insert(Check::Ssh, host_key.and(check_result::ok_cell()));
+            finding.cells.insert(DeviceCheck::Ssh, host_key.and(check_result::ok_check_result()));
         }
         finding
     }
@@ -120,7 +125,7 @@ impl SurveyContext {
                 credential,
                 ..self.query_bmc(&target, BmcOperation::Discover).await
             };
-            if !finding.failures().any(check_result::CheckFailure::is_login_denied) {
+            if !finding.failures().any(check_result::DeviceCheckFailure::is_login_denied) {
                 break;
             }
         }

@@ -1,31 +1,31 @@
 //! The parameters and the deadline that all checks of one probe request share.
 
-use crate::result_cache::Freshness;
+use crate::result_cache::ProbeCacheFreshness;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::probe_protocol::{DeviceSurvey, ExecGrant};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SiteProgramGrant};
 use tokio::time::timeout_at;
 
 pub struct SurveyContext {
     /// The probe request, without its target devices.
     pub survey: DeviceSurvey,
     /// For each site program, this node's permission to execute it, or the reason for the denial.
-    pub grants: BTreeMap<String, Result<ExecGrant, String>>,
-    pub fresh: Freshness,
+    pub grants: BTreeMap<String, Result<SiteProgramGrant, String>>,
+    pub fresh: ProbeCacheFreshness,
 }
 
 /// The failure reported for a check that did not finish before the probe request's deadline.
-pub fn deadline_failure() -> CheckFailure {
-    CheckFailureKind::Late.into_failure("no time; ask for fewer devices, or raise timeout_s")
+pub fn deadline_failure() -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Late.into_failure("no time; ask for fewer devices, or raise timeout_s")
 }
 
 impl SurveyContext {
     /// Runs `work`, and fails if the probe request's deadline passes first.
     pub async fn with_deadline<T>(
         &self,
-        work: impl Future<Output = Result<T, CheckFailure>>,
-    ) -> Result<T, CheckFailure> {
+        work: impl Future<Output = Result<T, DeviceCheckFailure>>,
+    ) -> Result<T, DeviceCheckFailure> {
         let deadline = self.fresh.began + Duration::from_secs(self.survey.timeout_s);
         timeout_at(deadline, work).await.unwrap_or_else(|_| Err(deadline_failure()))
     }

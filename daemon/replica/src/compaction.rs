@@ -22,7 +22,7 @@ pub struct SnapshotPosition {
 
 /// The newest contiguous range of history records that is durable on a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DurableRange {
+pub struct DurableHistoryRange {
     /// The first record of the range.
     pub from: u64,
     /// The last record of the range. Less than `from` if the range is empty.
@@ -36,7 +36,7 @@ pub struct CompactionPlanner {
     /// the entries after the second newest snapshot.
     positions: VecDeque<SnapshotPosition>,
     compacted_to: u64,
-    durable_ranges: BTreeMap<u64, DurableRange>,
+    durable_ranges: BTreeMap<u64, DurableHistoryRange>,
 }
 
 impl CompactionPlanner {
@@ -71,7 +71,7 @@ impl CompactionPlanner {
     }
 
     /// Updates the range of history records that is durable on each member, by raft id.
-    pub fn on_durable_ranges(&mut self, ranges: BTreeMap<u64, DurableRange>) {
+    pub fn on_durable_ranges(&mut self, ranges: BTreeMap<u64, DurableHistoryRange>) {
         self.durable_ranges = ranges;
     }
 
@@ -120,7 +120,7 @@ mod tests {
 
     fn report_ranges(prefix: &mut CompactionPlanner, held: [(u64, u64, u64); 3]) {
         prefix.on_durable_ranges(
-            held.into_iter().map(|(id, from, to)| (id, DurableRange { from, to })).collect(),
+            held.into_iter().map(|(id, from, to)| (id, DurableHistoryRange { from, to })).collect(),
         );
     }
 

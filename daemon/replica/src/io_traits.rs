@@ -4,7 +4,7 @@
 //! The replica does no I/O itself. The daemon implements these traits for the real machine, and
 //! simulations implement them in memory ([`memory_disk`]). This module must never contain an
 //! implementation that does I/O. The network needs no trait, because messages leave as
-//! [`crate::Output::Send`] and arrive as [`crate::Input::Message`].
+//! [`crate::RaftNodeOutput::Send`] and arrive as [`crate::Input::Message`].
 
 pub mod memory_disk;
 
@@ -32,7 +32,7 @@ pub const CRASH_POINTS: [&str; 16] = [
 
 /// Handle of an open file, valid until [`Disk::close`]. It survives a rename of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FileId(pub u64);
+pub struct OpenFileHandle(pub u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
@@ -52,22 +52,31 @@ pub trait Disk: Send {
     fn list_files(&mut self, folder: &str) -> Result<Vec<String>, DiskError>;
     /// Creates `folder` durably, unless it exists.
     fn create_folder(&mut self, folder: &str) -> Result<(), DiskError>;
-    fn open(&mut self, path: &str, mode: OpenMode) -> Result<FileId, DiskError>;
+    fn open(&mut self, path: &str, mode: OpenMode) -> Result<OpenFileHandle, DiskError>;
     /// Closes a file without syncing it.
-    fn close(&mut self, file: FileId);
+    fn close(&mut self, file: OpenFileHandle);
     /// Length of a file in bytes.
-    fn file_len(&mut self, file: FileId) -> Result<u64, DiskError>;
+    fn file_len(&mut self, file: OpenFileHandle) -> Result<u64, DiskError>;
     /// Reads at `offset` and returns the number of bytes read. A read is short only at the end of
     /// the file.
-    fn read_at(&mut self, file: FileId, offset: u64, buffer: &mut [u8])
-    -> Result<usize, DiskError>;
+    fn read_at(
+        &mut self,
+        file: OpenFileHandle,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<usize, DiskError>;
     /// Writes all of `bytes` at `offset`, growing the file where needed (one `pwrite`).
-    fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
+    fn write_at(
+        &mut self,
+        file: OpenFileHandle,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError>;
     /// Cuts or grows (with zeros) a file to `len` bytes.
-    fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError>;
+    fn set_len(&mut self, file: OpenFileHandle, len: u64) -> Result<(), DiskError>;
     /// Makes the file's content durable (`fdatasync`). After an error, the state of all writes
     /// since the last successful sync is unknown, even if a retry succeeds.
-    fn sync(&mut self, file: FileId) -> Result<(), DiskError>;
+    fn sync(&mut self, file: OpenFileHandle) -> Result<(), DiskError>;
     /// Makes the names in `folder` durable (creations, renames, removals).
     fn sync_folder(&mut self, folder: &str) -> Result<(), DiskError>;
     /// Renames a file, replacing any file at `to`.

@@ -5,7 +5,7 @@
 //!
 //! # The parts
 //!
-//! * [`Node`] decides: it owns raft, takes [`Input`]s and gives [`Output`]s. No I/O at all.
+//! * [`Node`] decides: it owns raft, takes [`RaftNodeInput`]s and gives [`RaftNodeOutput`]s. No I/O at all.
 //! * [`log::Log`] persists: one write and one sync per group, over a [`env::Disk`].
 //! * [`snapshot`] and [`recovery`] turn files into what a node starts with.
 //! * `test_driver` runs all of it on one thread, for this crate's tests.
@@ -14,41 +14,41 @@
 //! log, and the apply thread owns the state. Connected by queues, they form this loop:
 //!
 //! ```
-//! use tiebeam_replica::raft_log::LogSettings;
+//! use tiebeam_replica::raft_log::RaftLogSettings;
 //! use tiebeam_replica::recovery::{bootstrap, initial_snapshot_meta, recover};
 //! use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
-//! use tiebeam_replica::{EntryKind, Input, Node, NodeSettings, Output};
+//! use tiebeam_replica::{EntryKind, RaftNodeInput, RaftNode, RaftNodeSettings, RaftNodeOutput};
 //!
 //! let disk = MemDisk::new();
 //! let rng = || Box::new(SeededRng::new(7));
 //! let me = 11;
 //! // `init`, once: a snapshot of the first state, and a log behind it.
 //! let snapshot = initial_snapshot_meta(me);
-//! bootstrap(disk.clone(), LogSettings::default(), rng(), snapshot, b"state")?;
+//! bootstrap(disk.clone(), RaftLogSettings::default(), rng(), snapshot, b"state")?;
 //! // Every start: the state is at `found.start.snapshot`, the node goes on from there.
-//! let found = recover(disk, LogSettings::default(), rng())?;
+//! let found = recover(disk, RaftLogSettings::default(), rng())?;
 //! let mut log = found.log;
-//! let mut node = Node::new(NodeSettings::new(me, 7), found.start)?;
+//! let mut node = RaftNode::new(RaftNodeSettings::new(me, 7), found.start)?;
 //!
 //! let payload = b"change".as_slice().into();
 //! let mut answered = None;
-//! let mut inputs = vec![Input::Propose { ticket: 1, payload }];
+//! let mut inputs = vec![RaftNodeInput::Propose { ticket: 1, payload }];
 //! let mut outputs = node.ready(); // alone, so it leads already
 //! while !outputs.is_empty() || !inputs.is_empty() {
 //!     for output in std::mem::take(&mut outputs) {
 //!         match output {
-//!             Output::Persist(group) => {
-//!                 log.append(&group)?; // log-writer thread; on error: Input::PersistFailed
-//!                 inputs.push(Input::Persisted { group: group.number });
+//!             RaftNodeOutput::Persist(group) => {
+//!                 log.append(&group)?; // log-writer thread; on error: RaftNodeInput::PersistFailed
+//!                 inputs.push(RaftNodeInput::Persisted { group: group.number });
 //!             }
-//!             Output::Committed(entries) => {
+//!             RaftNodeOutput::Committed(entries) => {
 //!                 for entry in &entries { // apply thread
 //!                     if entry.kind == EntryKind::Normal {
 //!                         answered = Some(entry.index);
 //!                     }
 //!                 }
 //!                 let index = entries.last().map_or(0, |entry| entry.index);
-//!                 inputs.push(Input::Applied { index });
+//!                 inputs.push(RaftNodeInput::Applied { index });
 //!             }
 //!             _ => {} // Role, Proposed, Send …
 //!         }
@@ -76,10 +76,10 @@
 //! Make a snapshot durable before sending `SnapshotTaken`. Compact the log only after that, and no
 //! further than [`compaction::CompactionPlanner`] and [`snapshot::oldest_retained_index`] allow.
 //!
-//! Submit proposals only while [`Node::accepts_proposals`] is true. Proposals that arrive in
+//! Submit proposals only while [`RaftNode::accepts_proposals`] is true. Proposals that arrive in
 //! between form the next round.
 //!
-//! Send [`Input::SendCommit`] promptly for each member in [`Node::peers_lacking_commit`]. Otherwise
+//! Send [`RaftNodeInput::SendCommit`] promptly for each member in [`RaftNode::peers_lacking_commit`]. Otherwise
 //! they learn of a commit only with the next entries or heartbeat.
 //!
 //! Exit the process if a node or a log panics, because its memory may contradict its log.
@@ -96,8 +96,8 @@ pub mod snapshot;
 #[cfg(test)]
 mod test_driver;
 
-pub use log_types::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
+pub use log_types::{EntryKind, HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 pub use raft_node::{
-    HaltReason, Input, Node, NodeSettings, OutgoingRaftMessage, Output, RaftRefusalReason, Role,
-    RoleReport,
+    OutgoingRaftMessage, RaftHaltReason, RaftNode, RaftNodeInput, RaftNodeOutput, RaftNodeSettings,
+    RaftRefusalReason, Role, RoleReport,
 };

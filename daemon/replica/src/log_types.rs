@@ -28,7 +28,7 @@ pub enum EntryKind {
 
 /// An entry of the replicated log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct RaftLogEntry {
     /// Log index, without gaps.
     pub index: u64,
     /// Term of the leader that proposed the entry.
@@ -38,7 +38,7 @@ pub struct Entry {
     pub payload: Bytes,
 }
 
-impl Entry {
+impl RaftLogEntry {
     pub fn position(&self) -> LogPosition {
         LogPosition { index: self.index, term: self.term }
     }
@@ -56,9 +56,9 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// A batch that is persisted with one write, and one sync if [`WriteBatch::must_sync`].
+/// A batch that is persisted with one write, and one sync if [`RaftLogWriteBatch::must_sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WriteBatch {
+pub struct RaftLogWriteBatch {
     /// Sequence number that the node assigns to the batch. [`crate::Input::Persisted`] confirms the
     /// batch by this number.
     pub number: u64,
@@ -68,7 +68,7 @@ pub struct WriteBatch {
     pub hard_state: Option<HardState>,
     /// Entries in index order. If the log already has the index of the first entry, the log is
     /// overwritten from that index on.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RaftLogEntry>,
     /// Whether the batch must be synced. If not, it is only written, and becomes durable with the
     /// next sync.
     pub must_sync: bool,

@@ -35,7 +35,7 @@ pub enum RaftMemberChange {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
+pub enum RaftMemberChangeError {
     /// The change would leave no voter.
     #[error("the change would leave no voter")]
     NoVoters,
@@ -73,13 +73,16 @@ impl Membership {
     }
 
     /// The members after `change`.
-    pub fn with_change(&self, change: RaftMemberChange) -> Result<Membership, ChangeError> {
+    pub fn with_change(
+        &self,
+        change: RaftMemberChange,
+    ) -> Result<Membership, RaftMemberChangeError> {
         let mut next = self.clone();
         match change {
             RaftMemberChange::AddVoter(0)
             | RaftMemberChange::AddLearner(0)
             | RaftMemberChange::Remove(0) => {
-                return Err(ChangeError::InvalidId);
+                return Err(RaftMemberChangeError::InvalidId);
             }
             RaftMemberChange::AddVoter(id) => {
                 next.learners.remove(&id);
@@ -95,16 +98,16 @@ impl Membership {
             }
         }
         if next.voters.is_empty() {
-            return Err(ChangeError::NoVoters);
+            return Err(RaftMemberChangeError::NoVoters);
         }
         if next.voters.len() > VOTERS_MAX {
-            return Err(ChangeError::TooManyVoters);
+            return Err(RaftMemberChangeError::TooManyVoters);
         }
         if next.learners.len() > LEARNERS_MAX {
-            return Err(ChangeError::TooManyLearners);
+            return Err(RaftMemberChangeError::TooManyLearners);
         }
         if next == *self {
-            return Err(ChangeError::Unchanged);
+            return Err(RaftMemberChangeError::Unchanged);
         }
         Ok(next)
     }
@@ -145,9 +148,9 @@ impl RaftMemberChange {
 
 /// Decodes the payload of an entry of kind [`crate::EntryKind::Conf`] into the change and the
 /// proposer's context bytes.
-pub fn decode_change(payload: &Bytes) -> Result<(RaftMemberChange, Bytes), ChangeError> {
+pub fn decode_change(payload: &Bytes) -> Result<(RaftMemberChange, Bytes), RaftMemberChangeError> {
     let raw = decode_raw_change(payload)?;
-    let [single] = raw.get_changes() else { return Err(ChangeError::Unreadable) };
+    let [single] = raw.get_changes() else { return Err(RaftMemberChangeError::Unreadable) };
     let change = match single.get_change_type() {
         ConfChangeType::AddNode => RaftMemberChange::AddVoter(single.node_id),
         ConfChangeType::AddLearnerNode => RaftMemberChange::AddLearner(single.node_id),
@@ -156,9 +159,9 @@ pub fn decode_change(payload: &Bytes) -> Result<(RaftMemberChange, Bytes), Chang
     Ok((change, raw.context))
 }
 
-pub(crate) fn decode_raw_change(payload: &Bytes) -> Result<ConfChangeV2, ChangeError> {
+pub(crate) fn decode_raw_change(payload: &Bytes) -> Result<ConfChangeV2, RaftMemberChangeError> {
     let mut raw = ConfChangeV2::default();
-    raw.merge_from_bytes(payload).map_err(|_| ChangeError::Unreadable)?;
+    raw.merge_from_bytes(payload).map_err(|_| RaftMemberChangeError::Unreadable)?;
     Ok(raw)
 }
 
@@ -169,14 +172,26 @@ mod tests {
     #[test]
     fn changes_respect_the_limits_and_round_trip() {
         let one = Membership::from_voters([11]);
-        assert_eq!(one.with_change(RaftMemberChange::Remove(11)), Err(ChangeError::NoVoters));
-        assert_eq!(one.with_change(RaftMemberChange::AddLearner(11)), Err(ChangeError::NoVoters));
-        assert_eq!(one.with_change(RaftMemberChange::Remove(9)), Err(ChangeError::Unchanged));
-        assert_eq!(one.with_change(RaftMemberChange::AddVoter(0)), Err(ChangeError::InvalidId));
+        assert_eq!(
+            one.with_change(RaftMemberChange::Remove(11)),
+            Err(RaftMemberChangeError::NoVoters)
+        );
+        assert_eq!(
+            one.with_change(RaftMemberChange::AddLearner(11)),
+            Err(RaftMemberChangeError::NoVoters)
+        );
+        assert_eq!(
+            one.with_change(RaftMemberChange::Remove(9)),
+            Err(RaftMemberChangeError::Unchanged)
+        );
+        assert_eq!(
+            one.with_change(RaftMemberChange::AddVoter(0)),
+            Err(RaftMemberChangeError::InvalidId)
+        );
         let seven = Membership::from_voters(1..=7);
         assert_eq!(
             seven.with_change(RaftMemberChange::AddVoter(8)),
-            Err(ChangeError::TooManyVoters)
+            Err(RaftMemberChangeError::TooManyVoters)
         );
         let learner = seven.with_change(RaftMemberChange::AddLearner(7)).unwrap();
         assert_eq!((learner.voters.len(), learner.learners.len()), (6, 1));
@@ -191,6 +206,6 @@ mod tests {
             let read = decode_change(&payload).unwrap();
             assert_eq!(read, (change, Bytes::from_static(b"record")));
         }
-        assert_eq!(decode_change(&Bytes::new()), Err(ChangeError::Unreadable));
+        assert_eq!(decode_change(&Bytes::new()), Err(RaftMemberChangeError::Unreadable));
     }
 }

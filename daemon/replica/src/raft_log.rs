@@ -3,9 +3,9 @@
 //! This module owns the format and its recovery, and panics rather than guess when an invariant
 //! breaks. All I/O goes through [`Disk`]. The only raft rule that it knows is that an entry at an
 //! existing index replaces the log from that index on. The daemon's log-writer thread owns a
-//! [`Log`], and `tiebeamd check` calls [`verify`].
+//! [`RaftLogWriter`], and `tiebeamd check` calls [`verify`].
 //!
-//! **Guarantees.** A `must_sync` batch for which [`Log::append`] returned `Ok` is never lost or
+//! **Guarantees.** A `must_sync` batch for which [`RaftLogWriter::append`] returned `Ok` is never lost or
 //! changed. The first failed write or sync poisons the log until the process exits, because the
 //! state of the dirty pages is unknown even if a second sync succeeds. Corruption below the durable
 //! watermark is reported, and the log is then not opened for writing.
@@ -22,20 +22,20 @@ mod segment_scan;
 #[cfg(test)]
 mod tests;
 
-use crate::io_traits::{Disk, DiskError, FileId, OpenMode, Rng};
-use crate::log_types::{Entry, HardState, LogPosition, WriteBatch};
-pub use error::{CorruptionReason, Finding, FindingKind, LogCorruption, LogError};
-use segment_allocator::{PreparedSegment, SegmentAllocator};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
+use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
+pub use error::{CorruptionReason, LogCorruption, LogError, RaftLogFinding, RaftLogFindingKind};
+use segment_allocator::{PreparedSegment, RaftSegmentAllocator};
 use segment_format::{
-    HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RecordEncoder,
-    RecordKind, SegmentHead, SegmentLink,
+    HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RaftLogRecordKind,
+    RaftSegmentHeader, RaftSegmentLink, RecordEncoder,
 };
 use segment_scan::{LogScan, ScannedSegment};
 use std::collections::VecDeque;
 
 /// Sizes of the log.
 #[derive(Debug, Clone)]
-pub struct LogSettings {
+pub struct RaftLogSettings {
     /// Size of a segment. The default of 64 MiB is large enough that rolls are rare, and small
     /// enough that compaction frees space soon.
     pub segment_bytes: u64,
@@ -47,9 +47,9 @@ pub struct LogSettings {
     pub syncs_per_watermark: u32,
 }
 
-impl Default for LogSettings {
+impl Default for RaftLogSettings {
     fn default() -> Self {
-        LogSettings {
+        RaftLogSettings {
             segment_bytes: 64 << 20,
             first_segment_bytes: 4 << 20,
             syncs_per_watermark: 1,
@@ -65,7 +65,7 @@ pub struct RecoveredLog {
     /// Position before the first entry.
     pub floor: LogPosition,
     /// All entries in order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RaftLogEntry>,
     /// Number of bytes discarded after the last valid record. Recycled segments are not counted,
     /// because their old content cannot be distinguished from a torn write.
     pub torn_bytes: u64,
@@ -74,17 +74,17 @@ pub struct RecoveredLog {
 impl RecoveredLog {
     /// Position of the last entry.
     pub fn last_position(&self) -> LogPosition {
-        self.entries.last().map_or(self.floor, Entry::position)
+        self.entries.last().map_or(self.floor, RaftLogEntry::position)
     }
 }
 
-/// The result of [`Log::open`]: a writable log, or a report of corruption.
+/// The result of [`RaftLogWriter::open`]: a writable log, or a report of corruption.
 #[derive(Debug)]
 // The value is created once at startup and destructured immediately, so boxing would gain nothing.
 #[allow(clippy::large_enum_variant)]
 pub enum LogOpenResult<D> {
     /// All acknowledged data is present.
-    Intact(Log<D>, RecoveredLog),
+    Intact(RaftLogWriter<D>, RecoveredLog),
     /// Acknowledged data is lost. The intact prefix may be read, but nothing may be written and the
     /// node must not vote.
     Damaged(LogCorruption, RecoveredLog),
@@ -104,7 +104,7 @@ pub struct LogCounters {
 }
 
 #[derive(Debug)]
-struct SealedSegment {
+struct SealedRaftLogSegment {
     path: String,
     sequence: u64,
     file_len: u64,
@@ -113,10 +113,10 @@ struct SealedSegment {
 
 #[derive(Debug)]
 struct ActiveSegment {
-    file: FileId,
+    file: OpenFileHandle,
     path: String,
     sequence: u64,
-    head: SegmentHead,
+    head: RaftSegmentHeader,
     head_slot: usize,
     /// The offset at which the log rolls to a new segment. Only a batch that is larger than a
     /// segment exceeds it.
@@ -130,15 +130,15 @@ struct ActiveSegment {
 }
 
 /// The log, open for writing.
-pub struct Log<D> {
+pub struct RaftLogWriter<D> {
     disk: D,
     rng: Box<dyn Rng>,
-    settings: LogSettings,
-    sealed: VecDeque<SealedSegment>,
+    settings: RaftLogSettings,
+    sealed: VecDeque<SealedRaftLogSegment>,
     current: ActiveSegment,
     /// End offset and last checksum of the previous segment.
     previous: (u64, u32),
-    allocator: SegmentAllocator,
+    allocator: RaftSegmentAllocator,
     last: LogPosition,
     hard_state: HardState,
     wrote_open_record: bool,
@@ -148,7 +148,7 @@ pub struct Log<D> {
     counters: LogCounters,
 }
 
-impl<D> std::fmt::Debug for Log<D> {
+impl<D> std::fmt::Debug for RaftLogWriter<D> {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Log")
             .field("current", &self.current)
@@ -158,13 +158,13 @@ impl<D> std::fmt::Debug for Log<D> {
     }
 }
 
-impl<D: Disk> Log<D> {
+impl<D: Disk> RaftLogWriter<D> {
     /// Opens the log in `folder`, or creates a new one. Discards a torn tail, and reports
     /// corruption without repairing it. All returned data is durable.
     pub fn open(
         mut disk: D,
         folder: &str,
-        settings: LogSettings,
+        settings: RaftLogSettings,
         rng: Box<dyn Rng>,
     ) -> Result<LogOpenResult<D>, LogError> {
         let failed = |source| LogError::Open { folder: folder.to_owned(), source };
@@ -182,7 +182,7 @@ impl<D: Disk> Log<D> {
     fn resume_from_scan(
         mut disk: D,
         folder: &str,
-        settings: LogSettings,
+        settings: RaftLogSettings,
         mut rng: Box<dyn Rng>,
         mut found: LogScan,
         recovered: &RecoveredLog,
@@ -190,7 +190,8 @@ impl<D: Disk> Log<D> {
         // Names and records that survived a process kill may not be durable yet.
         disk.sync_folder(folder)?;
         let next_sequence = found.segments.last().map_or(1, |last| last.sequence + 1);
-        let mut allocator = SegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
+        let mut allocator =
+            RaftSegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
         allocator.adopt_spares(&mut disk, std::mem::take(&mut found.spares))?;
         let open_at = found.segments.iter().rposition(|one| one.linked).unwrap_or(0);
         let after = found.segments.split_off(open_at.min(found.segments.len()));
@@ -214,9 +215,9 @@ impl<D: Disk> Log<D> {
         for one in found.segments {
             previous = (one.end, one.chain);
             let ScannedSegment { path, sequence, file_len, max_index, .. } = one;
-            sealed.push_back(SealedSegment { path, sequence, file_len, max_index });
+            sealed.push_back(SealedRaftLogSegment { path, sequence, file_len, max_index });
         }
-        let mut log = Log {
+        let mut log = RaftLogWriter {
             disk,
             rng,
             settings,
@@ -233,7 +234,7 @@ impl<D: Disk> Log<D> {
             counters: LogCounters::default(),
         };
         if log.current.linked {
-            log.rewrite_tail()?;
+            log.rewrite_unsynced_tail()?;
             log.disk.sync(log.current.file)?;
             log.write_durable_watermark()?;
         }
@@ -243,7 +244,7 @@ impl<D: Disk> Log<D> {
     /// Rewrites the records after the durable watermark. After a failed sync in an earlier run, the
     /// page cache may hold records that are not on disk. The kernel treats those pages as clean, so
     /// another sync alone would not write them.
-    fn rewrite_tail(&mut self) -> Result<(), DiskError> {
+    fn rewrite_unsynced_tail(&mut self) -> Result<(), DiskError> {
         let current = &self.current;
         let from = current.head.durable_to.clamp(RECORDS_START, current.offset);
         let mut bytes = vec![0; (current.offset - from) as usize];
@@ -258,7 +259,7 @@ impl<D: Disk> Log<D> {
     ///
     /// Panics if the entries do not continue the log. That is a bug in the node, and must not be
     /// persisted.
-    pub fn append(&mut self, batch: &WriteBatch) -> Result<(), LogError> {
+    pub fn append(&mut self, batch: &RaftLogWriteBatch) -> Result<(), LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
         }
@@ -339,7 +340,7 @@ impl<D: Disk> Log<D> {
         self.poisoned
     }
 
-    fn assert_continues_log(&self, batch: &WriteBatch) {
+    fn assert_continues_log(&self, batch: &RaftLogWriteBatch) {
         let mut last = batch.reset.map_or(self.last.index, |reset| reset.index);
         for (nth, entry) in batch.entries.iter().enumerate() {
             let follows = entry.index == last + 1 || (nth == 0 && entry.index <= last);
@@ -348,7 +349,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    fn write_batch(&mut self, batch: &WriteBatch) -> Result<(), DiskError> {
+    fn write_batch(&mut self, batch: &RaftLogWriteBatch) -> Result<(), DiskError> {
         let payloads: usize = batch.entries.iter().map(|entry| entry.payload.len()).sum();
         let headers = (batch.entries.len() + 5) * RECORD_HEADER;
         let bytes = payloads + headers + LINK_BYTES + 2 * HARD_STATE_BYTES;
@@ -366,7 +367,7 @@ impl<D: Disk> Log<D> {
         self.disk.crash_point("log.write.after")
     }
 
-    fn encode_batch(&mut self, batch: &WriteBatch, bytes: usize) {
+    fn encode_batch(&mut self, batch: &RaftLogWriteBatch, bytes: usize) {
         self.buffer.clear();
         self.buffer.reserve(bytes);
         let current = &mut self.current;
@@ -375,18 +376,27 @@ impl<D: Disk> Log<D> {
         if !current.linked {
             let (previous_end, previous_chain) = self.previous;
             let nonce = self.rng.next_u64();
-            let link =
-                SegmentLink { previous_end, previous_chain, nonce, hard_state: self.hard_state };
-            encoder.push_record(RecordKind::Link, self.last.index, self.last.term, &link.encode());
+            let link = RaftSegmentLink {
+                previous_end,
+                previous_chain,
+                nonce,
+                hard_state: self.hard_state,
+            };
+            encoder.push_record(
+                RaftLogRecordKind::Link,
+                self.last.index,
+                self.last.term,
+                &link.encode(),
+            );
             current.linked = true;
         }
         if !self.wrote_open_record {
             let nonce = self.rng.next_u64().to_le_bytes();
-            encoder.push_record(RecordKind::Opened, self.last.index, self.last.term, &nonce);
+            encoder.push_record(RaftLogRecordKind::Opened, self.last.index, self.last.term, &nonce);
             self.wrote_open_record = true;
         }
         if let Some(mark) = batch.reset {
-            encoder.push_record(RecordKind::Reset, mark.index, mark.term, &[]);
+            encoder.push_record(RaftLogRecordKind::Reset, mark.index, mark.term, &[]);
             current.max_index = current.max_index.max(mark.index);
             self.last = mark;
         }
@@ -404,14 +414,14 @@ impl<D: Disk> Log<D> {
             self.hard_state = *hard_state;
         }
         for entry in &batch.entries {
-            let kind = RecordKind::Entry(entry.kind);
+            let kind = RaftLogRecordKind::Entry(entry.kind);
             encoder.push_record(kind, entry.index, entry.term, &entry.payload);
             current.max_index = current.max_index.max(entry.index);
         }
         if let Some(hard_state) = &final_hard_state {
             encoder.push_hard_state(hard_state);
         }
-        self.last = batch.entries.last().map_or(self.last, Entry::position);
+        self.last = batch.entries.last().map_or(self.last, RaftLogEntry::position);
         current.chain = encoder.chain;
     }
 
@@ -451,7 +461,7 @@ impl<D: Disk> Log<D> {
         let full = std::mem::replace(&mut self.current, next);
         self.disk.close(full.file);
         let ActiveSegment { path, sequence, file_len, max_index, .. } = full;
-        self.sealed.push_back(SealedSegment { path, sequence, file_len, max_index });
+        self.sealed.push_back(SealedRaftLogSegment { path, sequence, file_len, max_index });
         self.counters.rolls += 1;
         Ok(())
     }
@@ -479,7 +489,7 @@ impl ActiveSegment {
     fn reopen<D: Disk>(
         disk: &mut D,
         found: ScannedSegment,
-        settings: &LogSettings,
+        settings: &RaftLogSettings,
     ) -> Result<ActiveSegment, DiskError> {
         let (end, chain, max_index, linked) =
             (found.end, found.chain, found.max_index, found.linked);
@@ -530,7 +540,7 @@ pub fn read_intact_prefix<D: Disk>(
 }
 
 /// Checks the log in `folder` without changing anything.
-pub fn verify<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<Finding>, LogError> {
+pub fn verify<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<RaftLogFinding>, LogError> {
     let found = segment_scan::scan_segments(disk, folder)
         .map_err(|source| LogError::Open { folder: folder.to_owned(), source })?;
     Ok(found.findings)

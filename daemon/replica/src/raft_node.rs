@@ -1,18 +1,18 @@
-//! The raft node: one owner of tikv's `RawNode`, driven by [`Node::step`], with no I/O at all.
+//! The raft node: one owner of tikv's `RawNode`, driven by [`RaftNode::step`], with no I/O at all.
 //!
-//! The daemon's raft thread owns a [`Node`]. It drains its queue into [`Node::receive_input`] and
-//! then calls [`Node::ready`] once, so that all queued inputs share one batch (group commit). The
+//! The daemon's raft thread owns a [`RaftNode`]. It drains its queue into [`RaftNode::receive_input`] and
+//! then calls [`RaftNode::ready`] once, so that all queued inputs share one batch (group commit). The
 //! simulation does the same with its event queue. Code in this module must not block, read a clock
 //! or touch a file, and no other code may access the `RawNode`.
 //!
-//! **Order of work.** [`Node::ready`] follows the asynchronous flow in the `raft` crate's
+//! **Order of work.** [`RaftNode::ready`] follows the asynchronous flow in the `raft` crate's
 //! documentation. Entries go to the in-memory tail and to the log writer. The leader's messages are
 //! sent immediately, and all other messages wait for the log write. Committed entries are released
 //! only once they are in this node's log.
 //!
 //! **Panics.** `raft` panics in about 25 places when its invariants break, and this module asserts
 //! its own. Either is fatal: the process exits, and recovery runs at the next start. No input from
-//! a peer or a client can trigger these panics, because [`Node::receive_input`] filters messages.
+//! a peer or a client can trigger these panics, because [`RaftNode::receive_input`] filters messages.
 
 mod apply_gate;
 mod campaign;
@@ -32,26 +32,26 @@ mod test_network;
 #[cfg(test)]
 mod tests;
 
-use crate::log_types::{Entry, HardState, LogPosition, WriteBatch};
+use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use crate::membership::Membership;
-use crate::recovery::NodeStartState;
+use crate::recovery::RaftNodeStartState;
 use crate::slog_bridge::new_raft_logger;
 use bytes::Bytes;
 pub use input_output::{
-    HaltReason, Input, OutgoingRaftMessage, Output, PeerReport, RaftRefusalReason, Role,
-    RoleReport, Status,
+    OutgoingRaftMessage, RaftHaltReason, RaftNodeInput, RaftNodeOutput, RaftNodeStatus,
+    RaftPeerProgress, RaftRefusalReason, Role, RoleReport,
 };
 use memory_storage::MemStorage;
 use protobuf::Message as _;
 use raft::eraftpb::{self, ConfChangeV2, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 use read_index::PendingReads;
-pub use settings::{NodeError, NodeSettings};
+pub use settings::{RaftNodeError, RaftNodeSettings};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A batch that the log writer has not confirmed yet, and the messages that wait for it.
 #[derive(Debug)]
-struct PendingBatch {
+struct UnconfirmedRaftBatch {
     group: u64,
     /// The tick at which the batch was passed to the log writer.
     since: u64,
@@ -61,11 +61,11 @@ struct PendingBatch {
 }
 
 /// A node of the raft group.
-pub struct Node {
-    settings: NodeSettings,
+pub struct RaftNode {
+    settings: RaftNodeSettings,
     raw: RawNode<MemStorage>,
     membership: Membership,
-    unpersisted: VecDeque<PendingBatch>,
+    unpersisted: VecDeque<UnconfirmedRaftBatch>,
     /// The batch that persists this node's newest term. `None` once that term is durable.
     new_term_batch: Option<u64>,
     /// The last index that the caller has applied. A snapshot may be applied before its log reset
@@ -81,7 +81,7 @@ pub struct Node {
     commit_unwritten: Option<HardState>,
     /// Committed entries that are held back, starting at a conf change, with the number of the
     /// batch that persists their commit index.
-    held_entries: VecDeque<(u64, Vec<Entry>)>,
+    held_entries: VecDeque<(u64, Vec<RaftLogEntry>)>,
     conf_waiting: BTreeMap<u64, ConfChangeV2>,
     reads: PendingReads,
     ticks: u64,
@@ -98,26 +98,29 @@ pub struct Node {
     is_stalled: bool,
     /// Number of leadership transfers attempted because of a disk stall.
     stall_transfers: usize,
-    halted: Option<HaltReason>,
-    outputs: Vec<Output>,
+    halted: Option<RaftHaltReason>,
+    outputs: Vec<RaftNodeOutput>,
 }
 
-impl std::fmt::Debug for Node {
+impl std::fmt::Debug for RaftNode {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Node").field("status", &self.status()).finish_non_exhaustive()
     }
 }
 
-impl Node {
+impl RaftNode {
     /// Creates a node from the recovered state. A sole voter becomes leader as soon as its first
     /// batch is persisted, without waiting for an election timeout.
-    pub fn new(settings: NodeSettings, start: NodeStartState) -> Result<Node, NodeError> {
-        let NodeStartState { snapshot, floor, entries, mut hard_state } = start;
+    pub fn new(
+        settings: RaftNodeSettings,
+        start: RaftNodeStartState,
+    ) -> Result<RaftNode, RaftNodeError> {
+        let RaftNodeStartState { snapshot, floor, entries, mut hard_state } = start;
         let last = entries.last().map_or(floor, |entry| entry.position());
         let snapshot_index = snapshot.position.index;
         if floor.index > snapshot_index || last.index < snapshot_index {
             let (floor, last) = (floor.index, last.index);
-            return Err(NodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
+            return Err(RaftNodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
         }
         // The commit index is not synced, so it may be lower than the snapshot's index. Raft would
         // panic in that case.
@@ -127,9 +130,9 @@ impl Node {
         let mut tail = MemStorage::new(floor, &entries, hard_state, membership.clone());
         tail.set_snapshot(snapshot.position, &membership, Bytes::new());
         let raw = RawNode::new(&settings.to_raft_config(snapshot_index), tail, &new_raft_logger())
-            .map_err(NodeError::Raft)?;
+            .map_err(RaftNodeError::Raft)?;
         let election = settings.election_ticks_max() as u64;
-        let mut node = Node {
+        let mut node = RaftNode {
             reads: PendingReads::new(
                 settings.run_nonce,
                 2 * settings.heartbeat_tick as u64,
@@ -164,56 +167,56 @@ impl Node {
     }
 
     /// Processes one input and returns the resulting outputs.
-    pub fn step(&mut self, input: Input) -> Vec<Output> {
+    pub fn step(&mut self, input: RaftNodeInput) -> Vec<RaftNodeOutput> {
         self.receive_input(input);
         self.ready()
     }
 
-    /// Processes one input. The next [`Node::ready`] returns the resulting outputs.
-    pub fn receive_input(&mut self, input: Input) {
+    /// Processes one input. The next [`RaftNode::ready`] returns the resulting outputs.
+    pub fn receive_input(&mut self, input: RaftNodeInput) {
         if self.halted.is_some() {
             return self.refuse_while_halted(&input);
         }
         match input {
-            Input::Tick => self.tick(),
-            Input::Message { from, bytes } => self.on_message(from, &bytes),
-            Input::Propose { ticket, payload } => self.propose(ticket, payload),
-            Input::ProposeConf { ticket, change, context } => {
+            RaftNodeInput::Tick => self.tick(),
+            RaftNodeInput::Message { from, bytes } => self.on_message(from, &bytes),
+            RaftNodeInput::Propose { ticket, payload } => self.propose(ticket, payload),
+            RaftNodeInput::ProposeConf { ticket, change, context } => {
                 self.propose_conf_change(ticket, change, context);
             }
-            Input::Read { ticket } if self.reads.count() >= self.settings.reads_max => {
+            RaftNodeInput::Read { ticket } if self.reads.count() >= self.settings.reads_max => {
                 self.refuse_request(ticket, RaftRefusalReason::TooBusy);
             }
-            Input::Read { ticket } => self.reads.add(ticket, self.ticks),
-            Input::Persisted { group } => self.on_persisted(group),
-            Input::PersistFailed => self.halt(HaltReason::PersistFailed),
-            Input::Applied { index } => self.on_applied(index),
-            Input::ConfApplied { index, accepted } => self.on_conf_applied(index, accepted),
-            Input::SnapshotTaken { position: mark, membership, manifest } => {
+            RaftNodeInput::Read { ticket } => self.reads.add(ticket, self.ticks),
+            RaftNodeInput::Persisted { group } => self.on_persisted(group),
+            RaftNodeInput::PersistFailed => self.halt(RaftHaltReason::PersistFailed),
+            RaftNodeInput::Applied { index } => self.on_applied(index),
+            RaftNodeInput::ConfApplied { index, accepted } => self.on_conf_applied(index, accepted),
+            RaftNodeInput::SnapshotTaken { position: mark, membership, manifest } => {
                 self.raw.mut_store().set_snapshot(mark, &membership, manifest);
             }
-            Input::Compact { index } => {
+            RaftNodeInput::Compact { index } => {
                 let index = index.min(self.raw.raft.raft_log.applied);
                 self.raw.mut_store().compact(index);
             }
-            Input::Transfer { to } => self.transfer_leadership(to),
-            Input::SendCommit { to } => self.send_commit_index(to),
-            Input::Unreachable { peer } => {
+            RaftNodeInput::Transfer { to } => self.transfer_leadership(to),
+            RaftNodeInput::SendCommit { to } => self.send_commit_index(to),
+            RaftNodeInput::Unreachable { peer } => {
                 self.sent_commits.remove(&peer);
                 self.raw.report_unreachable(peer);
             }
-            Input::SnapshotSent { peer, delivered } => {
+            RaftNodeInput::SnapshotSent { peer, delivered } => {
                 let status =
                     if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.raw.report_snapshot(peer, status);
             }
-            Input::Electable(electable) => self.set_electable(electable),
-            Input::Priority(priority) => self.set_priority(priority),
+            RaftNodeInput::Electable(electable) => self.set_electable(electable),
+            RaftNodeInput::Priority(priority) => self.set_priority(priority),
         }
     }
 
     /// Returns all pending outputs, which the caller must carry out in order.
-    pub fn ready(&mut self) -> Vec<Output> {
+    pub fn ready(&mut self) -> Vec<RaftNodeOutput> {
         if self.halted.is_none() {
             self.request_read_index();
             while self.raw.has_ready() {
@@ -221,19 +224,19 @@ impl Node {
                 self.request_read_index();
             }
             if let Some((peer, index)) = self.raw.store().take_snapshot_request() {
-                self.outputs.push(Output::SnapshotWanted { peer, index });
+                self.outputs.push(RaftNodeOutput::SnapshotWanted { peer, index });
             }
         }
         std::mem::take(&mut self.outputs)
     }
 
     /// Returns this node's raft status: role, membership, log positions and replication progress.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RaftNodeStatus {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         let peers = raft.prs().iter().filter(|(id, _)| leads && **id != raft.id);
-        let mut peers: Vec<PeerReport> = peers
-            .map(|(id, progress)| PeerReport {
+        let mut peers: Vec<RaftPeerProgress> = peers
+            .map(|(id, progress)| RaftPeerProgress {
                 id: *id,
                 matched: progress.matched,
                 recently_active: progress.recent_active,
@@ -241,7 +244,7 @@ impl Node {
             })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.id);
-        Status {
+        RaftNodeStatus {
             id: raft.id,
             role: self.role,
             membership: self.membership.clone(),
@@ -278,22 +281,23 @@ impl Node {
             self.tick_raft();
         }
         for ticket in self.reads.handle_timeouts(self.ticks) {
-            self.outputs.push(Output::ReadFailed { ticket });
+            self.outputs.push(RaftNodeOutput::ReadFailed { ticket });
         }
         if let Some(hard_state) = self.commit_unwritten.take() {
-            let group = WriteBatch { hard_state: Some(hard_state), ..WriteBatch::default() };
+            let group =
+                RaftLogWriteBatch { hard_state: Some(hard_state), ..RaftLogWriteBatch::default() };
             self.emit_write_batch(group, Vec::new());
         }
     }
 
     fn refuse_request(&mut self, ticket: u64, reason: RaftRefusalReason) {
-        self.outputs.push(Output::Refused { ticket, reason });
+        self.outputs.push(RaftNodeOutput::Refused { ticket, reason });
     }
 
-    fn refuse_while_halted(&mut self, input: &Input) {
-        if let Input::Propose { ticket, .. }
-        | Input::ProposeConf { ticket, .. }
-        | Input::Read { ticket } = input
+    fn refuse_while_halted(&mut self, input: &RaftNodeInput) {
+        if let RaftNodeInput::Propose { ticket, .. }
+        | RaftNodeInput::ProposeConf { ticket, .. }
+        | RaftNodeInput::Read { ticket } = input
         {
             self.refuse_request(*ticket, RaftRefusalReason::Halted);
         }
@@ -325,7 +329,7 @@ impl Node {
             Ok(()) => {
                 let mark = self.last_position();
                 self.last_proposed = mark.index;
-                self.outputs.push(Output::Proposed { ticket, position: mark });
+                self.outputs.push(RaftNodeOutput::Proposed { ticket, position: mark });
             }
             Err(raft::Error::ProposalDropped) => {
                 self.refuse_request(ticket, RaftRefusalReason::TooBusy)
@@ -405,7 +409,7 @@ impl Node {
 
     /// Stops the node permanently. It first tries to transfer leadership with messages that need no
     /// disk write, and sends nothing afterwards.
-    fn halt(&mut self, halt: HaltReason) {
+    fn halt(&mut self, halt: RaftHaltReason) {
         self.transfer_leadership(None);
         let messages = std::mem::take(&mut self.raw.raft.msgs);
         if self.is_leader() && self.new_term_batch.is_none() {
@@ -420,11 +424,11 @@ impl Node {
         self.raw.raft.msgs.clear();
         self.unpersisted.clear();
         for ticket in self.reads.abandon_all() {
-            self.outputs.push(Output::ReadFailed { ticket });
+            self.outputs.push(RaftNodeOutput::ReadFailed { ticket });
         }
         self.emit_role_change();
         self.halted = Some(halt);
-        self.outputs.push(Output::Halted(halt));
+        self.outputs.push(RaftNodeOutput::Halted(halt));
     }
 
     /// Processes one `Ready` in the order that raft's documentation prescribes. No call into raft
@@ -443,7 +447,8 @@ impl Node {
         if self.new_term_batch.is_none() {
             self.emit_messages(std::mem::take(&mut deferred));
         }
-        let mut batch = WriteBatch { must_sync: ready.must_sync(), ..WriteBatch::default() };
+        let mut batch =
+            RaftLogWriteBatch { must_sync: ready.must_sync(), ..RaftLogWriteBatch::default() };
         // 2. A snapshot replaces the log.
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot().clone();
@@ -485,24 +490,28 @@ impl Node {
         self.emit_committed(&committed);
         for state in read_states {
             for ticket in self.reads.complete_round(&state.request_ctx) {
-                self.outputs.push(Output::ReadReady { ticket, index: state.index });
+                self.outputs.push(RaftNodeOutput::ReadReady { ticket, index: state.index });
             }
         }
     }
 
-    fn emit_write_batch(&mut self, mut batch: WriteBatch, messages: Vec<OutgoingRaftMessage>) {
+    fn emit_write_batch(
+        &mut self,
+        mut batch: RaftLogWriteBatch,
+        messages: Vec<OutgoingRaftMessage>,
+    ) {
         self.batch_count += 1;
         batch.number = self.batch_count;
-        self.unpersisted.push_back(PendingBatch {
+        self.unpersisted.push_back(UnconfirmedRaftBatch {
             group: batch.number,
             since: self.ticks,
             ready: self.ready_number,
             messages,
         });
-        self.outputs.push(Output::Persist(batch));
+        self.outputs.push(RaftNodeOutput::Persist(batch));
     }
 
-    fn install_snapshot(&mut self, snapshot: eraftpb::Snapshot, batch: &mut WriteBatch) {
+    fn install_snapshot(&mut self, snapshot: eraftpb::Snapshot, batch: &mut RaftLogWriteBatch) {
         let meta = snapshot.get_metadata();
         let position = LogPosition { index: meta.index, term: meta.term };
         self.membership = Membership::from_conf_state(meta.get_conf_state());
@@ -513,13 +522,13 @@ impl Node {
         self.held_entries.clear();
         batch.reset = Some(position);
         let membership = self.membership.clone();
-        self.outputs.push(Output::InstallSnapshot {
+        self.outputs.push(RaftNodeOutput::InstallSnapshot {
             group: self.batch_count + 1,
             position,
             membership: membership.clone(),
             manifest: snapshot.data,
         });
-        self.outputs.push(Output::MembersChanged { index: position.index, membership });
+        self.outputs.push(RaftNodeOutput::MembersChanged { index: position.index, membership });
     }
 
     fn emit_messages(&mut self, mut messages: Vec<OutgoingRaftMessage>) {
@@ -528,7 +537,7 @@ impl Node {
         }
         if !messages.is_empty() {
             self.record_sent_commits(messages.iter().map(|one| &one.message));
-            self.outputs.push(Output::Send(messages));
+            self.outputs.push(RaftNodeOutput::Send(messages));
         }
     }
 
@@ -542,13 +551,13 @@ impl Node {
         let report = RoleReport { role, term: raft.term, leader: self.leader() };
         if report != self.role {
             if report.leader != self.role.leader {
-                self.reads.on_leader_change();
+                self.reads.requeue_in_flight_reads();
             }
             if report.term != self.role.term {
                 self.sent_commits.clear();
             }
             self.role = report;
-            self.outputs.push(Output::Role(report));
+            self.outputs.push(RaftNodeOutput::Role(report));
         }
     }
 
@@ -577,7 +586,7 @@ impl Node {
             let last = self.last_position().index;
             if message.commit > last {
                 let acknowledged = message.commit;
-                return self.halt(HaltReason::LogLost { acknowledged, last });
+                return self.halt(RaftHaltReason::LogLost { acknowledged, last });
             }
         }
         if kind == MessageType::MsgAppend
@@ -585,7 +594,7 @@ impl Node {
             && let Some(index) =
                 message_validation::find_committed_conflict(&message, &self.raw.raft.raft_log)
         {
-            return self.halt(HaltReason::LogsDiffer { index });
+            return self.halt(RaftHaltReason::LogsDiffer { index });
         }
         if let Err(error) = self.step_raft(message) {
             // This happens for a response from a member that has been removed, or for a dropped

@@ -5,10 +5,11 @@
 //! guesses. An inconsistency is an error that names the files, and the node then does not vote.
 
 use crate::io_traits::{Disk, Rng};
-use crate::log_types::{Entry, HardState, LogPosition, WriteBatch};
+use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use crate::membership::Membership;
 use crate::raft_log::{
-    self, Finding, Log, LogCorruption, LogError, LogOpenResult, LogSettings, RecoveredLog,
+    self, LogCorruption, LogError, LogOpenResult, RaftLogFinding, RaftLogSettings, RaftLogWriter,
+    RecoveredLog,
 };
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 
@@ -25,33 +26,33 @@ const REWRITE_BATCH_LEN: usize = 256;
 
 /// The recovered input of [`crate::Node::new`].
 #[derive(Debug, Clone)]
-pub struct NodeStartState {
+pub struct RaftNodeStartState {
     /// The snapshot that the state was restored from.
     pub snapshot: SnapshotMeta,
     /// Position before the log's first entry.
     pub floor: LogPosition,
     /// The entries of the log, in order.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RaftLogEntry>,
     pub hard_state: HardState,
 }
 
 /// The log, snapshot and start state that were recovered from a node's data directory.
 #[derive(Debug)]
-pub struct Recovery<D> {
+pub struct RecoveredRaftStorage<D> {
     /// The log, open for writing.
-    pub log: Log<D>,
+    pub log: RaftLogWriter<D>,
     /// The state from which to create the node.
-    pub start: NodeStartState,
+    pub start: RaftNodeStartState,
     /// The snapshot's body, which is the application state at `start.snapshot.position.index`.
     pub body: Vec<u8>,
     /// Number of bytes discarded as a torn tail.
     pub torn_bytes: u64,
     /// Problems that should be reported, but do not prevent the node from starting.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<RaftLogFinding>,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum RecoveryError {
+pub enum RaftRecoveryError {
     /// The folder was never bootstrapped: run `init` or `join`.
     #[error("the data folder has neither snapshot nor log: a member without them joins anew")]
     Empty,
@@ -70,7 +71,7 @@ pub enum RecoveryError {
         /// Index before the log's first entry.
         floor: u64,
         /// Snapshots that could not be read.
-        findings: Vec<Finding>,
+        findings: Vec<RaftLogFinding>,
     },
     /// The log could not be opened or written.
     #[error("the log could not be recovered")]
@@ -87,27 +88,28 @@ pub enum RecoveryError {
 /// The log is written first, so that a snapshot without a log always means that the log was lost.
 pub fn bootstrap<D: Disk + Clone>(
     disk: D,
-    settings: LogSettings,
+    settings: RaftLogSettings,
     rng: Box<dyn Rng>,
     meta: SnapshotMeta,
     body: &[u8],
-) -> Result<(), RecoveryError> {
-    let opened = Log::open(disk.clone(), LOG_FOLDER, settings, rng).map_err(RecoveryError::Log)?;
+) -> Result<(), RaftRecoveryError> {
+    let opened = RaftLogWriter::open(disk.clone(), LOG_FOLDER, settings, rng)
+        .map_err(RaftRecoveryError::Log)?;
     let mut log = match opened {
         LogOpenResult::Intact(log, _) => log,
         LogOpenResult::Damaged(damage, intact) => {
-            return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
+            return Err(RaftRecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
     let LogPosition { index, term } = meta.position;
-    let batch = WriteBatch {
+    let batch = RaftLogWriteBatch {
         reset: Some(meta.position),
         hard_state: Some(HardState { term, vote: 0, commit: index }),
         must_sync: true,
-        ..WriteBatch::default()
+        ..RaftLogWriteBatch::default()
     };
-    log.append(&batch).map_err(RecoveryError::Log)?;
-    snapshot::save(disk, SNAPSHOT_FOLDER, meta, body).map_err(RecoveryError::Snapshot)?;
+    log.append(&batch).map_err(RaftRecoveryError::Log)?;
+    snapshot::save(disk, SNAPSHOT_FOLDER, meta, body).map_err(RaftRecoveryError::Snapshot)?;
     Ok(())
 }
 
@@ -117,38 +119,39 @@ pub fn initial_snapshot_meta(raft_id: u64) -> SnapshotMeta {
 }
 
 /// Recovers a data folder.
-pub fn recover<D: Disk + Clone>(
+pub fn recover_data_folder<D: Disk + Clone>(
     mut disk: D,
-    settings: LogSettings,
+    settings: RaftLogSettings,
     rng: Box<dyn Rng>,
-) -> Result<Recovery<D>, RecoveryError> {
+) -> Result<RecoveredRaftStorage<D>, RaftRecoveryError> {
     let loaded = snapshot::load_newest_intact(&mut disk, SNAPSHOT_FOLDER)
-        .map_err(RecoveryError::Snapshot)?;
-    let opened = Log::open(disk.clone(), LOG_FOLDER, settings, rng).map_err(RecoveryError::Log)?;
+        .map_err(RaftRecoveryError::Snapshot)?;
+    let opened = RaftLogWriter::open(disk.clone(), LOG_FOLDER, settings, rng)
+        .map_err(RaftRecoveryError::Log)?;
     let (mut log, found) = match opened {
         LogOpenResult::Intact(log, found) => (log, found),
         LogOpenResult::Damaged(damage, intact) => {
-            return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
+            return Err(RaftRecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
     let findings = loaded.findings;
     let floor = found.floor.index;
     let Some(snapshot) = loaded.snapshot else {
         if found.entries.is_empty() && findings.is_empty() {
-            return Err(RecoveryError::Empty);
+            return Err(RaftRecoveryError::Empty);
         }
-        return Err(RecoveryError::SnapshotLost { floor, findings });
+        return Err(RaftRecoveryError::SnapshotLost { floor, findings });
     };
     let index = snapshot.meta.position.index;
     if found.hard_state == HardState::default() && found.entries.is_empty() {
-        return Err(RecoveryError::LogLost { snapshot: index });
+        return Err(RaftRecoveryError::LogLost { snapshot: index });
     }
     if floor > index {
-        return Err(RecoveryError::SnapshotLost { floor, findings });
+        return Err(RaftRecoveryError::SnapshotLost { floor, findings });
     }
     let torn_bytes = found.torn_bytes;
     let start = align_log_with_snapshot(&mut disk, &mut log, found, snapshot.meta)?;
-    Ok(Recovery { log, start, body: snapshot.body, torn_bytes, findings })
+    Ok(RecoveredRaftStorage { log, start, body: snapshot.body, torn_bytes, findings })
 }
 
 /// Resets the log if it does not contain the snapshot's position. A leader's snapshot is made
@@ -156,18 +159,18 @@ pub fn recover<D: Disk + Clone>(
 /// snapshot's name may not be durable either, so its directory is synced first.
 fn align_log_with_snapshot<D: Disk>(
     disk: &mut D,
-    log: &mut Log<D>,
+    log: &mut RaftLogWriter<D>,
     found: RecoveredLog,
     snapshot: SnapshotMeta,
-) -> Result<NodeStartState, RecoveryError> {
+) -> Result<RaftNodeStartState, RaftRecoveryError> {
     let position = snapshot.position;
     let RecoveredLog { mut hard_state, floor, entries, .. } = found;
     let in_log = match position.index - floor.index {
         0 => Some(floor),
-        nth => entries.get(nth as usize - 1).map(Entry::position),
+        nth => entries.get(nth as usize - 1).map(RaftLogEntry::position),
     };
     if in_log == Some(position) {
-        return Ok(NodeStartState { snapshot, floor, entries, hard_state });
+        return Ok(RaftNodeStartState { snapshot, floor, entries, hard_state });
     }
     if hard_state.term < position.term {
         hard_state = HardState { term: position.term, vote: 0, commit: position.index };
@@ -175,16 +178,16 @@ fn align_log_with_snapshot<D: Disk>(
     hard_state.commit = position.index;
     disk.sync_folder(SNAPSHOT_FOLDER).map_err(|source| {
         let path = SNAPSHOT_FOLDER.to_owned();
-        RecoveryError::Snapshot(SnapshotError::Write { path, source })
+        RaftRecoveryError::Snapshot(SnapshotError::Write { path, source })
     })?;
-    let batch = WriteBatch {
+    let batch = RaftLogWriteBatch {
         reset: Some(position),
         hard_state: Some(hard_state),
         must_sync: true,
-        ..WriteBatch::default()
+        ..RaftLogWriteBatch::default()
     };
-    log.append(&batch).map_err(RecoveryError::Log)?;
-    Ok(NodeStartState { snapshot, floor: position, entries: Vec::new(), hard_state })
+    log.append(&batch).map_err(RaftRecoveryError::Log)?;
+    Ok(RaftNodeStartState { snapshot, floor: position, entries: Vec::new(), hard_state })
 }
 
 /// Durably writes a new log with `content` into a directory that has no log. The offline repair of
@@ -192,47 +195,52 @@ fn align_log_with_snapshot<D: Disk>(
 pub fn write_replacement_log<D: Disk>(
     disk: D,
     folder: &str,
-    settings: LogSettings,
+    settings: RaftLogSettings,
     rng: Box<dyn Rng>,
     content: &RecoveredLog,
-) -> Result<(), RecoveryError> {
-    let mut log = match Log::open(disk, folder, settings, rng).map_err(RecoveryError::Log)? {
-        LogOpenResult::Intact(log, _) => log,
-        LogOpenResult::Damaged(damage, intact) => {
-            return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
-        }
-    };
-    let begin = WriteBatch {
+) -> Result<(), RaftRecoveryError> {
+    let mut log =
+        match RaftLogWriter::open(disk, folder, settings, rng).map_err(RaftRecoveryError::Log)? {
+            LogOpenResult::Intact(log, _) => log,
+            LogOpenResult::Damaged(damage, intact) => {
+                return Err(RaftRecoveryError::Damaged { damage, intact: Box::new(intact) });
+            }
+        };
+    let begin = RaftLogWriteBatch {
         reset: Some(content.floor),
         hard_state: Some(content.hard_state),
         must_sync: content.entries.is_empty(),
-        ..WriteBatch::default()
+        ..RaftLogWriteBatch::default()
     };
-    log.append(&begin).map_err(RecoveryError::Log)?;
+    log.append(&begin).map_err(RaftRecoveryError::Log)?;
     let batches = content.entries.chunks(REWRITE_BATCH_LEN);
     let last = batches.len();
     for (nth, entries) in batches.enumerate() {
         let must_sync = nth + 1 == last;
-        let batch = WriteBatch { entries: entries.to_vec(), must_sync, ..WriteBatch::default() };
-        log.append(&batch).map_err(RecoveryError::Log)?;
+        let batch = RaftLogWriteBatch {
+            entries: entries.to_vec(),
+            must_sync,
+            ..RaftLogWriteBatch::default()
+        };
+        log.append(&batch).map_err(RaftRecoveryError::Log)?;
     }
     Ok(())
 }
 
 /// Checks the log and all snapshots of a data directory without modifying them. The node can start
 /// if there are no findings other than notes and a torn tail.
-pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<Finding>, RecoveryError> {
-    let mut findings = raft_log::verify(disk, LOG_FOLDER).map_err(RecoveryError::Log)?;
+pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<RaftLogFinding>, RaftRecoveryError> {
+    let mut findings = raft_log::verify(disk, LOG_FOLDER).map_err(RaftRecoveryError::Log)?;
     let names = disk.list_files(SNAPSHOT_FOLDER).map_err(|source| {
         let path = SNAPSHOT_FOLDER.to_owned();
-        RecoveryError::Snapshot(SnapshotError::Read { path, source })
+        RaftRecoveryError::Snapshot(SnapshotError::Read { path, source })
     })?;
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
         match snapshot::read_and_verify(disk, &format!("{SNAPSHOT_FOLDER}/{name}")) {
             Ok(_) => {}
             Err(error) => match error.to_finding() {
                 Some(finding) => findings.push(finding),
-                None => return Err(RecoveryError::Snapshot(error)),
+                None => return Err(RaftRecoveryError::Snapshot(error)),
             },
         }
     }
@@ -244,7 +252,7 @@ mod tests {
     use super::*;
     use crate::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
     use crate::log_types::EntryKind;
-    use crate::raft_log::FindingKind;
+    use crate::raft_log::RaftLogFindingKind;
     use crate::snapshot::{save, snapshot_path};
     use bytes::Bytes;
 
@@ -252,8 +260,8 @@ mod tests {
         Box::new(SeededRng::new(3))
     }
 
-    fn settings() -> LogSettings {
-        LogSettings {
+    fn settings() -> RaftLogSettings {
+        RaftLogSettings {
             segment_bytes: 16 << 10,
             first_segment_bytes: 16 << 10,
             syncs_per_watermark: 1,
@@ -269,20 +277,25 @@ mod tests {
         let disk = MemDisk::new();
         bootstrap(disk.clone(), settings(), rng(), initial_snapshot_meta(65_537), b"first")
             .unwrap();
-        let mut log = recover(disk.clone(), settings(), rng()).unwrap().log;
+        let mut log = recover_data_folder(disk.clone(), settings(), rng()).unwrap().log;
         let payload = Bytes::from_static(b"x");
-        let entry =
-            |index| Entry { index, term: 1, kind: EntryKind::Normal, payload: payload.clone() };
+        let entry = |index| RaftLogEntry {
+            index,
+            term: 1,
+            kind: EntryKind::Normal,
+            payload: payload.clone(),
+        };
         let entries = (2..=10).map(entry).collect();
-        log.append(&WriteBatch { entries, must_sync: true, ..WriteBatch::default() }).unwrap();
+        log.append(&RaftLogWriteBatch { entries, must_sync: true, ..RaftLogWriteBatch::default() })
+            .unwrap();
         disk
     }
 
     #[test]
     fn a_bootstrapped_folder_starts_and_an_empty_one_does_not() {
-        let empty = recover(MemDisk::new(), settings(), rng());
-        assert!(matches!(empty, Err(RecoveryError::Empty)));
-        let found = recover(disk_with_entries(), settings(), rng()).unwrap();
+        let empty = recover_data_folder(MemDisk::new(), settings(), rng());
+        assert!(matches!(empty, Err(RaftRecoveryError::Empty)));
+        let found = recover_data_folder(disk_with_entries(), settings(), rng()).unwrap();
         assert_eq!((found.start.floor, found.start.entries.len()), (FIRST_POSITION, 9));
         assert_eq!(
             (found.start.snapshot, found.body),
@@ -299,13 +312,13 @@ mod tests {
             let first = initial_snapshot_meta(65_537);
             let done = bootstrap(disk.clone(), settings(), rng(), first.clone(), b"first").is_ok();
             disk.crash_and_restart(CrashMode::Random(calls));
-            match recover(disk.clone(), settings(), rng()) {
+            match recover_data_folder(disk.clone(), settings(), rng()) {
                 Ok(_) => continue,
-                Err(RecoveryError::Empty) if !done => {}
+                Err(RaftRecoveryError::Empty) if !done => {}
                 Err(other) => panic!("after {calls} calls: {other}"),
             }
             bootstrap(disk.clone(), settings(), rng(), first, b"first").unwrap();
-            recover(disk, settings(), rng()).unwrap();
+            recover_data_folder(disk, settings(), rng()).unwrap();
         }
     }
 
@@ -316,9 +329,9 @@ mod tests {
             disk.crash_after_mutations(calls);
             let taken = save(disk.clone(), SNAPSHOT_FOLDER, meta(50, 2), b"fifty").is_ok();
             disk.crash_and_restart(CrashMode::Kill);
-            let first = recover(disk.clone(), settings(), rng()).unwrap().body;
+            let first = recover_data_folder(disk.clone(), settings(), rng()).unwrap().body;
             disk.crash_and_restart(CrashMode::LoseAll);
-            let again = recover(disk.clone(), settings(), rng());
+            let again = recover_data_folder(disk.clone(), settings(), rng());
             let again = again.unwrap_or_else(|error| panic!("after {calls} calls: {error}")).body;
             assert!(first == again || !taken, "after {calls} calls");
         }
@@ -340,14 +353,17 @@ mod tests {
     fn recovery_falls_back_to_an_older_snapshot_that_the_log_reaches() {
         let disk = disk_with_entries();
         save(disk.clone(), SNAPSHOT_FOLDER, meta(8, 1), b"eight").unwrap();
-        assert_eq!(recover(disk.clone(), settings(), rng()).unwrap().body, b"eight");
+        assert_eq!(recover_data_folder(disk.clone(), settings(), rng()).unwrap().body, b"eight");
         disk.flip_bit(&snapshot_path(SNAPSHOT_FOLDER, 8), 4100, 0);
-        let found = recover(disk.clone(), settings(), rng()).unwrap();
+        let found = recover_data_folder(disk.clone(), settings(), rng()).unwrap();
         assert_eq!((found.body, found.findings.len()), (b"first".to_vec(), 1));
-        assert_eq!(verify(&mut disk.clone()).unwrap()[0].kind, FindingKind::SnapshotUnreadable);
+        assert_eq!(
+            verify(&mut disk.clone()).unwrap()[0].kind,
+            RaftLogFindingKind::SnapshotUnreadable
+        );
         disk.flip_bit(&snapshot_path(SNAPSHOT_FOLDER, 1), 4100, 0);
-        let lost = recover(disk, settings(), rng());
-        assert!(matches!(lost, Err(RecoveryError::SnapshotLost { .. })), "{lost:?}");
+        let lost = recover_data_folder(disk, settings(), rng());
+        assert!(matches!(lost, Err(RaftRecoveryError::SnapshotLost { .. })), "{lost:?}");
     }
 
     #[test]
@@ -356,8 +372,8 @@ mod tests {
         for path in disk.paths().iter().filter(|path| path.starts_with(LOG_FOLDER)) {
             disk.remove(path).unwrap();
         }
-        let lost = recover(disk, settings(), rng());
-        assert!(matches!(lost, Err(RecoveryError::LogLost { snapshot: 1 })), "{lost:?}");
+        let lost = recover_data_folder(disk, settings(), rng());
+        assert!(matches!(lost, Err(RaftRecoveryError::LogLost { snapshot: 1 })), "{lost:?}");
     }
 
     #[test]
@@ -371,7 +387,7 @@ mod tests {
             save(disk.clone(), SNAPSHOT_FOLDER, meta(position.index, position.term), b"theirs")
                 .unwrap();
             for _ in 0..2 {
-                let found = recover(disk.clone(), settings(), rng()).unwrap();
+                let found = recover_data_folder(disk.clone(), settings(), rng()).unwrap();
                 assert_eq!((found.start.floor, found.start.entries.len()), (floor, entries));
                 assert!(found.start.hard_state.term >= position.term);
             }

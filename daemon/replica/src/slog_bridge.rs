@@ -21,7 +21,7 @@ impl Drain for TracingDrain {
         if !self.is_enabled(record.level()) {
             return Ok(());
         }
-        let mut line = LogLine(record.msg().to_string());
+        let mut line = SlogLineSerializer(record.msg().to_string());
         // Ignore errors. Formatting into a `String` cannot fail, and a log record is not critical.
         let _ = slog::KV::serialize(&record.kv(), record, &mut line);
         let _ = slog::KV::serialize(values, record, &mut line);
@@ -48,9 +48,9 @@ impl Drain for TracingDrain {
     }
 }
 
-struct LogLine(String);
+struct SlogLineSerializer(String);
 
-impl Serializer for LogLine {
+impl Serializer for SlogLineSerializer {
     fn emit_arguments(&mut self, key: slog::Key, value: &std::fmt::Arguments<'_>) -> slog::Result {
         write!(self.0, " {key}={value}")?;
         Ok(())

@@ -14,10 +14,10 @@
 //!
 //! A chunk's checksum is seeded with its number, so that swapped chunks are detected.
 
-use crate::io_traits::{Disk, DiskError, FileId, OpenMode};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode};
 use crate::log_types::LogPosition;
 use crate::membership::Membership;
-use crate::raft_log::{Finding, FindingKind};
+use crate::raft_log::{RaftLogFinding, RaftLogFindingKind};
 use std::collections::BTreeSet;
 
 /// Size of a chunk, which is also the unit of a snapshot transfer.
@@ -85,7 +85,7 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// The finding for a snapshot that is corrupt or unreadable.
-    pub fn to_finding(&self) -> Option<Finding> {
+    pub fn to_finding(&self) -> Option<RaftLogFinding> {
         let (path, what) = match self {
             Self::Damaged { path, reason: what } => {
                 (path, format!("the snapshot is damaged: {what}"))
@@ -95,8 +95,8 @@ impl SnapshotError {
             }
             _ => return None,
         };
-        let kind = FindingKind::SnapshotUnreadable;
-        Some(Finding { kind, path: path.clone(), offset: 0, description: what })
+        let kind = RaftLogFindingKind::SnapshotUnreadable;
+        Some(RaftLogFinding { kind, path: path.clone(), offset: 0, description: what })
     }
 }
 
@@ -111,7 +111,7 @@ pub struct SnapshotWriter<D: Disk> {
     disk: D,
     folder: String,
     temporary: String,
-    file: FileId,
+    file: OpenFileHandle,
     meta: SnapshotMeta,
     body_bytes: u64,
     offset: u64,
@@ -230,7 +230,7 @@ pub struct SnapshotLoadResult {
     /// The newest intact snapshot.
     pub snapshot: Option<Snapshot>,
     /// A finding for each newer snapshot that is corrupt or unreadable.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<RaftLogFinding>,
 }
 
 /// Loads the newest intact snapshot in `folder`, skipping corrupt and unreadable ones. If none is
@@ -290,7 +290,7 @@ enum SnapshotDefect {
 
 type DecodedSnapshot = Result<Snapshot, SnapshotDefect>;
 
-fn read_content<D: Disk>(disk: &mut D, file: FileId) -> Result<DecodedSnapshot, DiskError> {
+fn read_content<D: Disk>(disk: &mut D, file: OpenFileHandle) -> Result<DecodedSnapshot, DiskError> {
     let file_len = disk.file_len(file)?;
     let mut head = vec![0; HEAD_BYTES];
     if disk.read_at(file, 0, &mut head)? < HEAD_BYTES {
@@ -450,7 +450,7 @@ mod tests {
             let loaded = load_newest_intact(&mut disk.clone(), "snapshots").unwrap();
             assert_eq!(loaded.snapshot.map(|one| one.meta.position.index), Some(5));
             assert_eq!(loaded.findings.len(), 1);
-            assert_eq!(loaded.findings[0].kind, FindingKind::SnapshotUnreadable);
+            assert_eq!(loaded.findings[0].kind, RaftLogFindingKind::SnapshotUnreadable);
         }
     }
 

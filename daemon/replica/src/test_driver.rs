@@ -1,17 +1,22 @@
 //! Drives one node on one thread, without a network or a real disk, for tests.
 //!
-//! [`TestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state machine that implements
+//! [`RaftTestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state machine that implements
 //! [`TestStateMachine`]. It does the work of the daemon's three threads sequentially, in the same
 //! order and with the same crash points. It supports only a single voter. The cluster simulation
 //! has a network and drives its nodes itself.
 
 use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};
-use crate::log_types::{Entry, EntryKind, LogPosition, WriteBatch};
+use crate::log_types::{EntryKind, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use crate::membership::{Membership, decode_change};
-use crate::raft_log::{Log, LogError, LogSettings};
-use crate::raft_node::{Input, Node, NodeError, NodeSettings, Output, RaftRefusalReason, Status};
-use crate::recovery::{RecoveryError, SNAPSHOT_FOLDER, bootstrap, initial_snapshot_meta, recover};
+use crate::raft_log::{LogError, RaftLogSettings, RaftLogWriter};
+use crate::raft_node::{
+    RaftNode, RaftNodeError, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, RaftNodeStatus,
+    RaftRefusalReason,
+};
+use crate::recovery::{
+    RaftRecoveryError, SNAPSHOT_FOLDER, bootstrap, initial_snapshot_meta, recover_data_folder,
+};
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,9 +24,9 @@ use std::collections::{BTreeMap, VecDeque};
 /// The state that entries are applied to.
 pub trait TestStateMachine {
     /// Applies an entry of kind `Normal` and returns the answer for its proposer.
-    fn apply(&mut self, entry: &Entry) -> Bytes;
+    fn apply(&mut self, entry: &RaftLogEntry) -> Bytes;
     /// Whether the state accepts a membership change. The result must be the same on all nodes.
-    fn accepts_conf_change(&mut self, entry: &Entry) -> bool {
+    fn accepts_conf_change(&mut self, entry: &RaftLogEntry) -> bool {
         let _ = entry;
         true
     }
@@ -32,7 +37,7 @@ pub trait TestStateMachine {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DriverResponse {
+pub enum RaftTestDriverResponse {
     /// The proposal took effect at `index`.
     Applied {
         /// Index of its entry.
@@ -60,10 +65,10 @@ pub enum TestDriverError {
     Stopped(#[source] DiskError),
     /// The data folder could not be made or recovered.
     #[error("the node could not be recovered")]
-    Recovery(#[source] RecoveryError),
+    Recovery(#[source] RaftRecoveryError),
     /// The node could not be made.
     #[error("the node could not be made")]
-    Node(#[source] NodeError),
+    Node(#[source] RaftNodeError),
     /// A log operation failed. After a failed append, the node halts and acknowledges nothing
     /// further.
     #[error("the log failed")]
@@ -75,9 +80,9 @@ pub enum TestDriverError {
 
 /// The settings of a test driver.
 #[derive(Debug, Clone)]
-pub struct TestDriverSettings {
-    pub node: NodeSettings,
-    pub log: LogSettings,
+pub struct RaftTestDriverSettings {
+    pub node: RaftNodeSettings,
+    pub log: RaftLogSettings,
     /// Entries between snapshots (100,000 in production).
     pub snapshot_every: u64,
     /// The random seed for segment generations and nonces.
@@ -86,11 +91,11 @@ pub struct TestDriverSettings {
 
 /// A node with its log and its state.
 #[derive(Debug)]
-pub struct TestDriver<A> {
-    settings: TestDriverSettings,
+pub struct RaftTestDriver<A> {
+    settings: RaftTestDriverSettings,
     disk: MemDisk,
-    node: Node,
-    log: Log<MemDisk>,
+    node: RaftNode,
+    log: RaftLogWriter<MemDisk>,
     state: A,
     applied: LogPosition,
     membership: Membership,
@@ -98,14 +103,14 @@ pub struct TestDriver<A> {
     /// The term and the ticket of each pending proposal, by log index.
     waiting: BTreeMap<u64, (u64, u64)>,
     reads: Vec<(u64, u64)>,
-    responses: Vec<(u64, DriverResponse)>,
+    responses: Vec<(u64, RaftTestDriverResponse)>,
 }
 
-impl<A: TestStateMachine> TestDriver<A> {
+impl<A: TestStateMachine> RaftTestDriver<A> {
     /// Creates the files of a new single-node cluster with the initial state `state`.
     pub fn bootstrap_cluster(
         disk: &MemDisk,
-        settings: &TestDriverSettings,
+        settings: &RaftTestDriverSettings,
         state: &A,
     ) -> Result<(), TestDriverError> {
         let rng = Box::new(SeededRng::new(settings.seed));
@@ -117,16 +122,17 @@ impl<A: TestStateMachine> TestDriver<A> {
     /// Starts the node from its files. The content of `state` is replaced by the recovered state.
     pub fn start(
         disk: &MemDisk,
-        settings: TestDriverSettings,
+        settings: RaftTestDriverSettings,
         mut state: A,
     ) -> Result<Self, TestDriverError> {
         let rng = Box::new(SeededRng::new(settings.seed ^ settings.node.run_nonce));
-        let found =
-            recover(disk.clone(), settings.log.clone(), rng).map_err(TestDriverError::Recovery)?;
+        let found = recover_data_folder(disk.clone(), settings.log.clone(), rng)
+            .map_err(TestDriverError::Recovery)?;
         state.restore(&found.body);
         let SnapshotMeta { position: mark, membership } = found.start.snapshot.clone();
-        let node = Node::new(settings.node.clone(), found.start).map_err(TestDriverError::Node)?;
-        let mut driver = TestDriver {
+        let node =
+            RaftNode::new(settings.node.clone(), found.start).map_err(TestDriverError::Node)?;
+        let mut driver = RaftTestDriver {
             settings,
             disk: disk.clone(),
             node,
@@ -147,8 +153,8 @@ impl<A: TestStateMachine> TestDriver<A> {
     /// the resulting outputs. Returns the responses with their tickets.
     pub fn process_inputs(
         &mut self,
-        inputs: impl IntoIterator<Item = Input>,
-    ) -> Result<Vec<(u64, DriverResponse)>, TestDriverError> {
+        inputs: impl IntoIterator<Item = RaftNodeInput>,
+    ) -> Result<Vec<(u64, RaftTestDriverResponse)>, TestDriverError> {
         for input in inputs {
             self.node.receive_input(input);
         }
@@ -169,8 +175,8 @@ impl<A: TestStateMachine> TestDriver<A> {
         &mut self,
         ticket: u64,
         payload: Bytes,
-    ) -> Result<Vec<(u64, DriverResponse)>, TestDriverError> {
-        self.process_inputs([Input::Propose { ticket, payload }])
+    ) -> Result<Vec<(u64, RaftTestDriverResponse)>, TestDriverError> {
+        self.process_inputs([RaftNodeInput::Propose { ticket, payload }])
     }
 
     pub fn state(&self) -> &A {
@@ -178,31 +184,38 @@ impl<A: TestStateMachine> TestDriver<A> {
     }
 
     /// The status of the raft node.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RaftNodeStatus {
         self.node.status()
     }
 
-    fn handle_output(&mut self, output: Output) -> Result<Vec<Input>, TestDriverError> {
+    fn handle_output(
+        &mut self,
+        output: RaftNodeOutput,
+    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
         match output {
-            Output::Persist(group) => self.persist_batch(&group),
-            Output::Committed(entries) => self.apply_entries(&entries),
-            Output::Proposed { ticket, position: mark } => {
+            RaftNodeOutput::Persist(group) => self.persist_batch(&group),
+            RaftNodeOutput::Committed(entries) => self.apply_entries(&entries),
+            RaftNodeOutput::Proposed { ticket, position: mark } => {
                 self.waiting.insert(mark.index, (mark.term, ticket));
                 Ok(Vec::new())
             }
-            Output::Refused { ticket, reason } => {
-                self.reply(ticket, DriverResponse::Refused(reason))
+            RaftNodeOutput::Refused { ticket, reason } => {
+                self.reply(ticket, RaftTestDriverResponse::Refused(reason))
             }
-            Output::ReadFailed { ticket } => self.reply(ticket, DriverResponse::ReadFailed),
-            Output::ReadReady { ticket, index } => {
+            RaftNodeOutput::ReadFailed { ticket } => {
+                self.reply(ticket, RaftTestDriverResponse::ReadFailed)
+            }
+            RaftNodeOutput::ReadReady { ticket, index } => {
                 self.reads.push((index, ticket));
                 self.answer_reads()
             }
-            Output::Role(_)
-            | Output::MembersChanged { .. }
-            | Output::LogStalled(_)
-            | Output::Halted(_) => Ok(Vec::new()),
-            Output::Send(_) | Output::InstallSnapshot { .. } | Output::SnapshotWanted { .. } => {
+            RaftNodeOutput::Role(_)
+            | RaftNodeOutput::MembersChanged { .. }
+            | RaftNodeOutput::LogStalled(_)
+            | RaftNodeOutput::Halted(_) => Ok(Vec::new()),
+            RaftNodeOutput::Send(_)
+            | RaftNodeOutput::InstallSnapshot { .. }
+            | RaftNodeOutput::SnapshotWanted { .. } => {
                 // Learners that a test adds do not exist, so messages and snapshots for them are
                 // dropped.
                 Ok(Vec::new())
@@ -211,18 +224,24 @@ impl<A: TestStateMachine> TestDriver<A> {
     }
 
     /// Does the work of the log-writer thread.
-    fn persist_batch(&mut self, batch: &WriteBatch) -> Result<Vec<Input>, TestDriverError> {
+    fn persist_batch(
+        &mut self,
+        batch: &RaftLogWriteBatch,
+    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
         self.crash_point("persist.before")?;
         if let Err(error) = self.log.append(batch) {
-            self.node.receive_input(Input::PersistFailed);
+            self.node.receive_input(RaftNodeInput::PersistFailed);
             return Err(map_log_error(error));
         }
         self.crash_point("persist.after")?;
-        Ok(vec![Input::Persisted { group: batch.number }])
+        Ok(vec![RaftNodeInput::Persisted { group: batch.number }])
     }
 
     /// Does the work of the apply thread.
-    fn apply_entries(&mut self, entries: &[Entry]) -> Result<Vec<Input>, TestDriverError> {
+    fn apply_entries(
+        &mut self,
+        entries: &[RaftLogEntry],
+    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
         let mut inputs = Vec::new();
         for entry in entries {
             assert_eq!(entry.index, self.applied.index + 1, "entries are applied without a gap");
@@ -240,7 +259,7 @@ impl<A: TestStateMachine> TestDriver<A> {
                             .with_change(change)
                             .expect("checked before it was proposed");
                     }
-                    inputs.push(Input::ConfApplied { index: entry.index, accepted });
+                    inputs.push(RaftNodeInput::ConfApplied { index: entry.index, accepted });
                     Bytes::new()
                 }
             };
@@ -248,25 +267,25 @@ impl<A: TestStateMachine> TestDriver<A> {
             self.crash_point("apply.after")?;
             if let Some((term, ticket)) = self.waiting.remove(&entry.index) {
                 let answer = if term == entry.term {
-                    DriverResponse::Applied { index: entry.index, reply }
+                    RaftTestDriverResponse::Applied { index: entry.index, reply }
                 } else {
-                    DriverResponse::Superseded
+                    RaftTestDriverResponse::Superseded
                 };
                 self.reply(ticket, answer)?;
             }
         }
-        inputs.push(Input::Applied { index: self.applied.index });
+        inputs.push(RaftNodeInput::Applied { index: self.applied.index });
         self.answer_reads()?;
         Ok(inputs)
     }
 
-    fn answer_reads(&mut self) -> Result<Vec<Input>, TestDriverError> {
+    fn answer_reads(&mut self) -> Result<Vec<RaftNodeInput>, TestDriverError> {
         let applied = self.applied.index;
         let (ready, waiting): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.reads).into_iter().partition(|(index, _)| *index <= applied);
         self.reads = waiting;
         for (index, ticket) in ready {
-            self.reply(ticket, DriverResponse::Read { index })?;
+            self.reply(ticket, RaftTestDriverResponse::Read { index })?;
         }
         Ok(Vec::new())
     }
@@ -274,8 +293,8 @@ impl<A: TestStateMachine> TestDriver<A> {
     fn reply(
         &mut self,
         ticket: u64,
-        answer: DriverResponse,
-    ) -> Result<Vec<Input>, TestDriverError> {
+        answer: RaftTestDriverResponse,
+    ) -> Result<Vec<RaftNodeInput>, TestDriverError> {
         self.crash_point("reply.before")?;
         self.responses.push((ticket, answer));
         self.crash_point("reply.after")?;
@@ -292,7 +311,7 @@ impl<A: TestStateMachine> TestDriver<A> {
         snapshot::save(self.disk.clone(), SNAPSHOT_FOLDER, meta, &body)
             .map_err(map_snapshot_error)?;
         self.snapshot_index = self.applied.index;
-        self.node.receive_input(Input::SnapshotTaken {
+        self.node.receive_input(RaftNodeInput::SnapshotTaken {
             position: self.applied,
             membership: self.membership.clone(),
             manifest: Bytes::new(),
@@ -300,7 +319,7 @@ impl<A: TestStateMachine> TestDriver<A> {
         let oldest = snapshot::oldest_retained_index(&mut self.disk, SNAPSHOT_FOLDER)
             .map_err(map_snapshot_error)?;
         if let Some(index) = oldest {
-            self.node.receive_input(Input::Compact { index });
+            self.node.receive_input(RaftNodeInput::Compact { index });
             self.log.compact_to(index).map_err(map_log_error)?;
         }
         Ok(())
@@ -312,7 +331,7 @@ impl<A: TestStateMachine> TestDriver<A> {
 
     /// Takes the responses that were sent before a crash. Clients have received them even though
     /// the node is down.
-    pub fn take_responses(&mut self) -> Vec<(u64, DriverResponse)> {
+    pub fn take_responses(&mut self) -> Vec<(u64, RaftTestDriverResponse)> {
         std::mem::take(&mut self.responses)
     }
 }
@@ -348,14 +367,14 @@ mod tests {
     use crate::io_traits::CRASH_POINTS;
     use crate::io_traits::Rng;
     use crate::io_traits::memory_disk::CrashMode;
-    use crate::raft_node::{HaltReason, Role};
+    use crate::raft_node::{RaftHaltReason, Role};
 
     /// A state machine that records the applied numbers in order.
     #[derive(Debug, Clone, Default, PartialEq)]
     struct Journal(Vec<u64>);
 
     impl TestStateMachine for Journal {
-        fn apply(&mut self, entry: &Entry) -> Bytes {
+        fn apply(&mut self, entry: &RaftLogEntry) -> Bytes {
             let mut number = [0; 8];
             number.copy_from_slice(&entry.payload[..8]);
             self.0.push(u64::from_le_bytes(number));
@@ -372,10 +391,10 @@ mod tests {
         }
     }
 
-    fn settings(seed: u64) -> TestDriverSettings {
-        TestDriverSettings {
-            node: NodeSettings::new(65_537, seed),
-            log: LogSettings {
+    fn settings(seed: u64) -> RaftTestDriverSettings {
+        RaftTestDriverSettings {
+            node: RaftNodeSettings::new(65_537, seed),
+            log: RaftLogSettings {
                 segment_bytes: 16 << 10,
                 first_segment_bytes: 16 << 10,
                 syncs_per_watermark: 1,
@@ -391,9 +410,9 @@ mod tests {
         bytes.into()
     }
 
-    fn start_driver(disk: &MemDisk) -> TestDriver<Journal> {
-        TestDriver::bootstrap_cluster(disk, &settings(1), &Journal::default()).unwrap();
-        TestDriver::start(disk, settings(1), Journal::default()).unwrap()
+    fn start_driver(disk: &MemDisk) -> RaftTestDriver<Journal> {
+        RaftTestDriver::bootstrap_cluster(disk, &settings(1), &Journal::default()).unwrap();
+        RaftTestDriver::start(disk, settings(1), Journal::default()).unwrap()
     }
 
     #[test]
@@ -403,9 +422,9 @@ mod tests {
         assert_eq!(drive.status().role.role, Role::Leader, "no election timeout for one voter");
         let answers = drive.propose(9, payload(42)).unwrap();
         let reply = Bytes::from_static(b"1");
-        assert_eq!(answers, [(9, DriverResponse::Applied { index: 3, reply })]);
-        let read = drive.process_inputs([Input::Read { ticket: 10 }]).unwrap();
-        assert_eq!(read, [(10, DriverResponse::Read { index: 3 })]);
+        assert_eq!(answers, [(9, RaftTestDriverResponse::Applied { index: 3, reply })]);
+        let read = drive.process_inputs([RaftNodeInput::Read { ticket: 10 }]).unwrap();
+        assert_eq!(read, [(10, RaftTestDriverResponse::Read { index: 3 })]);
     }
 
     #[test]
@@ -414,7 +433,7 @@ mod tests {
         let mut drive = start_driver(&disk);
         while drive.log.preallocate_step().unwrap() {}
         let before = disk.call_counts().syncs;
-        let call = |ticket| Input::Propose { ticket, payload: payload(ticket) };
+        let call = |ticket| RaftNodeInput::Propose { ticket, payload: payload(ticket) };
         let answers = drive.process_inputs((0..32).map(call)).unwrap();
         assert_eq!(answers.len(), 32);
         // Entries 3 to 34 trigger one snapshot. Expect one sync for the entries and one for the
@@ -430,11 +449,11 @@ mod tests {
         disk.fail_sync_after(0);
         let failed = drive.propose(2, payload(2));
         assert!(matches!(failed, Err(TestDriverError::Log(_))), "{failed:?}");
-        assert_eq!(drive.status().halted, Some(HaltReason::PersistFailed));
-        let answers = drive.node.step(Input::Propose { ticket: 3, payload: payload(3) });
-        assert!(answers.iter().any(|one| matches!(one, Output::Refused { ticket: 3, .. })));
+        assert_eq!(drive.status().halted, Some(RaftHaltReason::PersistFailed));
+        let answers = drive.node.step(RaftNodeInput::Propose { ticket: 3, payload: payload(3) });
+        assert!(answers.iter().any(|one| matches!(one, RaftNodeOutput::Refused { ticket: 3, .. })));
         disk.crash_and_restart(CrashMode::LoseAll);
-        let drive = TestDriver::start(&disk, settings(2), Journal::default()).unwrap();
+        let drive = RaftTestDriver::start(&disk, settings(2), Journal::default()).unwrap();
         assert_eq!(drive.state().0, [1]);
     }
 
@@ -448,7 +467,7 @@ mod tests {
     ) -> Result<u32, String> {
         let mut rng = SeededRng::new(seed);
         let disk = MemDisk::new();
-        TestDriver::bootstrap_cluster(&disk, &settings(seed), &Journal::default()).unwrap();
+        RaftTestDriver::bootstrap_cluster(&disk, &settings(seed), &Journal::default()).unwrap();
         if ignores_syncs {
             disk.ignore_syncs();
         }
@@ -457,7 +476,7 @@ mod tests {
         for run in 0..6 {
             let mut node = settings(seed);
             node.node.run_nonce = rng.next_u64();
-            let mut drive = TestDriver::start(&disk, node, Journal::default())
+            let mut drive = RaftTestDriver::start(&disk, node, Journal::default())
                 .map_err(|error| format!("run {run}: {error}: {:?}", disk.paths()))?;
             let journal = drive.state().0.clone();
             let survivors = journal.iter().filter(|number| acknowledged.contains(number));
@@ -475,14 +494,15 @@ mod tests {
             for _ in 0..60 {
                 let group = next..next + 1 + rng.random_below(3);
                 next = group.end;
-                let calls = group.map(|nr| Input::Propose { ticket: nr, payload: payload(nr) });
-                let outcome = drive.process_inputs(calls.chain([Input::Tick]));
+                let calls =
+                    group.map(|nr| RaftNodeInput::Propose { ticket: nr, payload: payload(nr) });
+                let outcome = drive.process_inputs(calls.chain([RaftNodeInput::Tick]));
                 let answers = match &outcome {
                     Ok(answers) => answers.clone(),
                     Err(_) => drive.take_responses(),
                 };
                 for (ticket, answer) in answers {
-                    if matches!(answer, DriverResponse::Applied { .. }) {
+                    if matches!(answer, RaftTestDriverResponse::Applied { .. }) {
                         acknowledged.push(ticket);
                     }
                 }

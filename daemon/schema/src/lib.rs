@@ -36,12 +36,12 @@ pub fn check_schema(schema: &Value) -> Result<(), InvalidJsonSchema> {
 ///
 /// # Errors
 /// The schema is invalid.
-pub fn first_violation(
+pub fn first_schema_violation(
     schema: &Value,
     value: &Value,
 ) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
     let checker = jsonschema::validator_for(schema).map_err(|_| InvalidJsonSchema)?;
-    Ok(find_violation(&checker, value))
+    Ok(first_validator_error(&checker, value))
 }
 
 /// The first violation of the subschema at `pointer`. Its references resolve against the whole
@@ -60,14 +60,17 @@ pub fn first_subschema_violation(
     let subschema =
         json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_uri_fragment(pointer)) });
     let checker = jsonschema::options().with_registry(&registry).build(&subschema);
-    let found = find_violation(&checker.map_err(|_| InvalidJsonSchema)?, value);
+    let found = first_validator_error(&checker.map_err(|_| InvalidJsonSchema)?, value);
     Ok(found.map(|JsonSchemaViolation { value_path: place, rule }| {
         let rule = rule.strip_prefix("/$ref").map_or(rule.clone(), str::to_owned);
         JsonSchemaViolation { value_path: place, rule }
     }))
 }
 
-fn find_violation(checker: &jsonschema::Validator, value: &Value) -> Option<JsonSchemaViolation> {
+fn first_validator_error(
+    checker: &jsonschema::Validator,
+    value: &Value,
+) -> Option<JsonSchemaViolation> {
     let error = checker.iter_errors(value).next()?;
     let (place, rule) = (error.instance_path().to_string(), error.schema_path().to_string());
     Some(JsonSchemaViolation { value_path: place, rule })

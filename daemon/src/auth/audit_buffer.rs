@@ -59,7 +59,7 @@ impl AuditKind {
 type AuditKey = (AuditKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct AuditContext {
+pub struct AuditBufferingHints {
     /// The last applied log index. Set only if the cluster's feature level allows the first of
     /// several identical audit events to be recorded immediately.
     pub after: Option<u64>,
@@ -106,7 +106,7 @@ impl AuditBuffer {
         source: &str,
         object: Option<&str>,
         (now_ms, time): (u64, Time),
-        AuditContext { after, is_user }: AuditContext,
+        AuditBufferingHints { after, is_user }: AuditBufferingHints,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
         let mut key = (kind, without_port(source), user, None);
@@ -250,7 +250,7 @@ fn sanitize_and_truncate(text: &str) -> String {
 mod tests {
     use super::*;
 
-    const AT_ONCE: AuditContext = AuditContext { after: Some(7), is_user: true };
+    const AT_ONCE: AuditBufferingHints = AuditBufferingHints { after: Some(7), is_user: true };
 
     fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
         let time = Time(i64::try_from(now_ms).expect("small"));
@@ -260,7 +260,7 @@ mod tests {
             source,
             None,
             (now_ms, time),
-            AuditContext::default(),
+            AuditBufferingHints::default(),
         );
     }
 
@@ -282,7 +282,7 @@ mod tests {
             "10.0.0.7:1",
             object,
             at,
-            AuditContext::default(),
+            AuditBufferingHints::default(),
         );
         assert!(collection.drain_due_records(9_999).is_empty());
         let records = collection.drain_due_records(10_000);

@@ -9,11 +9,11 @@
 //! and could forge tokens for any user.
 
 use crate::local::keys::cluster_key::{ClusterKeys, parse_canonical_u32, random_bytes};
-use crate::local::keys::{KeyError, hash_one_time_secret};
+use crate::local::keys::{NodeKeyError, hash_one_time_secret};
 use crate::local::secret_wrapper::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
-use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::{State, feature_level};
 
 /// A token's default lifetime in seconds: a working day.
@@ -29,7 +29,7 @@ const ID_SEPARATOR: char = '/';
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Claims {
+pub struct BearerTokenClaims {
     pub user: String,
     /// The user's credential revision at the time the token was issued.
     #[serde(rename = "revision")]
@@ -63,7 +63,7 @@ impl BrowserBinding {
     }
 }
 
-impl Claims {
+impl BearerTokenClaims {
     /// The claims of a new token.
     ///
     /// # Errors
@@ -72,25 +72,32 @@ impl Claims {
         user: &str,
         credential_revision: u64,
         expires_us: u64,
-        now: Now,
+        now: ClusterAndWallTime,
         feature_level: u32,
-    ) -> Result<Claims, KeyError> {
+    ) -> Result<BearerTokenClaims, NodeKeyError> {
         let wall_offset_us = (feature_level >= feature_level::ACCOUNTS)
             .then(|| now.wall.0.saturating_sub_unsigned(now.clock_us));
         let id = format!("{expires_us:020}.{}", BASE64.encode(random_bytes::<16>()?));
         let user = user.to_owned();
-        Ok(Claims { user, credential_revision, expires_us, id, bound: None, wall_offset_us })
+        Ok(BearerTokenClaims {
+            user,
+            credential_revision,
+            expires_us,
+            id,
+            bound: None,
+            wall_offset_us,
+        })
     }
 
     /// The cluster time for this token's expiry check, including the time during which the cluster
     /// was off.
-    fn effective_clock_us(&self, now: Now) -> u64 {
+    fn effective_clock_us(&self, now: ClusterAndWallTime) -> u64 {
         let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
         now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
     }
 
     /// The cluster time at which the token expires, assuming that the cluster stays on.
-    pub fn expiry_us(&self, now: Now) -> u64 {
+    pub fn expiry_us(&self, now: ClusterAndWallTime) -> u64 {
         now.clock_us + self.expires_us.saturating_sub(self.effective_clock_us(now))
     }
 
@@ -102,7 +109,7 @@ impl Claims {
     /// Whether the token is valid with the session key `key`. A browser session's token needs the
     /// matching key and must not have reached its idle timeout. Any other token must come without a
     /// key.
-    pub fn accepts_session_key(&self, key: Option<&str>, now: Now) -> bool {
+    pub fn accepts_session_key(&self, key: Option<&str>, now: ClusterAndWallTime) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(hash_one_time_secret).as_ref()
             && self.bound.as_ref().is_none_or(|bound| self.effective_clock_us(now) < bound.idle_us)
     }
@@ -120,7 +127,7 @@ pub fn is_revoked(state: &State, id: &str) -> bool {
 
 /// An invalid token. A client sees all of these as 401.
 #[derive(Debug, thiserror::Error)]
-pub enum TokenError {
+pub enum BearerTokenError {
     /// The string is not a token, or its MAC is wrong.
     #[error("it is not a token of this cluster")]
     Foreign,
@@ -139,7 +146,7 @@ pub enum TokenError {
     KeyRotated,
     /// The token could not be issued.
     #[error("a token cannot be issued")]
-    Issue(#[source] KeyError),
+    Issue(#[source] NodeKeyError),
     /// The requested lifetime is out of range.
     #[error("a token lives 1 to {TTL_MAX_S} seconds")]
     Ttl,
@@ -153,26 +160,29 @@ pub fn issue(
     keys: &ClusterKeys,
     user: &str,
     credential_revision: u64,
-    now: Now,
+    now: ClusterAndWallTime,
     feature_level: u32,
     ttl_s: Option<u64>,
-) -> Result<(Secret<String>, Claims), TokenError> {
+) -> Result<(Secret<String>, BearerTokenClaims), BearerTokenError> {
     let ttl_s = ttl_s.unwrap_or(TTL_DEFAULT_S);
     if !(1..=TTL_MAX_S).contains(&ttl_s) {
-        return Err(TokenError::Ttl);
+        return Err(BearerTokenError::Ttl);
     }
     let expires_us = now.clock_us.saturating_add(ttl_s * 1_000_000);
-    let claims = Claims::new(user, credential_revision, expires_us, now, feature_level)
-        .map_err(TokenError::Issue)?;
-    Ok((encode_token(keys, &claims).map_err(TokenError::Issue)?, claims))
+    let claims = BearerTokenClaims::new(user, credential_revision, expires_us, now, feature_level)
+        .map_err(BearerTokenError::Issue)?;
+    Ok((encode_token(keys, &claims).map_err(BearerTokenError::Issue)?, claims))
 }
 
 /// Encodes and signs the claims as a token.
 ///
 /// # Errors
 /// The claims cannot be serialized or signed.
-pub fn encode_token(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String>, KeyError> {
-    let payload = serde_json::to_vec(claims).map_err(|_| KeyError::Crypto("write a token"))?;
+pub fn encode_token(
+    keys: &ClusterKeys,
+    claims: &BearerTokenClaims,
+) -> Result<Secret<String>, NodeKeyError> {
+    let payload = serde_json::to_vec(claims).map_err(|_| NodeKeyError::Crypto("write a token"))?;
     let signed = format!("{PREFIX}{}.{}", keys.newest_key_number(), BASE64.encode(payload));
     let mac = keys.token_mac(keys.newest_key_number(), &signed)?;
     Ok(Secret::new(format!("{signed}.{}", BASE64.encode(mac))))
@@ -181,12 +191,15 @@ pub fn encode_token(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String
 /// Decodes a token and checks only its MAC. [`verify`] also checks whether it is still valid.
 ///
 /// # Errors
-/// [`TokenError::Foreign`].
-pub fn decode_token(keys: &ClusterKeys, token: &str) -> Result<Claims, TokenError> {
-    verify_mac_and_decode(keys, token).ok_or(TokenError::Foreign)
+/// [`BearerTokenError::Foreign`].
+pub fn decode_token(
+    keys: &ClusterKeys,
+    token: &str,
+) -> Result<BearerTokenClaims, BearerTokenError> {
+    verify_mac_and_decode(keys, token).ok_or(BearerTokenError::Foreign)
 }
 
-fn verify_mac_and_decode(keys: &ClusterKeys, token: &str) -> Option<Claims> {
+fn verify_mac_and_decode(keys: &ClusterKeys, token: &str) -> Option<BearerTokenClaims> {
     if token.len() > TOKEN_BYTES_MAX {
         return None;
     }
@@ -210,24 +223,24 @@ fn verify_mac_and_decode(keys: &ClusterKeys, token: &str) -> Option<Claims> {
 pub fn verify(
     keys: &ClusterKeys,
     token: &str,
-    now: Now,
+    now: ClusterAndWallTime,
     credential_revision: impl FnOnce(&str) -> Option<u64>,
     is_revoked: impl FnOnce(&str) -> bool,
-) -> Result<Claims, TokenError> {
+) -> Result<BearerTokenClaims, BearerTokenError> {
     let claims = decode_token(keys, token)?;
     let number = token.strip_prefix(PREFIX).and_then(|rest| rest.split_once('.'));
     if number
         .and_then(|(number, _)| parse_canonical_u32(number))
         .is_none_or(|n| n < keys.newest_key_number())
     {
-        return Err(TokenError::KeyRotated);
+        return Err(BearerTokenError::KeyRotated);
     }
     if claims.effective_clock_us(now) >= claims.expires_us {
-        Err(TokenError::Expired)
+        Err(BearerTokenError::Expired)
     } else if credential_revision(&claims.user) != Some(claims.credential_revision) {
-        Err(TokenError::UserChanged)
+        Err(BearerTokenError::UserChanged)
     } else if is_revoked(&claims.id) {
-        Err(TokenError::Revoked)
+        Err(BearerTokenError::Revoked)
     } else {
         Ok(claims)
     }
@@ -244,12 +257,16 @@ mod tests {
         ClusterKeys::generate().unwrap_or_else(|e| panic!("{e}"))
     }
 
-    fn check(keys: &ClusterKeys, token: &str, now: u64) -> Result<Claims, TokenError> {
+    fn check(
+        keys: &ClusterKeys,
+        token: &str,
+        now: u64,
+    ) -> Result<BearerTokenClaims, BearerTokenError> {
         verify(keys, token, at(now, 0), |user| (user == "alice").then_some(3), |_| false)
     }
 
-    fn at(clock_us: u64, wall_us: i64) -> Now {
-        Now { clock_us, wall: tiebeam_proto::time::Time(wall_us) }
+    fn at(clock_us: u64, wall_us: i64) -> ClusterAndWallTime {
+        ClusterAndWallTime { clock_us, wall: tiebeam_proto::time::Time(wall_us) }
     }
 
     fn issue(
@@ -258,7 +275,7 @@ mod tests {
         revision: u64,
         now_us: u64,
         ttl_s: Option<u64>,
-    ) -> Result<(Secret<String>, Claims), TokenError> {
+    ) -> Result<(Secret<String>, BearerTokenClaims), BearerTokenError> {
         super::issue(keys, user, revision, at(now_us, 0), feature_level::ACCOUNTS, ttl_s)
     }
 
@@ -268,7 +285,7 @@ mod tests {
         let (token, mut claims) = issue(&keys, "alice", 3, NOW, Some(10)).expect("issued");
         let after = |off_us| verify(&keys, token.expose(), at(NOW, off_us), |_| Some(3), |_| false);
         assert!(after(9_999_999).is_ok());
-        assert!(matches!(after(10_000_000), Err(TokenError::Expired)));
+        assert!(matches!(after(10_000_000), Err(BearerTokenError::Expired)));
         assert_eq!(claims.expiry_us(at(NOW, 4_000_000)), NOW + 6_000_000);
         claims.bound = Some(BrowserBinding::new("key", NOW + 1_000_000));
         assert!(claims.accepts_session_key(Some("key"), at(NOW, 999_999)));
@@ -277,7 +294,8 @@ mod tests {
 
     #[test]
     fn a_token_of_a_cluster_with_older_members_has_no_field_that_they_refuse() {
-        let claims = Claims::new("alice", 3, NOW, at(0, 0), feature_level::MAKERS).expect("claims");
+        let claims = BearerTokenClaims::new("alice", 3, NOW, at(0, 0), feature_level::MAKERS)
+            .expect("claims");
         assert!(!serde_json::to_string(&claims).expect("JSON").contains("wall"));
     }
 
@@ -287,9 +305,9 @@ mod tests {
         let (token, claims) = issue(&old, "alice", 3, NOW, None).expect("issued");
         let new = old.rotated().unwrap_or_else(|e| panic!("{e}"));
         assert!(check(&old, token.expose(), NOW).is_ok());
-        assert!(matches!(check(&new, token.expose(), NOW), Err(TokenError::KeyRotated)));
+        assert!(matches!(check(&new, token.expose(), NOW), Err(BearerTokenError::KeyRotated)));
         assert_eq!(decode_token(&new, token.expose()).ok(), Some(claims), "it can be ended");
-        assert!(matches!(check(&keys(), token.expose(), NOW), Err(TokenError::Foreign)));
+        assert!(matches!(check(&keys(), token.expose(), NOW), Err(BearerTokenError::Foreign)));
         let (newer, _) = issue(&new, "alice", 3, NOW, None).expect("issued");
         assert!(check(&new, newer.expose(), NOW).is_ok());
         assert!(check(&old, newer.expose(), NOW).is_err());
@@ -303,9 +321,9 @@ mod tests {
         assert!(token.starts_with("tb1.1.") && token.split('.').count() == 4, "{token}");
         assert_eq!(check(&keys, token, NOW).expect("good"), claims);
         assert!(check(&keys, token, NOW + 9_999_999).is_ok());
-        assert!(matches!(check(&keys, token, NOW + 10_000_000), Err(TokenError::Expired)));
+        assert!(matches!(check(&keys, token, NOW + 10_000_000), Err(BearerTokenError::Expired)));
         for ttl in [0, TTL_MAX_S + 1, u64::MAX] {
-            assert!(matches!(issue(&keys, "alice", 3, NOW, Some(ttl)), Err(TokenError::Ttl)));
+            assert!(matches!(issue(&keys, "alice", 3, NOW, Some(ttl)), Err(BearerTokenError::Ttl)));
         }
         let (_, claims) = issue(&keys, "alice", 3, NOW, None).expect("issued");
         assert_eq!(claims.expires_us, NOW + 8 * 3600 * 1_000_000);
@@ -322,9 +340,9 @@ mod tests {
             verify(&keys, token.expose(), at(NOW, 0), |_| revision, |id| ended && id == claims.id)
         };
         assert!(verify_with(Some(3), false).is_ok());
-        assert!(matches!(verify_with(Some(4), false), Err(TokenError::UserChanged)));
-        assert!(matches!(verify_with(None, false), Err(TokenError::UserChanged)));
-        assert!(matches!(verify_with(Some(3), true), Err(TokenError::Revoked)));
+        assert!(matches!(verify_with(Some(4), false), Err(BearerTokenError::UserChanged)));
+        assert!(matches!(verify_with(None, false), Err(BearerTokenError::UserChanged)));
+        assert!(matches!(verify_with(Some(3), true), Err(BearerTokenError::Revoked)));
     }
 
     #[test]
@@ -341,7 +359,7 @@ mod tests {
                 bytes[position] = byte;
                 let text = String::from_utf8(bytes).expect("ascii");
                 let result = check(&keys, &text, NOW);
-                assert!(matches!(result, Err(TokenError::Foreign)), "byte {position}");
+                assert!(matches!(result, Err(BearerTokenError::Foreign)), "byte {position}");
             }
         }
         for cut in 0..token.len() {

@@ -5,7 +5,7 @@
 //! per-process key. No password is stored, and a change of password or rights invalidates all older
 //! entries. The caller supplies the time.
 
-use crate::local::keys::KeyError;
+use crate::local::keys::NodeKeyError;
 use crate::local::keys::cluster_key::random_bytes;
 use ring::hmac;
 use std::{
@@ -25,15 +25,15 @@ pub type CacheKey = [u8; 32];
 
 /// The result of a verification that concurrent calls shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SingleFlightResult {
+pub enum SharedLoginVerification {
     /// The credentials were verified earlier and are still cached.
     Cached,
     /// The credentials were just verified, by this call or by a concurrent one.
-    Verified(VerifyResult),
+    Verified(LoginVerificationResult),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VerifyResult {
+pub enum LoginVerificationResult {
     /// The credentials are correct.
     Right,
     /// The credentials are wrong.
@@ -56,7 +56,7 @@ struct LoginCacheState {
     /// The keys, oldest first. A sequence number orders those that expire in the same millisecond.
     order: BTreeMap<(u64, u64), CacheKey>,
     sequence: u64,
-    in_flight: HashMap<CacheKey, Arc<OnceCell<VerifyResult>>>,
+    in_flight: HashMap<CacheKey, Arc<OnceCell<LoginVerificationResult>>>,
 }
 
 impl LoginCache {
@@ -64,7 +64,7 @@ impl LoginCache {
     ///
     /// # Errors
     /// The system's random source failed.
-    pub fn new(entries_max: usize) -> Result<LoginCache, KeyError> {
+    pub fn new(entries_max: usize) -> Result<LoginCache, NodeKeyError> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
         Ok(LoginCache { secret, entries_max, inner: Mutex::default() })
     }
@@ -108,20 +108,20 @@ impl LoginCache {
         key: CacheKey,
         now_ms: u64,
         verify: impl FnOnce() -> F,
-    ) -> SingleFlightResult
+    ) -> SharedLoginVerification
     where
-        F: Future<Output = VerifyResult>,
+        F: Future<Output = LoginVerificationResult>,
     {
         if self.contains(&key, now_ms) {
-            return SingleFlightResult::Cached;
+            return SharedLoginVerification::Cached;
         }
         let cell = Arc::clone(self.lock().in_flight.entry(key).or_default());
-        let guard = InFlightGuard { cache: self, key, cell };
+        let guard = LoginVerificationGuard { cache: self, key, cell };
         let result = *guard.cell.get_or_init(verify).await;
-        if result == VerifyResult::Right {
+        if result == LoginVerificationResult::Right {
             self.insert(key, now_ms);
         }
-        SingleFlightResult::Verified(result)
+        SharedLoginVerification::Verified(result)
     }
 
     fn lock(&self) -> MutexGuard<'_, LoginCacheState> {
@@ -153,13 +153,13 @@ impl LoginCacheState {
 }
 
 /// Cleans up the entry of an in-flight verification when a call finishes or is cancelled.
-struct InFlightGuard<'a> {
+struct LoginVerificationGuard<'a> {
     cache: &'a LoginCache,
     key: CacheKey,
-    cell: Arc<OnceCell<VerifyResult>>,
+    cell: Arc<OnceCell<LoginVerificationResult>>,
 }
 
-impl Drop for InFlightGuard<'_> {
+impl Drop for LoginVerificationGuard<'_> {
     fn drop(&mut self) {
         let mut inner = self.cache.lock();
         let ours = inner.in_flight.get(&self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
@@ -193,7 +193,7 @@ mod tests {
                     let verify = || async {
                         verified.fetch_add(1, Ordering::Relaxed);
                         gate.acquire().await.expect("gate").forget();
-                        VerifyResult::Right
+                        LoginVerificationResult::Right
                     };
                     cache.get_or_verify(key, 0, verify).await
                 })
@@ -213,11 +213,12 @@ mod tests {
     async fn a_failure_is_not_cached_and_a_dropped_call_is_taken_over() {
         let cache = cache(10);
         let key = cache.derive_cache_key("a", "b", 1);
-        let wrong = cache.get_or_verify(key, 0, || async { VerifyResult::Wrong }).await;
-        assert_eq!(wrong, SingleFlightResult::Verified(VerifyResult::Wrong));
+        let wrong = cache.get_or_verify(key, 0, || async { LoginVerificationResult::Wrong }).await;
+        assert_eq!(wrong, SharedLoginVerification::Verified(LoginVerificationResult::Wrong));
         let mut leader =
-            Box::pin(cache.get_or_verify(key, 0, std::future::pending::<VerifyResult>));
-        let mut follower = Box::pin(cache.get_or_verify(key, 0, || async { VerifyResult::Right }));
+            Box::pin(cache.get_or_verify(key, 0, std::future::pending::<LoginVerificationResult>));
+        let mut follower =
+            Box::pin(cache.get_or_verify(key, 0, || async { LoginVerificationResult::Right }));
         tokio::select! {
             biased;
             _ = &mut leader => unreachable!("it never ends"),
@@ -225,10 +226,13 @@ mod tests {
             () = tokio::task::yield_now() => {}
         }
         drop(leader);
-        assert_eq!(follower.await, SingleFlightResult::Verified(VerifyResult::Right));
+        assert_eq!(
+            follower.await,
+            SharedLoginVerification::Verified(LoginVerificationResult::Right)
+        );
         assert!(cache.lock().in_flight.is_empty());
-        let again = cache.get_or_verify(key, 1, || async { VerifyResult::Wrong }).await;
-        assert_eq!(again, SingleFlightResult::Cached);
+        let again = cache.get_or_verify(key, 1, || async { LoginVerificationResult::Wrong }).await;
+        assert_eq!(again, SharedLoginVerification::Cached);
     }
 
     #[test]

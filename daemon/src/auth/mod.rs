@@ -1,7 +1,7 @@
 //! Authentication by password, bearer token, client certificate or unix socket.
 //!
 //! This module identifies the caller, bounds the cost of doing so, and delays failed attempts.
-//! Authorization happens elsewhere. Users are read through [`Users`] and never copied. An unknown
+//! Authorization happens elsewhere. Users are read through [`UserAccountLookup`] and never copied. An unknown
 //! user, a disabled user and a user without a password all take the same path as a wrong password,
 //! with the same cost and the same response.
 //!
@@ -18,23 +18,25 @@ pub use audit_buffer::AuditKind;
 pub use password::{PasswordError, check_imported_hash};
 
 use crate::local::certificate::is_user_name;
-use crate::local::keys::{ClusterKeys, KeyError};
+use crate::local::keys::{ClusterKeys, NodeKeyError};
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::secret_wrapper::Secret;
 use audit_buffer::AuditBuffer;
-use bearer_token::{Claims, TokenError};
-use login_cache::{LoginCache, SingleFlightResult, VerifyResult};
+use bearer_token::{BearerTokenClaims, BearerTokenError};
+use login_cache::{LoginCache, LoginVerificationResult, SharedLoginVerification};
 use login_throttle::{LoginThrottle, SourceNetwork};
 use password::{PasswordService, PasswordVerdict};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
-use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::node_observation;
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
-use tiebeamd_front::service_trait::{AuthMethod, Caller, ClientCertificate, Credentials};
+use tiebeamd_front::service_trait::{
+    AuthMethod, AuthenticatedCaller, ClientCertificate, RequestCredentials,
+};
 use tokio::sync::Semaphore;
 
 /// Number of retries when the caller's source has too many logins in progress. The retries take 0.6
@@ -71,7 +73,7 @@ pub struct Account {
 }
 
 /// Looks up users in the latest applied State. All methods read from memory and never block.
-pub trait Users: Send + Sync {
+pub trait UserAccountLookup: Send + Sync {
     /// The user of that name.
     fn account_by_name(&self, name: &str) -> Option<Account>;
     /// The user with that user id.
@@ -82,17 +84,17 @@ pub trait Users: Send + Sync {
     /// Whether `user_logout` has revoked the token with this id.
     fn is_token_revoked(&self, id: &str) -> bool;
     /// The current time, against which token expiry is checked.
-    fn now(&self) -> Now;
+    fn now(&self) -> ClusterAndWallTime;
     /// The cluster's feature level.
     fn feature_level(&self) -> u32;
     /// The last applied log index. `None` unless the cluster's feature level allows the first of
     /// several identical audit events to be recorded immediately.
-    fn audit_log_index(&self) -> Option<u64>;
+    fn index_for_immediate_audit(&self) -> Option<u64>;
 }
 
 /// The result of a successful authentication.
 pub struct Login {
-    pub caller: Caller,
+    pub caller: AuthenticatedCaller,
     /// A new argon2id hash that should replace the user's imported crypt hash.
     pub rehash: Option<Secret<String>>,
 }
@@ -105,7 +107,7 @@ impl std::fmt::Debug for Login {
 
 /// A refused login. It never says what was wrong, because that would help an attacker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum LoginDenied {
     /// HTTP 401.
     #[error("the credentials are missing, wrong or expired")]
     Credentials,
@@ -119,7 +121,7 @@ pub enum Denied {
 
 /// Authenticates callers and records their logins in the audit trail.
 pub struct Authenticator {
-    users: Arc<dyn Users>,
+    users: Arc<dyn UserAccountLookup>,
     keys: Arc<ClusterKeys>,
     passwords: PasswordService,
     /// Successful password verifications.
@@ -145,14 +147,15 @@ impl Authenticator {
     /// # Errors
     /// The system's random source failed.
     pub fn new(
-        users: Arc<dyn Users>,
+        users: Arc<dyn UserAccountLookup>,
         keys: Arc<ClusterKeys>,
         observations: Arc<ObservationSpool>,
-    ) -> Result<Authenticator, KeyError> {
+    ) -> Result<Authenticator, NodeKeyError> {
         Ok(Authenticator {
             users,
             keys,
-            passwords: PasswordService::new().map_err(|_| KeyError::Crypto("hash a password"))?,
+            passwords: PasswordService::new()
+                .map_err(|_| NodeKeyError::Crypto("hash a password"))?,
             cache: LoginCache::new(login_cache::ENTRIES_MAX)?,
             audited: LoginCache::new(login_cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
@@ -174,7 +177,11 @@ impl Authenticator {
     ///
     /// # Errors
     /// The caller is rejected. The response to a wrong password is delayed, by less than 2 s.
-    pub async fn login(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
+    pub async fn login(
+        &self,
+        credentials: RequestCredentials,
+        source: &str,
+    ) -> Result<Login, LoginDenied> {
         let before = self.observations.next_row_number();
         let login = self.authenticate(credentials, source).await;
         if self.observations.next_row_number() != before {
@@ -189,20 +196,24 @@ impl Authenticator {
         let _ = tokio::time::timeout(AUDIT_SYNC_TIMEOUT, self.observations.flush()).await;
     }
 
-    async fn authenticate(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
+    async fn authenticate(
+        &self,
+        credentials: RequestCredentials,
+        source: &str,
+    ) -> Result<Login, LoginDenied> {
         match credentials {
-            Credentials::Basic { user, password } => {
+            RequestCredentials::Basic { user, password } => {
                 self.login_by_password(&user, Secret::new(password.as_str().to_owned()), source)
                     .await
             }
-            Credentials::Bearer(token) => self.login_by_token(&token, None, source).await,
-            Credentials::Session { token, key } => {
+            RequestCredentials::Bearer(token) => self.login_by_token(&token, None, source).await,
+            RequestCredentials::Session { token, key } => {
                 self.login_by_token(&token, Some(&key), source).await
             }
-            Credentials::Certificate(certificate) => {
+            RequestCredentials::Certificate(certificate) => {
                 self.login_by_certificate(&certificate, source)
             }
-            Credentials::Unix { uid, pid } => self.login_by_socket(uid, pid, source).await,
+            RequestCredentials::Unix { uid, pid } => self.login_by_socket(uid, pid, source).await,
         }
     }
 
@@ -211,7 +222,7 @@ impl Authenticator {
         user_input: &str,
         password: Secret<String>,
         source: &str,
-    ) -> Result<Login, Denied> {
+    ) -> Result<Login, LoginDenied> {
         let began = Instant::now();
         let network = SourceNetwork::from_source(source);
         // An invalid user name is not stored, because it may be a password.
@@ -226,32 +237,33 @@ impl Authenticator {
             // If too many attempts are in progress, return `Busy`. An unverified password must not
             // count as wrong.
             let Some(_attempt) = LoginAttempt::begin(&self.throttle, user, &network).await else {
-                return VerifyResult::Busy;
+                return LoginVerificationResult::Busy;
             };
             match self.passwords.verify(Arc::clone(&password), hash).await {
                 Ok(PasswordVerdict::Right { rehash_wanted: wanted }) => {
                     rehash_wanted = wanted;
-                    VerifyResult::Right
+                    LoginVerificationResult::Right
                 }
-                Ok(PasswordVerdict::Wrong) => VerifyResult::Wrong,
-                Err(_) => VerifyResult::Busy,
+                Ok(PasswordVerdict::Wrong) => LoginVerificationResult::Wrong,
+                Err(_) => LoginVerificationResult::Busy,
             }
         };
         let verification = self.cache.get_or_verify(key, self.now_ms(), verify).await;
         // Check `enabled` only after the verification, so that a disabled user takes as long as any
         // other.
         let account = match verification {
-            SingleFlightResult::Verified(VerifyResult::Busy) => return Err(Denied::Busy),
-            SingleFlightResult::Verified(VerifyResult::Wrong) => None,
-            SingleFlightResult::Verified(VerifyResult::Right) | SingleFlightResult::Cached => {
-                account.filter(|a| a.enabled)
+            SharedLoginVerification::Verified(LoginVerificationResult::Busy) => {
+                return Err(LoginDenied::Busy);
             }
+            SharedLoginVerification::Verified(LoginVerificationResult::Wrong) => None,
+            SharedLoginVerification::Verified(LoginVerificationResult::Right)
+            | SharedLoginVerification::Cached => account.filter(|a| a.enabled),
         };
         let Some(account) = account else {
             return Err(self.reject_after_delay(user, &network, source, began).await);
         };
         let follows_failures = self.record_preceding_failures(user, source);
-        if verification != SingleFlightResult::Cached || follows_failures {
+        if verification != SharedLoginVerification::Cached || follows_failures {
             lock(&self.throttle).clear_failures(user, &network);
             self.record_audit_event(AuditKind::Login, user, source, Some(AuthMethod::Basic.name()));
         }
@@ -279,11 +291,11 @@ impl Authenticator {
         network: &SourceNetwork,
         source: &str,
         began: Instant,
-    ) -> Denied {
+    ) -> LoginDenied {
         self.record_audit_event(AuditKind::LoginFailed, user, source, None);
         let delay = lock(&self.throttle).record_failure(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
-        Denied::Credentials
+        LoginDenied::Credentials
     }
 
     async fn login_by_token(
@@ -291,7 +303,7 @@ impl Authenticator {
         token: &str,
         key: Option<&str>,
         source: &str,
-    ) -> Result<Login, Denied> {
+    ) -> Result<Login, LoginDenied> {
         let began = Instant::now();
         let now = self.users.now();
         let mut account = None;
@@ -314,13 +326,13 @@ impl Authenticator {
             }
             // Throttle only tokens without a valid MAC, since they may be guesses. An expired or
             // revoked token is not a guess.
-            (Err(TokenError::Foreign), _) => Err(self
+            (Err(BearerTokenError::Foreign), _) => Err(self
                 .reject_after_delay("", &SourceNetwork::from_source(source), source, began)
                 .await),
             (_, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
                 self.record_audit_event(AuditKind::LoginFailed, &user, source, Some(BEARER));
-                Err(Denied::Credentials)
+                Err(LoginDenied::Credentials)
             }
         }
     }
@@ -329,21 +341,26 @@ impl Authenticator {
         &self,
         certificate: &ClientCertificate,
         source: &str,
-    ) -> Result<Login, Denied> {
+    ) -> Result<Login, LoginDenied> {
         let Some(user) = self.users.certificate_user(certificate) else {
-            return Err(Denied::Credentials);
+            return Err(LoginDenied::Credentials);
         };
         let via = AuthMethod::Certificate { subject: certificate.subject.clone() };
         let account = self.users.account_by_name(&user).filter(|account| account.enabled);
         let Some(account) = account else {
             self.record_audit_event(AuditKind::LoginFailed, &user, source, Some(via.name()));
-            return Err(Denied::Credentials);
+            return Err(LoginDenied::Credentials);
         };
         self.audit_login_once(&account, &via, source);
         Ok(new_login(account, via))
     }
 
-    async fn login_by_socket(&self, uid: u32, pid: i32, source: &str) -> Result<Login, Denied> {
+    async fn login_by_socket(
+        &self,
+        uid: u32,
+        pid: i32,
+        source: &str,
+    ) -> Result<Login, LoginDenied> {
         let via = AuthMethod::Unix { uid, pid };
         let account = if uid == 0 {
             // The machine's root is always the cluster's root, regardless of `login_enabled`.
@@ -359,14 +376,14 @@ impl Authenticator {
         };
         let Some(account) = account else {
             self.record_audit_event(AuditKind::Denied, "", source, Some(via.name()));
-            return Err(Denied::NoUser);
+            return Err(LoginDenied::NoUser);
         };
         self.audit_login_once(&account, &via, source);
         Ok(new_login(account, via))
     }
 
     /// Looks up the operating system's user name for a uid.
-    async fn lookup_os_name(&self, uid: u32) -> Result<Option<String>, Denied> {
+    async fn lookup_os_name(&self, uid: u32) -> Result<Option<String>, LoginDenied> {
         let (os_name, names) = (self.os_name, Arc::clone(&self.name_lookups));
         let lookup = async move {
             let permit = names.acquire_owned().await.ok()?;
@@ -378,7 +395,7 @@ impl Authenticator {
             };
             tokio::task::spawn_blocking(work).await.ok()?
         };
-        tokio::time::timeout(NAME_LOOKUP_TIMEOUT, lookup).await.map_err(|_late| Denied::Busy)
+        tokio::time::timeout(NAME_LOOKUP_TIMEOUT, lookup).await.map_err(|_late| LoginDenied::Busy)
     }
 
     /// Issues a token for a caller who has just logged in with a password.
@@ -389,8 +406,8 @@ impl Authenticator {
         &self,
         login: &Login,
         ttl_s: Option<u64>,
-    ) -> Result<(Secret<String>, Claims), TokenError> {
-        let Caller { user, credential_revision, .. } = &login.caller;
+    ) -> Result<(Secret<String>, BearerTokenClaims), BearerTokenError> {
+        let AuthenticatedCaller { user, credential_revision, .. } = &login.caller;
         let level = self.users.feature_level();
         bearer_token::issue(&self.keys, user, *credential_revision, self.users.now(), level, ttl_s)
     }
@@ -400,7 +417,10 @@ impl Authenticator {
     ///
     /// # Errors
     /// The token was not issued by this cluster.
-    pub fn decode_token_claims(&self, token: &Secret<String>) -> Result<Claims, TokenError> {
+    pub fn decode_token_claims(
+        &self,
+        token: &Secret<String>,
+    ) -> Result<BearerTokenClaims, BearerTokenError> {
         bearer_token::decode_token(&self.keys, token.expose())
     }
 
@@ -456,21 +476,19 @@ impl Authenticator {
             // Move the log index `after` from the record to its row in the spool, because a record
             // must not have this field below feature level 3.
             let after = record.after.take().unwrap_or_default();
-            drop(
-                self.observations.append_observations(
-                    after,
-                    vec![node_observation::Observation::Access(record)],
-                ),
-            );
+            drop(self.observations.append_observations(
+                after,
+                vec![node_observation::AuditObservation::Access(record)],
+            ));
         }
     }
 
     fn record_audit_event(&self, kind: AuditKind, user: &str, source: &str, object: Option<&str>) {
         let collection = if kind == AuditKind::Login { &self.logins } else { &self.failures };
         let (after, is_user) =
-            (self.users.audit_log_index(), self.users.account_by_name(user).is_some());
+            (self.users.index_for_immediate_audit(), self.users.account_by_name(user).is_some());
         let (at, context) =
-            ((self.now_ms(), wall_time()), audit_buffer::AuditContext { after, is_user });
+            ((self.now_ms(), wall_time()), audit_buffer::AuditBufferingHints { after, is_user });
         let first = lock(collection).add_event(kind, user, source, object, at, context);
         self.spool_audit_records(first.into_iter().collect());
     }
@@ -502,7 +520,8 @@ impl Authenticator {
 
 fn new_login(account: Account, via: AuthMethod) -> Login {
     let credential_revision = account.credential_revision;
-    let caller = Caller { user: account.name, via, expires_us: None, credential_revision };
+    let caller =
+        AuthenticatedCaller { user: account.name, via, expires_us: None, credential_revision };
     Login { caller, rehash: None }
 }
 

@@ -71,7 +71,7 @@ pub enum PasswordVerdict {
 
 /// A parsed hash in one of the supported formats.
 #[derive(Debug)]
-enum ParsedHash<'a> {
+enum ParsedPasswordHash<'a> {
     Argon2(Box<PasswordHash>),
     Crypt { sha512: bool, rounds: u32, salt: &'a str, digest: &'a str },
     Yescrypt(&'a str),
@@ -192,14 +192,14 @@ fn verify_blocking(password: &str, hash: Option<&str>, dummy: &str) -> PasswordV
     let parsed = hash.and_then(|text| parse_hash(text).ok());
     let is_known = parsed.is_some();
     let right = match parsed.or_else(|| parse_hash(dummy).ok()) {
-        Some(ParsedHash::Argon2(hash)) => {
+        Some(ParsedPasswordHash::Argon2(hash)) => {
             new_argon2_hasher().is_ok_and(|argon2| argon2.verify_password(bytes, &*hash).is_ok())
         }
-        Some(ParsedHash::Crypt { sha512, rounds, salt, digest }) => {
+        Some(ParsedPasswordHash::Crypt { sha512, rounds, salt, digest }) => {
             let computed = crypt_digest(sha512, rounds, salt, bytes);
             computed.is_some_and(|text| text.as_bytes().ct_eq(digest.as_bytes()).into())
         }
-        Some(ParsedHash::Yescrypt(hash)) => {
+        Some(ParsedPasswordHash::Yescrypt(hash)) => {
             yescrypt::Yescrypt::default().verify_password(bytes, hash).is_ok()
         }
         None => false,
@@ -213,7 +213,7 @@ fn verify_blocking(password: &str, hash: Option<&str>, dummy: &str) -> PasswordV
     }
 }
 
-fn parse_hash(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
+fn parse_hash(text: &str) -> Result<ParsedPasswordHash<'_>, PasswordError> {
     if text.len() > 512 {
         return Err(PasswordError::Form("it is too long"));
     }
@@ -222,7 +222,7 @@ fn parse_hash(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
     } else if let Some(rest) = text.strip_prefix("$6$") {
         parse_crypt(rest, true)
     } else if let Some(rest) = text.strip_prefix("$y$") {
-        check_yescrypt(rest).map(|()| ParsedHash::Yescrypt(text))
+        validate_yescrypt_format(rest).map(|()| ParsedPasswordHash::Yescrypt(text))
     } else if text.starts_with("$argon2id$") {
         parse_argon2(text)
     } else {
@@ -230,7 +230,7 @@ fn parse_hash(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
     }
 }
 
-fn parse_argon2(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
+fn parse_argon2(text: &str) -> Result<ParsedPasswordHash<'_>, PasswordError> {
     let hash = PasswordHash::new(text).map_err(|_| PasswordError::Form("not a PHC string"))?;
     if hash.version != Some(19) {
         return Err(PasswordError::Form("its version is not 19"));
@@ -253,11 +253,11 @@ fn parse_argon2(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
     let output = hash.hash.as_ref().ok_or(PasswordError::Form("it has no hash"))?;
     check_hash_parameter("salt", length(Salt::as_ref(salt).len()), 8, 64)?;
     check_hash_parameter("hash", length(Output::as_bytes(output).len()), 16, 64)?;
-    Ok(ParsedHash::Argon2(Box::new(hash)))
+    Ok(ParsedPasswordHash::Argon2(Box::new(hash)))
 }
 
 /// Validates a yescrypt hash as in crypt(5), which Debian, Ubuntu and Fedora use in /etc/shadow.
-fn check_yescrypt(rest: &str) -> Result<(), PasswordError> {
+fn validate_yescrypt_format(rest: &str) -> Result<(), PasswordError> {
     let [params, salt, digest] = *rest.split('$').collect::<Vec<_>>() else {
         return Err(PasswordError::Form("it has not three parts"));
     };
@@ -279,7 +279,7 @@ fn check_yescrypt(rest: &str) -> Result<(), PasswordError> {
     Ok(())
 }
 
-fn parse_crypt(rest: &str, sha512: bool) -> Result<ParsedHash<'_>, PasswordError> {
+fn parse_crypt(rest: &str, sha512: bool) -> Result<ParsedPasswordHash<'_>, PasswordError> {
     let (rounds, rest) = match rest.strip_prefix("rounds=") {
         Some(rest) => {
             let (rounds, rest) =
@@ -301,7 +301,7 @@ fn parse_crypt(rest: &str, sha512: bool) -> Result<ParsedHash<'_>, PasswordError
     if digest.len() != wanted || !digest.bytes().all(|b| CRYPT_ALPHABET.contains(&b)) {
         return Err(PasswordError::Form("its hash has a wrong length or character"));
     }
-    Ok(ParsedHash::Crypt { sha512, rounds, salt, digest })
+    Ok(ParsedPasswordHash::Crypt { sha512, rounds, salt, digest })
 }
 
 fn check_hash_parameter(

@@ -16,7 +16,7 @@ struct FakeUserStore {
     revoked: Mutex<Vec<String>>,
 }
 
-impl Users for FakeUserStore {
+impl UserAccountLookup for FakeUserStore {
     fn account_by_name(&self, name: &str) -> Option<Account> {
         let account = |enabled, hash: Option<&str>, userid| Account {
             name: name.to_owned(),
@@ -54,11 +54,11 @@ impl Users for FakeUserStore {
         tiebeam_core::feature_level::SUPPORTED
     }
 
-    fn now(&self) -> Now {
-        Now { clock_us: self.now_us.load(Ordering::Relaxed), wall: Time(0) }
+    fn now(&self) -> ClusterAndWallTime {
+        ClusterAndWallTime { clock_us: self.now_us.load(Ordering::Relaxed), wall: Time(0) }
     }
 
-    fn audit_log_index(&self) -> Option<u64> {
+    fn index_for_immediate_audit(&self) -> Option<u64> {
         None
     }
 }
@@ -76,8 +76,11 @@ async fn new_authenticator() -> (Arc<FakeUserStore>, Authenticator) {
     (users, auth)
 }
 
-fn basic(user: &str, password: &str) -> Credentials {
-    Credentials::Basic { user: user.to_owned(), password: Zeroizing::new(password.to_owned()) }
+fn basic(user: &str, password: &str) -> RequestCredentials {
+    RequestCredentials::Basic {
+        user: user.to_owned(),
+        password: Zeroizing::new(password.to_owned()),
+    }
 }
 
 /// Attempts a login and returns the reason for its denial, if any. Retries on `Busy`, which can
@@ -87,13 +90,13 @@ async fn login_denial(
     user: &str,
     password: &str,
     source: &str,
-) -> Option<Denied> {
+) -> Option<LoginDenied> {
     // `eventually_async` cannot be used here, because callers spawn this future and `AsyncFnMut`
     // does not guarantee a `Send` future.
     let begun = std::time::Instant::now();
     loop {
         let denied = auth.login(basic(user, password), source).await.err();
-        if denied != Some(Denied::Busy) {
+        if denied != Some(LoginDenied::Busy) {
             return denied;
         }
         assert!(begun.elapsed() < LOGIN_LIMIT, "a login is verified: not within {LOGIN_LIMIT:?}");
@@ -130,7 +133,7 @@ async fn all_failed_logins_get_the_same_error_and_audit_record() {
         })
         .collect();
     for call in calls {
-        assert_eq!(call.await.expect("a call"), Some(Denied::Credentials));
+        assert_eq!(call.await.expect("a call"), Some(LoginDenied::Credentials));
     }
     let facts = take_audit_records(&auth);
     assert_eq!(facts.len(), table.len());
@@ -150,7 +153,7 @@ async fn every_password_in_a_burst_of_guesses_is_verified() {
         })
         .collect();
     for call in calls {
-        assert_eq!(call.await.expect("a call"), Some(Denied::Credentials));
+        assert_eq!(call.await.expect("a call"), Some(LoginDenied::Credentials));
     }
     let alice = Some("alice".to_owned());
     assert_eq!(take_audit_records(&auth), [("login_failed".to_owned(), alice, 10)]);
@@ -182,7 +185,7 @@ async fn a_changed_password_is_not_accepted_from_the_cache() {
     auth.cache.insert(key, auth.now_ms());
     users.revision.store(1, Ordering::Relaxed);
     let denied = auth.login(basic("alice", "old password"), "10.0.0.7:1").await;
-    assert_eq!(denied.err(), Some(Denied::Credentials));
+    assert_eq!(denied.err(), Some(LoginDenied::Credentials));
 }
 
 #[tokio::test]
@@ -201,13 +204,14 @@ async fn a_token_is_valid_until_expiry_revocation_or_a_credential_change() {
     let (users, auth) = new_authenticator().await;
     let login = auth.login(basic("alice", "s3cret"), "10.0.0.7:1").await.expect("alice");
     let (token, claims) = auth.issue_token(&login, Some(60)).expect("a token");
-    let bearer = || Credentials::Bearer(Zeroizing::new(token.expose().clone()));
+    let bearer = || RequestCredentials::Bearer(Zeroizing::new(token.expose().clone()));
     let by_token = auth.login(bearer(), "10.0.0.8:1").await.expect("alice");
     let by_this = AuthMethod::Bearer { token_id: claims.id.clone() };
     assert_eq!((by_token.caller.via, by_token.caller.expires_us), (by_this, Some(60_000_000)));
     assert_eq!(auth.decode_token_claims(&token).expect("ours"), claims);
 
-    let denied = |result: Result<Login, Denied>| result.err() == Some(Denied::Credentials);
+    let denied =
+        |result: Result<Login, LoginDenied>| result.err() == Some(LoginDenied::Credentials);
     users.revision.store(1, Ordering::Relaxed);
     assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "the user changed");
     users.revision.store(0, Ordering::Relaxed);
@@ -216,7 +220,7 @@ async fn a_token_is_valid_until_expiry_revocation_or_a_credential_change() {
     users.now_us.store(0, Ordering::Relaxed);
     lock(&users.revoked).push(claims.id);
     assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "it was ended");
-    let foreign = Credentials::Bearer(Zeroizing::new("tb1.1.x.y".to_owned()));
+    let foreign = RequestCredentials::Bearer(Zeroizing::new("tb1.1.x.y".to_owned()));
     assert!(denied(auth.login(foreign, "10.0.0.8:1").await));
     assert_eq!(take_audit_records(&auth).iter().filter(|fact| fact.0 == "login_failed").count(), 2);
 }
@@ -228,7 +232,7 @@ async fn a_certificate_authenticates_the_user_that_it_names() {
         let common_name = common_name.map(str::to_owned);
         let subject = "CN=x".to_owned();
         let shown = ClientCertificate { subject, common_name, ..Default::default() };
-        Credentials::Certificate(Arc::new(shown))
+        RequestCredentials::Certificate(Arc::new(shown))
     };
     for _ in 0..3 {
         let login = auth.login(certificate_for(Some("alice")), "10.0.0.7:1").await.expect("alice");
@@ -238,7 +242,7 @@ async fn a_certificate_authenticates_the_user_that_it_names() {
         [certificate_for(Some("mallory")), certificate_for(Some("nobody")), certificate_for(None)]
     {
         let denied = auth.login(credentials, "10.0.0.7:1").await;
-        assert_eq!(denied.err(), Some(Denied::Credentials));
+        assert_eq!(denied.err(), Some(LoginDenied::Credentials));
     }
     let logins = take_audit_records(&auth).into_iter().filter(|fact| fact.0 == "login").count();
     assert_eq!(logins, 1, "one login, not one per request");
@@ -247,17 +251,18 @@ async fn a_certificate_authenticates_the_user_that_it_names() {
 #[tokio::test]
 async fn a_socket_login_needs_the_same_name_in_the_os_and_the_cluster() {
     let (_, auth) = new_authenticator().await;
-    let login = |uid| auth.login(Credentials::Unix { uid, pid: 77 }, "unix:11:0:77");
+    let login = |uid| auth.login(RequestCredentials::Unix { uid, pid: 77 }, "unix:11:0:77");
     assert_eq!(login(0).await.expect("root").caller.user, "root");
     assert_eq!(login(1001).await.expect("alice").caller.user, "alice");
     // Denied: a disabled user, a uid with no cluster user, and a uid with no name on this machine.
     for uid in [1002, 1003, 2001] {
-        assert_eq!(login(uid).await.err(), Some(Denied::NoUser), "{uid}");
+        assert_eq!(login(uid).await.err(), Some(LoginDenied::NoUser), "{uid}");
     }
     let (_, mut auth) = self::new_authenticator().await;
     auth.os_name = |_| Some("bob".to_owned());
-    let denied = auth.login(Credentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77").await;
-    assert_eq!(denied.err(), Some(Denied::NoUser));
+    let denied =
+        auth.login(RequestCredentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77").await;
+    assert_eq!(denied.err(), Some(LoginDenied::NoUser));
 }
 
 #[tokio::test]
@@ -269,14 +274,15 @@ async fn a_hung_directory_server_blocks_at_most_two_threads() {
         std::thread::sleep(NAME_LOOKUP_TIMEOUT * 2);
         None
     };
-    let call = || auth.login(Credentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77");
+    let call = || auth.login(RequestCredentials::Unix { uid: 1001, pid: 77 }, "unix:11:1001:77");
     let (one, two, three) = tokio::join!(call(), call(), call());
     for late in [one, two, three] {
-        assert_eq!(late.err(), Some(Denied::Busy));
+        assert_eq!(late.err(), Some(LoginDenied::Busy));
     }
     assert_eq!(ASKED.load(Ordering::Relaxed), 2);
-    let unknown = auth.login(Credentials::Unix { uid: 2001, pid: 77 }, "unix:11:2001:77").await;
-    assert_eq!(unknown.err(), Some(Denied::NoUser), "nobody is asked for who is no user here");
+    let unknown =
+        auth.login(RequestCredentials::Unix { uid: 2001, pid: 77 }, "unix:11:2001:77").await;
+    assert_eq!(unknown.err(), Some(LoginDenied::NoUser), "nobody is asked for who is no user here");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::config_tree::{Hash, MapNode, Name, Node};
+use tiebeam_core::config_tree::{ConfigNode, Hash, MapNode, Name};
 use tiebeam_proto::canonical::hex;
 use tiebeam_proto::jobfile;
 use tiebeam_proto::report;
@@ -35,10 +35,10 @@ pub const FOLDER: &str = "config";
 pub const FILE: &str = "cluster.yaml";
 
 #[derive(Debug, thiserror::Error)]
-pub enum PublishError {
+pub enum ClusterYamlWriteError {
     /// A file could not be written.
     #[error("the configuration cannot be published")]
-    Write(#[source] durable_file::DurableError),
+    Write(#[source] durable_file::DurableFileWriteError),
     /// A file could not be read, listed or renamed.
     #[error("cannot read, list or rename {}", .0.display())]
     Folder(PathBuf, #[source] std::io::Error),
@@ -51,7 +51,7 @@ struct YamlRenderCache(BTreeMap<(Name, Name), (Hash, String)>);
 
 impl YamlRenderCache {
     /// Returns the YAML of one child of a section, indented by two spaces.
-    fn get_or_render(&mut self, section: &Name, name: &Name, node: &Node) -> &str {
+    fn get_or_render(&mut self, section: &Name, name: &Name, node: &ConfigNode) -> &str {
         let key = (section.clone(), name.clone());
         if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
             let lines = render_yaml_entry(name, node.to_redacted_value());
@@ -126,21 +126,24 @@ fn write_revision_files(
     folder: &Path,
     state: &State,
     cache: &mut YamlRenderCache,
-) -> Result<String, PublishError> {
+) -> Result<String, ClusterYamlWriteError> {
     let text = render_cached(state, cache);
-    durable_file::ensure_dir(folder, 0o700).map_err(PublishError::Write)?;
+    durable_file::ensure_dir(folder, 0o700).map_err(ClusterYamlWriteError::Write)?;
     let revision_file = folder.join(format!("cluster-{}.yaml", state.revision));
     durable_file::replace_atomically(&revision_file, text.as_bytes(), 0o600)
-        .map_err(PublishError::Write)?;
+        .map_err(ClusterYamlWriteError::Write)?;
     durable_file::replace_atomically(&folder.join(FILE), text.as_bytes(), 0o600)
-        .map_err(PublishError::Write)?;
+        .map_err(ClusterYamlWriteError::Write)?;
     prune_files(folder, "cluster-")?;
     Ok(text)
 }
 
 /// Lists the files named `<prefix><number>.yaml`, sorted by number.
-fn list_numbered_files(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>, PublishError> {
-    let failed = |error| PublishError::Folder(folder.to_owned(), error);
+fn list_numbered_files(
+    folder: &Path,
+    prefix: &str,
+) -> Result<Vec<(u64, String)>, ClusterYamlWriteError> {
+    let failed = |error| ClusterYamlWriteError::Folder(folder.to_owned(), error);
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
@@ -154,11 +157,11 @@ fn list_numbered_files(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>
 }
 
 /// Deletes all but the newest [`FILES_MAX`] files with this prefix.
-fn prune_files(folder: &Path, prefix: &str) -> Result<(), PublishError> {
+fn prune_files(folder: &Path, prefix: &str) -> Result<(), ClusterYamlWriteError> {
     let found = list_numbered_files(folder, prefix)?;
     for (_, name) in found.iter().rev().skip(FILES_MAX) {
         let removed = std::fs::remove_file(folder.join(name));
-        removed.map_err(|error| PublishError::Folder(folder.to_owned(), error))?;
+        removed.map_err(|error| ClusterYamlWriteError::Folder(folder.to_owned(), error))?;
     }
     Ok(())
 }
@@ -293,7 +296,7 @@ fn save_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
 mod tests {
     use super::*;
     use serde_json::json;
-    use tiebeam_core::{Path as Place, Tree};
+    use tiebeam_core::{ConfigPath as Place, ConfigTree};
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[test]
@@ -326,8 +329,8 @@ mod tests {
     #[test]
     fn cached_rendering_matches_rendering_in_one_pass() {
         let mut pieces = YamlRenderCache::default();
-        let mut tree = Tree::new();
-        let mut check = |tree: &Tree| {
+        let mut tree = ConfigTree::new();
+        let mut check = |tree: &ConfigTree| {
             let whole = jobfile::yaml(&tree.root().to_redacted_value());
             assert_eq!(render_config_body(tree.root().as_map().unwrap(), &mut pieces), whole);
             pieces.0.len()
@@ -357,7 +360,7 @@ mod tests {
         }
         let changed = tree.set(&Place::parse("app/deep").unwrap(), &json!(lines), 9).unwrap();
         check(&changed);
-        let gone = changed.remove(&Place::parse("app").unwrap(), 10).unwrap();
+        let gone = changed.without_path(&Place::parse("app").unwrap(), 10).unwrap();
         assert!(check(&gone) < 5, "what is gone is forgotten");
     }
 }

@@ -83,7 +83,7 @@ impl ClockStepDetector {
 }
 
 /// A current or recent problem.
-struct TrackedProblem {
+struct TrackedHealthProblem {
     since: Instant,
     /// The last time that the problem was present.
     last_present: Instant,
@@ -93,7 +93,7 @@ struct TrackedProblem {
 
 /// Tracks this node's problems by key, because their text may change while they last.
 #[derive(Default)]
-struct ProblemTracker(BTreeMap<&'static str, TrackedProblem>);
+struct ProblemTracker(BTreeMap<&'static str, TrackedHealthProblem>);
 
 impl ProblemTracker {
     /// Compares the current problems with the tracked problems, and returns the `problem` and
@@ -110,7 +110,7 @@ impl ProblemTracker {
             events.push(ObservedEvent { event, reason, text, time, ..ObservedEvent::default() });
         };
         for Problem { key, text, .. } in problems {
-            let new = TrackedProblem {
+            let new = TrackedHealthProblem {
                 since: now,
                 last_present: now,
                 text: text.clone(),

@@ -10,7 +10,7 @@ use crate::engine::Engine;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ApplyResult;
-use tiebeam_core::raft_proposal::{Body, TruncateHistory};
+use tiebeam_core::raft_proposal::{Body, TruncateHistoryProposal};
 use tiebeam_proto::chain::{self, Hash};
 use tiebeam_proto::report;
 
@@ -25,13 +25,13 @@ pub async fn enforce_retention(engine: Arc<Engine>) {
     let mut warned = false;
     loop {
         let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(&engine));
-        let nearly_full = is_nearly_full(bytes, bytes_max);
+        let nearly_full = is_near_history_size_limit(bytes, bytes_max);
         if nearly_full && !warned {
             tracing::warn!(bytes, bytes_max, "the history is nearly as large as it may become");
         }
         warned = nearly_full;
         if engine.is_master() {
-            truncate_history(&engine, bytes_max).await;
+            propose_history_truncation(&engine, bytes_max).await;
             prune_read_records(&engine).await;
         }
         tokio::select! {
@@ -57,12 +57,12 @@ pub fn history_size_limit(engine: &Engine) -> u64 {
     }
 }
 
-fn is_nearly_full(bytes: u64, bytes_max: u64) -> bool {
+fn is_near_history_size_limit(bytes: u64, bytes_max: u64) -> bool {
     bytes >= bytes_max / 100 * WARN_PERCENT
 }
 
 /// Proposes a higher retention floor if the history exceeds its size limit.
-async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
+async fn propose_history_truncation(engine: &Arc<Engine>, bytes_max: u64) {
     let Some((floor_index, floor_previous)) = engine.history.floor_for_size(bytes_max) else {
         return;
     };
@@ -70,8 +70,8 @@ async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
     if floor_index <= engine.applied.state().chain.floor_index {
         return;
     }
-    let floor_proof = chain_hash_before_floor(engine, floor_index).await;
-    let cut = TruncateHistory { floor_index, floor_previous, floor_proof, reads_below: 0 };
+    let floor_proof = digest_chain_hash_before_floor(engine, floor_index).await;
+    let cut = TruncateHistoryProposal { floor_index, floor_previous, floor_proof, reads_below: 0 };
     match engine.proposer.propose(Body::Cut(cut)).await {
         Ok(ApplyResult::Done) => tracing::warn!(
             floor = floor_index,
@@ -86,9 +86,9 @@ async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
 
 /// Returns the value of the second hash chain (over record digests) just before the new retention
 /// floor. The value is computed from all dropped records, which is one segment per truncation.
-async fn chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
+async fn digest_chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
     let history = engine.history.clone();
-    let link = tokio::task::spawn_blocking(move || history.second_chain_link_before(floor)).await;
+    let link = tokio::task::spawn_blocking(move || history.digest_chain_link_before(floor)).await;
     link.ok()?.unwrap_or_else(|error| {
         tracing::warn!(error = %report::chain(&error), "the second chain begins anew");
         None
@@ -97,7 +97,8 @@ async fn chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Option<Has
 
 /// Proposes to prune the records of read jobs that exceed the age or count limit.
 async fn prune_read_records(engine: &Engine) {
-    let Some(cut) = engine.applied.state().read_pruning_proposal(engine.applied.cluster_time_us())
+    let Some(cut) =
+        engine.applied.state().proposal_to_prune_read_jobs(engine.applied.cluster_time_us())
     else {
         return;
     };
@@ -114,7 +115,7 @@ async fn prune_read_records(engine: &Engine) {
 pub fn size_warning(engine: &Engine) -> Option<String> {
     let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(engine));
     let uncut = engine.applied.state().chain.floor_index <= 1;
-    (uncut && is_nearly_full(bytes, bytes_max)).then(|| {
+    (uncut && is_near_history_size_limit(bytes, bytes_max)).then(|| {
         format!(
             "the history has {bytes} of {bytes_max} bytes: the oldest records are given up when \
              it reaches history.bytes_max"

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tiebeam_devices::firmware::image::{ImageFile, images_from_config};
 use tiebeam_proto::canonical::hex;
-use tiebeamd_store::firmware_images::{ImageStore, StagingDir};
+use tiebeamd_store::firmware_images::{FirmwareStagingDir, ImageStore};
 use tokio::io::AsyncWriteExt;
 
 /// Maximum bytes of an image in one response to another member.
@@ -30,7 +30,7 @@ pub async fn with_image_store<T: Send + 'static>(
 }
 
 /// Creates a staging directory with a random name for an incoming image.
-pub async fn new_staging_dir(engine: &Engine) -> io::Result<StagingDir> {
+pub async fn new_staging_dir(engine: &Engine) -> io::Result<FirmwareStagingDir> {
     let name = hex(&random_bytes::<8>().map_err(io::Error::other)?);
     with_image_store(engine, move |image_store| image_store.create_staging_dir(&name)).await
 }
@@ -73,7 +73,7 @@ async fn fetch_image(engine: &Engine, member: u64, file: &ImageFile) -> io::Resu
     for at in (0..file.bytes).step_by(PIECE_BYTES as usize) {
         let piece = engine.cluster.request_peer(
             member,
-            peer_rpc::get_request(format!("/image/{digest}/{at}")),
+            peer_rpc::build_get_request(format!("/image/{digest}/{at}")),
             RESPONSE_TIMEOUT,
         );
         copy.write_all(&piece.await.map_err(io::Error::other)?).await?;

@@ -90,7 +90,7 @@ impl LeadershipTracker {
         if is_master {
             for (member, stop_reason) in engine.cluster.stop_notices.take_failed() {
                 let stopped = new_member_event("stopped", member, "failed", stop_reason.why);
-                observation_sender::spool_event_after(
+                observation_sender::spool_event_after_index(
                     engine,
                     self.last_applied,
                     ObservedEvent { time: stop_reason.time, ..stopped },
@@ -114,10 +114,10 @@ impl LeadershipTracker {
             time,
             ..new_member_event("master", cluster.raft_id, reason, text)
         };
-        observation_sender::spool_event_after(engine, self.last_applied, master);
+        observation_sender::spool_event_after_index(engine, self.last_applied, master);
         let Some((before, node)) = before.zip(other) else { return };
         if reason == "silent" {
-            self.track_outage(engine, before);
+            self.get_or_start_member_outage(engine, before);
         }
         // Sample the previous master's clock again. The last sample may be seconds old, and the
         // clock may have been set since.
@@ -132,7 +132,7 @@ impl LeadershipTracker {
         if let Some(step_us) =
             cluster.clocks.offset_from_node_us(node).filter(|us| us.abs() > CLOCK_SLACK_US)
         {
-            observation_sender::spool_event_after(
+            observation_sender::spool_event_after_index(
                 engine,
                 applied,
                 ObservedEvent { time, ..clock_step_event(engine, step_us) },
@@ -159,7 +159,7 @@ impl LeadershipTracker {
         }
     }
 
-    fn track_outage(&mut self, engine: &Engine, member: u64) -> &mut MemberOutage {
+    fn get_or_start_member_outage(&mut self, engine: &Engine, member: u64) -> &mut MemberOutage {
         let silent_us = i64::try_from(time_since_contact(engine, member).as_micros()).unwrap_or(0);
         let since = Time(wall_now().0 - silent_us);
         self.outages.entry(member).or_insert(MemberOutage {
@@ -188,7 +188,8 @@ impl LeadershipTracker {
                     format!("silent for {seconds} s"),
                 ));
             } else if silence >= SILENT_AFTER && !cluster.has_announced_shutdown(member) {
-                let MemberOutage { since, is_reported, .. } = self.track_outage(engine, member);
+                let MemberOutage { since, is_reported, .. } =
+                    self.get_or_start_member_outage(engine, member);
                 if !std::mem::replace(is_reported, true) {
                     events.push(new_member_event(
                         "silent",

@@ -4,7 +4,7 @@
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
-use tiebeam_core::Path;
+use tiebeam_core::ConfigPath;
 use tiebeam_core::node_notice::{NAME_BYTES_MAX, PATHS_MAX};
 use tiebeam_proto::yaml;
 
@@ -27,7 +27,7 @@ pub fn edited_config_paths(folder: &FilePath, edited: &FilePath) -> Option<Vec<S
     let value = |text: &str| yaml::read(text).ok()??.to_value().ok();
     let mut paths = Vec::new();
     collect_changed_paths(
-        &Path::root(),
+        &ConfigPath::root(),
         value(&published).as_ref(),
         Some(&value(&text)?),
         &mut paths,
@@ -36,7 +36,7 @@ pub fn edited_config_paths(folder: &FilePath, edited: &FilePath) -> Option<Vec<S
 }
 
 fn collect_changed_paths(
-    at: &Path,
+    at: &ConfigPath,
     old: Option<&Value>,
     new: Option<&Value>,
     paths: &mut Vec<String>,

@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::engine::propose_to_master::propose_via_master;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::node_notice::Notice;
+use tiebeam_core::node_notice::NodeSelfReport;
 use tiebeam_core::raft_proposal::Body;
 
 /// The number of attempts to report a manual edit of `cluster.yaml`, and the pause between them.
@@ -32,7 +32,7 @@ pub async fn report_clock_status(engine: &Engine) {
     if known.suspect_s.is_some() != off_s.is_some() || is_corrected {
         propose_via_master(
             engine,
-            Body::Notice(Notice::Clock { node: own, off_s, right: is_corrected }),
+            Body::Notice(NodeSelfReport::Clock { node: own, off_s, right: is_corrected }),
         )
         .await;
     }
@@ -48,7 +48,7 @@ pub fn report_hand_edit(
 ) {
     let engine = engine.clone();
     let notice =
-        Notice::HandEdit { node: engine.identity.node_id, revision, kept: saved_as, paths };
+        NodeSelfReport::HandEdit { node: engine.identity.node_id, revision, kept: saved_as, paths };
     tokio::spawn(async move {
         for _ in 0..TRIES {
             if propose_via_master(&engine, Body::Notice(notice.clone())).await {

@@ -213,7 +213,7 @@ fn find_suspect_clocks(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::node_notice::ClockOffsets;
+    use tiebeam_core::node_notice::SuspectClockOffsets;
     use tiebeam_core::replicated_state::Member;
 
     fn texts(found: Vec<SuspectClock>) -> Vec<String> {
@@ -271,7 +271,8 @@ mod tests {
         let mut three = state(&[11, 12, 13]);
         let others = BTreeMap::from([(11, 0), (12, -YEAR_US), (13, -YEAR_US)]);
         assert_eq!(find_suspect_clocks(&three, 11, &others, 0)[0].off_us, YEAR_US);
-        let note = |accepted_us| ClockOffsets { accepted_us: Some(accepted_us), suspect_s: None };
+        let note =
+            |accepted_us| SuspectClockOffsets { accepted_us: Some(accepted_us), suspect_s: None };
         three.clocks.insert(11, note(YEAR_US + 59_000_000));
         assert!(find_suspect_clocks(&three, 11, &others, 0).is_empty());
         three.clocks.insert(11, note(YEAR_US + 61_000_000));
@@ -293,7 +294,7 @@ mod tests {
             }
         };
         off(YEAR_US);
-        let note = ClockOffsets { accepted_us: Some(YEAR_US), suspect_s: None };
+        let note = SuspectClockOffsets { accepted_us: Some(YEAR_US), suspect_s: None };
         three.clocks.insert(11, note);
         assert!(!clocks.is_suspect(&three) && !clocks.is_accurate(&three), "believed, but off");
         off(0);

@@ -6,10 +6,10 @@ use std::sync::{Mutex, PoisonError};
 use tokio::sync::oneshot;
 
 #[derive(Default)]
-pub struct CommitWaiters(Mutex<WaiterQueue>);
+pub struct CommitWaiters(Mutex<CommitWaiterQueue>);
 
 #[derive(Default)]
-struct WaiterQueue {
+struct CommitWaiterQueue {
     last_id: u64,
     by_index: BTreeMap<(u64, u64), oneshot::Sender<()>>,
 }

@@ -3,14 +3,14 @@
 //! The rules are pure functions of State and the members' progress reports. `reconcile` and every
 //! leadership transfer use them.
 
-use super::{Cluster, MemberReport};
+use super::{ClusterHandle, MemberReport};
 use tiebeam_core::State;
 
 /// A learner is promoted when it lags by at most this many entries.
 const LAG_MAX: u64 = 1_000;
 
 /// The path of the configuration section with the nodes' addresses, roles and affinities.
-pub fn nodes_config_path() -> tiebeam_core::Path {
+pub fn nodes_config_path() -> tiebeam_core::ConfigPath {
     tiebeam_core::config_path::path(&["nodes"])
 }
 
@@ -64,7 +64,7 @@ fn is_able_to_lead(report: Option<&MemberReport>) -> bool {
 }
 
 /// Whether both its affinity and its last report allow a voter to become the master.
-pub fn is_eligible_leader(cluster: &Cluster, state: &State, raft_id: u64) -> bool {
+pub fn is_eligible_leader(cluster: &ClusterHandle, state: &State, raft_id: u64) -> bool {
     let node = state.member_by_raft_id(raft_id).map(|(node, _)| node);
     node.is_some_and(|node| affinity_allows_leading(state, node))
         && is_able_to_lead(cluster.last_member_report(raft_id).as_ref())
@@ -72,7 +72,7 @@ pub fn is_eligible_leader(cluster: &Cluster, state: &State, raft_id: u64) -> boo
 
 /// The other online voters, best successor first. They are ranked by ability to lead, then by being
 /// caught up, by affinity and by applied index.
-pub fn ranked_successors(cluster: &Cluster, state: &State) -> Vec<u64> {
+pub fn ranked_successors(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
     let others = state
         .voters()
         .filter(|(node, member)| *node != cluster.node_id() && cluster.is_online(member.raft_id));
@@ -88,15 +88,16 @@ pub fn ranked_successors(cluster: &Cluster, state: &State) -> Vec<u64> {
 }
 
 /// Whether a node is nearly caught up according to its last report. True for this node.
-pub fn is_nearly_caught_up(cluster: &Cluster, state: &State, node: u32) -> bool {
+pub fn is_nearly_caught_up(cluster: &ClusterHandle, state: &State, node: u32) -> bool {
     let member = state.members.get(&node);
     let report = member.and_then(|member| cluster.last_member_report(member.raft_id));
-    node == cluster.node_id() || report.is_some_and(|report| is_lag_within_limit(state, &report))
+    node == cluster.node_id()
+        || report.is_some_and(|report| is_caught_up_with_full_history(state, &report))
 }
 
 /// Whether the report shows a complete history, and a log and history that lag by at most
 /// `LAG_MAX`.
-pub fn is_lag_within_limit(state: &State, report: &MemberReport) -> bool {
+pub fn is_caught_up_with_full_history(state: &State, report: &MemberReport) -> bool {
     let log_is_current = report.applied + LAG_MAX >= state.applied;
     let history_is_complete = report.history_from <= state.chain.floor_index.max(1)
         && report.history_to + LAG_MAX >= state.chain.index;
@@ -107,7 +108,7 @@ pub fn is_lag_within_limit(state: &State, report: &MemberReport) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
-    use tiebeam_core::Tree;
+    use tiebeam_core::ConfigTree;
     use tiebeam_core::replicated_state::Member;
 
     #[test]
@@ -134,7 +135,7 @@ mod tests {
     #[test]
     fn voter_that_cannot_lead_ranks_last_despite_its_affinity() {
         let at = State::node_path(12).child("affinity");
-        let config = Tree::new().set(&at, &json!(9), 1).expect("a small tree");
+        let config = ConfigTree::new().set(&at, &json!(9), 1).expect("a small tree");
         let state = State { config, ..State::default() };
         let able = MemberReport { applied: 5, ..Default::default() };
         let unable = MemberReport { cannot_lead: true, ..able };

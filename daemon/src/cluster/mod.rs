@@ -22,24 +22,24 @@ use crate::cluster::clock_skew::ClockSkewMonitor;
 use crate::cluster::peer::{PeerAddress, PeerDirectory, Peers};
 use crate::state::applied_state::AppliedState;
 use crate::state::raft_role::RaftRole;
-use crate::state::raft_thread::Outbox;
+use crate::state::raft_thread::RaftPeerSender;
 use commit_waiters::CommitWaiters;
 use forwarded_call_registry::ForwardedCalls;
 pub use progress_report::{HistoryRangesReport, MemberReport};
-use snapshot_offer::SnapshotOffers;
+use snapshot_offer::SnapshotOfferSlot;
 use snapshot_source::OpenSnapshots;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::change_propagation::{CommitStatus, MemberProgress};
-use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberProgress};
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::membership::NodeState;
 use tiebeam_core::membership::RaftId;
-use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
+use tiebeam_executor::commit_wait::{self, CommitWait, MemberProgressSource};
 use tiebeam_replica::LogPosition;
-use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::compaction::DurableHistoryRange;
 use tokio::sync::{Notify, watch};
 
 /// Frame kind of a raft message.
@@ -55,7 +55,7 @@ const STOP_REASON_WAIT: Duration = Duration::from_millis(200);
 /// The master polls the members' liveness at this interval while a commit is awaited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub struct Cluster {
+pub struct ClusterHandle {
     /// This node's raft id.
     pub raft_id: u64,
     applied: Arc<AppliedState>,
@@ -72,7 +72,7 @@ pub struct Cluster {
     /// The newest index that was reported to a caller as committed.
     reported_committed: AtomicU64,
     /// The snapshot that this node must fetch.
-    pub snapshot_offers: SnapshotOffers,
+    pub snapshot_offers: SnapshotOfferSlot,
     /// Whether everything that was committed when this process started is applied.
     caught_up: AtomicBool,
     /// Fires when a member's report may need the master's action.
@@ -88,18 +88,18 @@ pub struct Cluster {
     pub forwarded: ForwardedCalls,
     /// Snapshots that members fetch from this node.
     pub open_snapshots: OpenSnapshots,
-    pub stop_notices: stop_notice::StopNotices,
+    pub stop_notices: stop_notice::PeerStopNotices,
 }
 
 /// Lets the raft thread send to peers, without giving that thread access to the rest of `Cluster`.
-pub struct ClusterOutbox(pub Arc<Cluster>);
+pub struct ClusterOutbox(pub Arc<ClusterHandle>);
 
-impl Outbox for ClusterOutbox {
+impl RaftPeerSender for ClusterOutbox {
     fn send(&self, to: u64, message: Vec<u8>) -> bool {
         self.0.peers.get().is_some_and(|peers| peers.send(to, FRAME_RAFT, message))
     }
 
-    fn expect_message_to(&self, to: u64) {
+    fn announce_upcoming_message(&self, to: u64) {
         if let Some(peers) = self.0.peers.get() {
             peers.announce_upcoming_frame(to);
         }
@@ -118,12 +118,12 @@ impl Outbox for ClusterOutbox {
     }
 }
 
-impl PeerDirectory for Cluster {
+impl PeerDirectory for ClusterHandle {
     fn cluster_id(&self) -> String {
         self.cluster_id.clone()
     }
 
-    fn members(&self) -> Vec<PeerAddress> {
+    fn other_members(&self) -> Vec<PeerAddress> {
         let state = self.applied.state();
         let others = state.members.values().filter(|member| member.raft_id != self.raft_id);
         others
@@ -145,11 +145,11 @@ pub fn member_address(state: &State, raft_id: u64) -> Option<String> {
 }
 
 /// Counts a call as waiting for the members until it is dropped.
-pub struct CommitWaitGuard(Arc<Cluster>);
+pub struct CommitWaitGuard(Arc<ClusterHandle>);
 
 impl CommitWaitGuard {
     /// Increments the number of waiting calls.
-    pub fn begin(cluster: &Arc<Cluster>) -> CommitWaitGuard {
+    pub fn begin(cluster: &Arc<ClusterHandle>) -> CommitWaitGuard {
         cluster.waiting_calls.fetch_add(1, Ordering::Relaxed);
         CommitWaitGuard(cluster.clone())
     }
@@ -165,11 +165,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Cluster {
+impl ClusterHandle {
     /// The current time for checking the expiry of permits and tokens.
-    pub fn now_for_expiry(&self) -> Now {
+    pub fn now_for_expiry(&self) -> ClusterAndWallTime {
         let wall = self.clocks.wall_for_expiry(&self.applied.state());
-        Now { clock_us: self.applied.cluster_time_us(), wall }
+        ClusterAndWallTime { clock_us: self.applied.cluster_time_us(), wall }
     }
 
     /// Creates the cluster view of a node that has not heard from any peer yet.
@@ -180,8 +180,8 @@ impl Cluster {
         role: watch::Receiver<RaftRole>,
         election_timeout: Duration,
         addresses: BTreeMap<u32, String>,
-    ) -> Cluster {
-        Cluster {
+    ) -> ClusterHandle {
+        ClusterHandle {
             addresses,
             raft_id,
             applied,
@@ -193,7 +193,7 @@ impl Cluster {
             commits: CommitWaiters::default(),
             waiting_calls: AtomicU64::new(0),
             reported_committed: AtomicU64::new(0),
-            snapshot_offers: SnapshotOffers::default(),
+            snapshot_offers: SnapshotOfferSlot::default(),
             caught_up: AtomicBool::new(false),
             reported: Notify::new(),
             key_number: AtomicU64::new(0),
@@ -201,7 +201,7 @@ impl Cluster {
             clocks: ClockSkewMonitor::new(RaftId(raft_id).node()),
             forwarded: ForwardedCalls::default(),
             open_snapshots: OpenSnapshots::default(),
-            stop_notices: stop_notice::StopNotices::default(),
+            stop_notices: stop_notice::PeerStopNotices::default(),
         }
     }
 
@@ -232,7 +232,7 @@ impl Cluster {
 
     /// The leader, if it was heard within one election timeout. The check is needed because a
     /// learner or a removed node never campaigns, so raft never clears its leader.
-    pub fn leader(&self) -> Option<u64> {
+    pub fn online_leader(&self) -> Option<u64> {
         let leader = self.role.borrow().leader?;
         let is_member = self.applied.state().members.contains_key(&self.node_id());
         (is_member && self.is_online(leader)).then_some(leader)
@@ -244,7 +244,7 @@ impl Cluster {
         self.caught_up.store(true, Ordering::Release);
     }
 
-    /// Whether [`Cluster::note_caught_up`] was called.
+    /// Whether [`ClusterHandle::note_caught_up`] was called.
     pub fn is_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Acquire)
     }
@@ -305,7 +305,7 @@ impl Cluster {
     }
 
     /// Stores a member's report and wakes the tasks that wait for it.
-    pub fn note_report(&self, from: u64, report: MemberReport) {
+    pub fn store_member_report(&self, from: u64, report: MemberReport) {
         let before = {
             let mut reports = lock(&self.reports);
             let report = report.merged_with(reports.get(&from));
@@ -352,13 +352,13 @@ impl Cluster {
     }
 
     /// The members' progress as the master knows it in this term.
-    pub fn member_progress_view(&self, term: u64) -> impl MemberView {
+    pub fn member_progress_view(&self, term: u64) -> impl MemberProgressSource {
         move |raft_id| self.member_progress(raft_id, term)
     }
 
     /// The highest index that needs no more waiting. Either every online member has applied it, or
     /// it was reported as committed after `commit_wait_ms`.
-    fn committed_index(&self) -> u64 {
+    fn cluster_wide_committed_index(&self) -> u64 {
         match self.min_applied_index() {
             0 => 0,
             all => all.max(self.reported_committed.load(Ordering::Relaxed)),
@@ -378,23 +378,23 @@ impl Cluster {
     /// Whether the change at `index` counts as committed now. The answer then stays the same for
     /// later callers.
     pub fn is_committed(&self, index: u64) -> bool {
-        self.committed_index() >= index
+        self.cluster_wide_committed_index() >= index
     }
 
     /// Waits at most `commit_wait_ms` for the locally applied change at `index` to be committed.
     /// Returns `None` if this node lost leadership, because only the master may confirm a commit.
-    pub async fn wait_committed(&self, index: u64) -> Option<CommitStatus> {
+    pub async fn wait_committed(&self, index: u64) -> Option<ConfigPropagationStatus> {
         let begin = tokio::time::Instant::now();
         let elapsed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
         let state = self.applied.state();
         let wait = CommitWait::begin(&state, self.role.borrow().leadership(), index, 0);
         let until = begin + Duration::from_micros(wait.deadline_us());
-        if !wait.is_over(self.committed_index(), 0) {
+        if !wait.is_over(self.cluster_wide_committed_index(), 0) {
             let mut wakeup = self.commits.wait(index);
             loop {
                 let next_poll = (tokio::time::Instant::now() + POLL_INTERVAL).min(until);
                 let woken = tokio::time::timeout_at(next_poll, &mut wakeup).await.is_ok();
-                if woken || wait.is_over(self.committed_index(), elapsed_us()) {
+                if woken || wait.is_over(self.cluster_wide_committed_index(), elapsed_us()) {
                     break;
                 }
             }
@@ -459,7 +459,7 @@ impl Cluster {
     /// Collects the durable range of each member's history. This node's range is taken from the
     /// report `own`.
     pub fn durable_ranges(&self, own: MemberReport) -> HistoryRangesReport {
-        let range_of = |report: &MemberReport| DurableRange {
+        let range_of = |report: &MemberReport| DurableHistoryRange {
             from: report.history_from,
             to: report.history_to,
         };

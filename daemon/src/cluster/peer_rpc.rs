@@ -1,6 +1,6 @@
 //! The client side of HTTP requests to peers. The handlers are in the `service` module.
 
-use super::Cluster;
+use super::ClusterHandle;
 use crate::cluster::peer::PeerError;
 use bytes::Bytes;
 use http::{Method, Request};
@@ -14,7 +14,7 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, thiserror::Error)]
-pub enum RemoteError {
+pub enum PeerRpcError {
     /// No other member is known.
     #[error("no other node is known")]
     NoPeers,
@@ -32,7 +32,7 @@ pub enum RemoteError {
 }
 
 /// Builds a GET request.
-pub fn get_request(path: String) -> Request<Full<Bytes>> {
+pub fn build_get_request(path: String) -> Request<Full<Bytes>> {
     build_request(Method::GET, path, Bytes::new())
 }
 
@@ -64,17 +64,17 @@ where
     Ok(Limited::new(body, bytes_max).collect().await?.to_bytes())
 }
 
-impl Cluster {
+impl ClusterHandle {
     /// Sends a request to a member and reads the complete response within `limit`.
     ///
     /// # Errors
-    /// [`RemoteError`], also for a non-success status.
+    /// [`PeerRpcError`], also for a non-success status.
     pub async fn request_peer(
         &self,
         member: u64,
         request: Request<Full<Bytes>>,
         limit: Duration,
-    ) -> Result<Bytes, RemoteError> {
+    ) -> Result<Bytes, PeerRpcError> {
         self.request_peer_limited(member, request, limit, RESPONSE_BYTES_MAX).await
     }
 
@@ -88,21 +88,21 @@ impl Cluster {
         request: Request<Full<Bytes>>,
         limit: Duration,
         bytes_max: usize,
-    ) -> Result<Bytes, RemoteError> {
-        let peers = self.peers().ok_or(RemoteError::NoPeers)?;
+    ) -> Result<Bytes, PeerRpcError> {
+        let peers = self.peers().ok_or(PeerRpcError::NoPeers)?;
         let exchange = async {
-            let answer = peers.request(member, request).await.map_err(RemoteError::Request)?;
+            let answer = peers.request(member, request).await.map_err(PeerRpcError::Request)?;
             let status = answer.status();
             let body = read_limited_body(answer.into_body(), bytes_max)
                 .await
-                .map_err(RemoteError::Body)?;
+                .map_err(PeerRpcError::Body)?;
             if status.is_success() {
                 return Ok(body);
             }
             let text = String::from_utf8_lossy(&body).chars().take(200).collect();
-            Err(RemoteError::Status { status: status.as_u16(), text })
+            Err(PeerRpcError::Status { status: status.as_u16(), text })
         };
-        tokio::time::timeout(limit, exchange).await.unwrap_or(Err(RemoteError::Timeout))
+        tokio::time::timeout(limit, exchange).await.unwrap_or(Err(PeerRpcError::Timeout))
     }
 
     /// The raft ids of the other members, ordered: the master, then online members, then offline
@@ -124,10 +124,10 @@ impl Cluster {
         &self,
         path: String,
         limit: Duration,
-    ) -> Result<Bytes, RemoteError> {
-        let mut last = RemoteError::NoPeers;
+    ) -> Result<Bytes, PeerRpcError> {
+        let mut last = PeerRpcError::NoPeers;
         for member in self.other_members() {
-            match self.request_peer(member, get_request(path.clone()), limit).await {
+            match self.request_peer(member, build_get_request(path.clone()), limit).await {
                 Ok(body) => return Ok(body),
                 Err(error) => last = error,
             }

@@ -5,7 +5,7 @@
 //! earlier versions ignore the fields that they do not know.
 
 use std::collections::BTreeMap;
-use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::compaction::DurableHistoryRange;
 
 /// The format that this version writes.
 const FORMAT: u8 = 1;
@@ -101,7 +101,7 @@ impl MemberReport {
 }
 
 /// The durable range of each member's history, as the master broadcasts it.
-pub struct HistoryRangesReport(pub BTreeMap<u64, DurableRange>);
+pub struct HistoryRangesReport(pub BTreeMap<u64, DurableHistoryRange>);
 
 impl HistoryRangesReport {
     /// Serializes the report as the payload of a peer frame.
@@ -127,7 +127,7 @@ impl HistoryRangesReport {
             Some(u64::from_le_bytes(bytes.try_into().ok()?))
         };
         let row = |row: &[u8]| {
-            let range = DurableRange { from: number(row, 1)?, to: number(row, 2)? };
+            let range = DurableHistoryRange { from: number(row, 1)?, to: number(row, 2)? };
             Some((number(row, 0)?, range))
         };
         rows.map(row).collect::<Option<_>>().map(HistoryRangesReport)
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn durable_ranges_round_trip_and_truncated_frames_are_rejected() {
-        let held = |from, to| DurableRange { from, to };
+        let held = |from, to| DurableHistoryRange { from, to };
         let all = BTreeMap::from([(7, held(1, 90)), (9, held(5, 4))]);
         let bytes = HistoryRangesReport(all.clone()).encode();
         assert_eq!(HistoryRangesReport::decode(&bytes).map(|histories| histories.0), Some(all));

@@ -7,13 +7,13 @@ use tokio::sync::Notify;
 
 /// Holds the pending snapshot offer.
 #[derive(Default)]
-pub struct SnapshotOffers {
+pub struct SnapshotOfferSlot {
     wanted: Mutex<Option<LogPosition>>,
     /// Notified when a new offer arrives.
     pub changed: Notify,
 }
 
-impl SnapshotOffers {
+impl SnapshotOfferSlot {
     /// Replaces the pending offer.
     pub fn replace_offer(&self, position: LogPosition) {
         *lock(&self.wanted) = Some(position);

@@ -39,9 +39,9 @@ impl StopNotice {
 
 /// The members' stop notices, by raft id.
 #[derive(Default)]
-pub struct StopNotices(Mutex<BTreeMap<u64, (Instant, StopNotice)>>);
+pub struct PeerStopNotices(Mutex<BTreeMap<u64, (Instant, StopNotice)>>);
 
-impl StopNotices {
+impl PeerStopNotices {
     /// Stores a member's stop notice, and drops expired ones.
     pub fn insert(&self, from: u64, notice: StopNotice) {
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn failures_are_taken_once_and_normal_stops_remain() {
-        let notices = StopNotices::default();
+        let notices = PeerStopNotices::default();
         notices.insert(1, StopNotice { time: Time(1), why: String::new() });
         notices.insert(2, StopNotice { time: Time(2), why: "disk".into() });
         assert_eq!(notices.get(2).map(|notice| notice.why).as_deref(), Some("disk"));

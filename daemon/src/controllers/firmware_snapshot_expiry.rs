@@ -1,32 +1,32 @@
 //! Deletes a firmware snapshot when its `expires` has passed.
 
-use super::root_job_runner::RootJob;
+use super::root_job_runner::ControllerJobRequest;
 use serde_json::json;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ExpiringSnapshot {
+pub(super) struct ExpiringFirmwareSnapshot {
     name: String,
     expires: Time,
 }
 
-pub(super) fn expiring_snapshots(state: &State) -> impl Iterator<Item = ExpiringSnapshot> {
+pub(super) fn expiring_snapshots(state: &State) -> impl Iterator<Item = ExpiringFirmwareSnapshot> {
     let snapshots =
         state.config.get_by_segments(&["firmware", "snapshots"]).and_then(|node| node.as_map());
     snapshots.into_iter().flat_map(|map| map.iter()).filter_map(|(name, entry)| {
         let expires = Time::parse(entry.string_field("expires")?)?;
-        Some(ExpiringSnapshot { name: name.to_string(), expires })
+        Some(ExpiringFirmwareSnapshot { name: name.to_string(), expires })
     })
 }
 
-impl ExpiringSnapshot {
+impl ExpiringFirmwareSnapshot {
     pub fn has_expired(&self, now: Time) -> bool {
         now >= self.expires
     }
 
-    pub fn to_delete_job(&self) -> RootJob {
-        RootJob {
+    pub fn to_delete_job(&self) -> ControllerJobRequest {
+        ControllerJobRequest {
             name: "firmware_snapshot_delete",
             params: json!({"name": self.name}),
             reason: "expired".to_owned(),

@@ -9,9 +9,9 @@ mod firmware_snapshot_expiry;
 mod root_job_runner;
 
 use crate::engine::Engine;
-use device_return::HeldDevice;
-use firmware_snapshot_expiry::ExpiringSnapshot;
-use root_job_runner::RootJob;
+use device_return::DeviceReservedByJob;
+use firmware_snapshot_expiry::ExpiringFirmwareSnapshot;
+use root_job_runner::ControllerJobRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A job that the configuration requires, either immediately or at a later time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum DueJob {
-    Return(HeldDevice),
-    Expiry(ExpiringSnapshot),
+enum ControllerJob {
+    Return(DeviceReservedByJob),
+    Expiry(ExpiringFirmwareSnapshot),
 }
 
-impl DueJob {
-    fn all_from_state(state: &State) -> BTreeSet<DueJob> {
-        let returns = device_return::held_devices(state).map(DueJob::Return);
-        let expiries = firmware_snapshot_expiry::expiring_snapshots(state).map(DueJob::Expiry);
+impl ControllerJob {
+    fn all_from_state(state: &State) -> BTreeSet<ControllerJob> {
+        let returns = device_return::held_devices(state).map(ControllerJob::Return);
+        let expiries =
+            firmware_snapshot_expiry::expiring_snapshots(state).map(ControllerJob::Expiry);
         returns.chain(expiries).collect()
     }
 
@@ -39,15 +40,15 @@ impl DueJob {
     /// suspected to be wrong.
     fn is_due(&self, state: &State, now: Option<Time>) -> bool {
         match self {
-            DueJob::Return(device) => device.is_due_for_return(state),
-            DueJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
+            ControllerJob::Return(device) => device.is_due_for_return(state),
+            ControllerJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
         }
     }
 
-    fn to_root_job(&self) -> RootJob {
+    fn to_root_job(&self) -> ControllerJobRequest {
         match self {
-            DueJob::Return(device) => device.to_return_job(),
-            DueJob::Expiry(snapshot) => snapshot.to_delete_job(),
+            ControllerJob::Return(device) => device.to_return_job(),
+            ControllerJob::Expiry(snapshot) => snapshot.to_delete_job(),
         }
     }
 }
@@ -56,7 +57,7 @@ impl DueJob {
 pub async fn run_controllers(engine: Arc<Engine>) {
     let mut due_jobs = BTreeSet::new();
     let mut last_revisions = [None; 2];
-    let mut tasks: BTreeMap<DueJob, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut tasks: BTreeMap<ControllerJob, AbortOnDropHandle<()>> = BTreeMap::new();
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         let state = engine.applied.state();
         if !engine.is_master() {
@@ -72,7 +73,7 @@ pub async fn run_controllers(engine: Arc<Engine>) {
             .map(|name| state.config.get_by_segments(&[name]).map(|node| node.revision()));
         if last_revisions != revisions {
             last_revisions = revisions;
-            due_jobs = DueJob::all_from_state(&state);
+            due_jobs = ControllerJob::all_from_state(&state);
         }
         // A task ends only by a panic, and is started again below.
         tasks.retain(|due_job, task| due_jobs.contains(due_job) && !task.is_finished());

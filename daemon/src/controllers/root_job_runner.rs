@@ -13,7 +13,7 @@ use tiebeam_proto::Outcome;
 const FIRST_RETRY: Duration = Duration::from_secs(60);
 const LONGEST_RETRY: Duration = Duration::from_secs(3600);
 
-pub(super) struct RootJob {
+pub(super) struct ControllerJobRequest {
     pub name: &'static str,
     pub params: Value,
     pub reason: String,
@@ -23,7 +23,7 @@ pub(super) struct RootJob {
 
 /// Runs the job repeatedly, with exponential backoff, and never returns. The controller aborts this
 /// task once the job has had its effect.
-pub(super) async fn retry_until_aborted(engine: Arc<Engine>, job: RootJob) {
+pub(super) async fn retry_until_aborted(engine: Arc<Engine>, job: ControllerJobRequest) {
     let mut pause = FIRST_RETRY;
     let mut retry_error = None;
     loop {

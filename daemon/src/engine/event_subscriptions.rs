@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tiebeam_core::apply_effects::{Event, EventBody};
+use tiebeam_core::apply_effects::{ClusterEventBody, Event};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Longest time that a call waits for events, in seconds.
@@ -118,13 +118,13 @@ impl SubscriptionFilter {
     /// Whether `user`'s filter selects this event.
     pub fn matches_event(&self, user: &str, event: &Event) -> bool {
         let (kind, job) = match &event.body {
-            EventBody::Stage { job, .. } => ("stage", job),
-            EventBody::Command { job, .. } => ("command", job),
-            EventBody::Config { job, .. } => ("config", job),
+            ClusterEventBody::Stage { job, .. } => ("stage", job),
+            ClusterEventBody::Command { job, .. } => ("command", job),
+            ClusterEventBody::Config { job, .. } => ("config", job),
             // These events belong to no job, so only the filter's kinds select them.
-            EventBody::Node { .. } => return self.kinds.contains("node"),
-            EventBody::Cluster { .. } => return self.kinds.contains("cluster"),
-            EventBody::Master { .. } => return self.kinds.contains("master"),
+            ClusterEventBody::Node { .. } => return self.kinds.contains("node"),
+            ClusterEventBody::Cluster { .. } => return self.kinds.contains("cluster"),
+            ClusterEventBody::Master { .. } => return self.kinds.contains("master"),
         };
         self.matches_kind(kind) && self.matches_job(user, event.user(), job)
     }
@@ -181,7 +181,7 @@ pub struct SubscriberCursor {
 
 /// The event subscriptions of polling clients.
 #[derive(Default)]
-pub struct Subscriptions {
+pub struct PolledEventSubscriptions {
     inner: Mutex<SubscriptionTable>,
 }
 
@@ -198,7 +198,7 @@ struct Subscription {
     last_used: Instant,
 }
 
-impl Subscriptions {
+impl PolledEventSubscriptions {
     fn table(&self) -> MutexGuard<'_, SubscriptionTable> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -14,7 +14,7 @@ use tiebeam_core::State;
 use tiebeam_core::account_identity::JobViewer;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::{
-    ChangeQuery, FoundRecord, HistoryReader, RecordQuery, RecordVisitor, ScanCoverage,
+    ConfigChangeQuery, FoundRecord, HistoryReader, HistoryScanCoverage, RecordQuery, RecordVisitor,
 };
 use tiebeam_proto::limits::{CHANGES_SCANNED_MAX, RECORDS_READ_MAX};
 use tiebeam_proto::record::JobRecord;
@@ -49,7 +49,7 @@ pub struct HistoryScanner<'a> {
 }
 
 /// The records between two steps of the clock.
-struct ClockSpan {
+struct RecordsBetweenClockSteps {
     first: u64,
     last: u64,
     off_us: i64,
@@ -57,7 +57,7 @@ struct ClockSpan {
     next: Option<(Time, i64)>,
 }
 
-impl ClockSpan {
+impl RecordsBetweenClockSteps {
     /// The clock offset that places a record in the queried period, if any. A step is recorded
     /// slightly late, so the last records before it may already have the new time.
     fn matching_offset(&self, query: &RecordQuery, facts: &IndexFields) -> Option<i64> {
@@ -202,18 +202,22 @@ impl<'a> HistoryScanner<'a> {
     }
 
     /// Splits the history at the clock steps. The newest span comes first.
-    fn clock_spans(&self) -> Result<Vec<ClockSpan>, JobError> {
+    fn clock_spans(&self) -> Result<Vec<RecordsBetweenClockSteps>, JobError> {
         let mut spans = Vec::new();
-        let mut span =
-            ClockSpan { first: 0, last: self.state.chain.index, off_us: self.off_us, next: None };
+        let mut span = RecordsBetweenClockSteps {
+            first: 0,
+            last: self.state.chain.index,
+            off_us: self.off_us,
+            next: None,
+        };
         for (index, step) in self.clock_step_events()? {
-            let earlier = ClockSpan {
+            let earlier = RecordsBetweenClockSteps {
                 first: 0,
                 last: index.saturating_sub(1),
                 off_us: span.off_us.saturating_sub(step.clock_step_us().unwrap_or(0)),
                 next: Some((step.time, span.off_us)),
             };
-            spans.push(ClockSpan { first: *index, ..span });
+            spans.push(RecordsBetweenClockSteps { first: *index, ..span });
             span = earlier;
         }
         spans.push(span);
@@ -222,7 +226,7 @@ impl<'a> HistoryScanner<'a> {
 
     /// Determines whether a scan that reached the oldest record has covered everything since
     /// `since`, or was cut short by a gap or by deleted records.
-    fn coverage_since(&self, since: Option<Time>) -> Result<ScanCoverage, JobError> {
+    fn coverage_since(&self, since: Option<Time>) -> Result<HistoryScanCoverage, JobError> {
         let history = &self.engine.history;
         let floor = self.state.chain.floor_index.max(1);
         let time_from = |index: u64| {
@@ -232,12 +236,12 @@ impl<'a> HistoryScanner<'a> {
         if let Some((_, last_missing)) = history.gaps(floor).into_iter().max()
             && time_from(last_missing + 1)?.is_none_or(|time| Some(time) > since)
         {
-            return Ok(ScanCoverage::Gap);
+            return Ok(HistoryScanCoverage::Gap);
         }
         let oldest = if floor > 1 { time_from(floor)? } else { None };
         Ok(oldest
             .filter(|time| Some(*time) > since)
-            .map_or(ScanCoverage::Complete, ScanCoverage::Deleted))
+            .map_or(HistoryScanCoverage::Complete, HistoryScanCoverage::Deleted))
     }
 }
 
@@ -246,14 +250,14 @@ impl HistoryReader for HistoryScanner<'_> {
         &self,
         query: &RecordQuery,
         visit: RecordVisitor<'_>,
-    ) -> Result<ScanCoverage, JobError> {
+    ) -> Result<HistoryScanCoverage, JobError> {
         let owner = query.owner.as_ref();
         for (index, record) in self.uncommitted_changes(owner) {
             let fits =
                 query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
             let canonical = &canonical::of_sorted(&*record);
             if fits && visit(FoundRecord { index, canonical, off_us: self.off_us }).is_break() {
-                return Ok(ScanCoverage::Complete);
+                return Ok(HistoryScanCoverage::Complete);
             }
         }
         let mut count = 0;
@@ -267,11 +271,11 @@ impl HistoryReader for HistoryScanner<'_> {
                 count += 1;
                 if count > RECORDS_READ_MAX {
                     let time = Time(facts.master_end_time().saturating_sub(off_us));
-                    return Ok(Break(ScanCoverage::Limit { time, revision: None }));
+                    return Ok(Break(HistoryScanCoverage::Limit { time, revision: None }));
                 }
                 let Some(canonical) = self.record_bytes(index)? else { return Ok(Continue(())) };
                 Ok(visit(FoundRecord { index, canonical: &canonical, off_us })
-                    .map_break(|()| ScanCoverage::Complete))
+                    .map_break(|()| HistoryScanCoverage::Complete))
             })?;
             if let Break(coverage) = end {
                 return Ok(coverage);
@@ -282,9 +286,9 @@ impl HistoryReader for HistoryScanner<'_> {
 
     fn scan_config_changes(
         &self,
-        query: &ChangeQuery,
+        query: &ConfigChangeQuery,
         visit: RecordVisitor<'_>,
-    ) -> Result<ScanCoverage, JobError> {
+    ) -> Result<HistoryScanCoverage, JobError> {
         let owner = query.owner.as_ref();
         let last = query.last_revision.unwrap_or(u64::MAX);
         let mut offer = |index: u64, canonical: &[u8]| {
@@ -292,22 +296,25 @@ impl HistoryReader for HistoryScanner<'_> {
                 return Continue(());
             }
             visit(FoundRecord { index, canonical, off_us: 0 })
-                .map_break(|()| ScanCoverage::Complete)
+                .map_break(|()| HistoryScanCoverage::Complete)
         };
         for (index, record) in self.uncommitted_changes(owner) {
             let revision = record.result.result_revision.unwrap_or(0);
             if revision <= last && offer(index, &canonical::of_sorted(&*record)).is_break() {
-                return Ok(ScanCoverage::Complete);
+                return Ok(HistoryScanCoverage::Complete);
             }
         }
         let mut count = 0;
         let mut read = |revision: u64, (index, time): (u64, Time)| {
             if revision < query.first_revision || Some(time) < query.since {
-                return Ok(Break(ScanCoverage::Complete));
+                return Ok(Break(HistoryScanCoverage::Complete));
             }
             count += 1;
             if count > CHANGES_SCANNED_MAX {
-                return Ok(Break(ScanCoverage::Limit { time, revision: Some(revision + 1) }));
+                return Ok(Break(HistoryScanCoverage::Limit {
+                    time,
+                    revision: Some(revision + 1),
+                }));
             }
             let canonical = self.record_bytes(index)?;
             Ok::<_, JobError>(canonical.map_or(Continue(()), |bytes| offer(index, &bytes)))

@@ -8,7 +8,7 @@ const WINDOW: Duration = Duration::from_secs(3600);
 
 /// Tracks each user's usage in the current hour.
 #[derive(Default)]
-pub struct HourlyQuota(Mutex<QuotaWindow>);
+pub struct PerUserHourlyQuota(Mutex<QuotaWindow>);
 
 #[derive(Default)]
 struct QuotaWindow {
@@ -16,7 +16,7 @@ struct QuotaWindow {
     used: HashMap<String, usize>,
 }
 
-impl HourlyQuota {
+impl PerUserHourlyQuota {
     /// Adds `amount` to what a user has used, unless the sum would exceed `limit`.
     pub fn try_consume(&self, user: &str, amount: usize, limit: usize) -> bool {
         self.try_consume_at(Instant::now(), user, amount, limit)
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn each_user_has_the_limit_once_an_hour() {
-        let quota = HourlyQuota::default();
+        let quota = PerUserHourlyQuota::default();
         let now = Instant::now();
         assert!(quota.try_consume_at(now, "eve", 7, 10));
         assert!(!quota.try_consume_at(now, "eve", 4, 10));

@@ -1,25 +1,25 @@
-//! The table of in-flight locks ([`tiebeam_executor::submit::InflightLocks`]) that this node's
+//! The table of in-flight locks ([`tiebeam_executor::submit::ProposedJobLocks`]) that this node's
 //! calls share. A guard releases a call's locks however the call ends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_executor::job_admission::{self, AdmittedCall};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_executor::call_admission::{self, AdmittedCall};
 
 /// A shared handle to the table of in-flight locks.
 #[derive(Clone, Default)]
-pub struct SharedInflightLocks {
-    table: Arc<Mutex<job_admission::InflightLocks>>,
+pub struct InflightJobLockTable {
+    table: Arc<Mutex<call_admission::ProposedJobLocks>>,
 }
 
 /// Holds in-flight locks, and releases them when dropped.
-pub struct InflightGuard {
-    inflight_locks: SharedInflightLocks,
-    locks: Arc<[Lock]>,
+pub struct InflightLockGuard {
+    inflight_locks: InflightJobLockTable,
+    locks: Arc<[JobPathLock]>,
 }
 
-impl SharedInflightLocks {
-    fn table(&self) -> MutexGuard<'_, job_admission::InflightLocks> {
+impl InflightJobLockTable {
+    fn table(&self) -> MutexGuard<'_, call_admission::ProposedJobLocks> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -28,14 +28,16 @@ impl SharedInflightLocks {
         &self,
         state: &State,
         admitted: &AdmittedCall,
-    ) -> Option<InflightGuard> {
+    ) -> Option<InflightLockGuard> {
         let reserved = admitted.try_reserve_single_entry(state, &mut self.table());
-        reserved
-            .then(|| InflightGuard { inflight_locks: self.clone(), locks: admitted.locks.clone() })
+        reserved.then(|| InflightLockGuard {
+            inflight_locks: self.clone(),
+            locks: admitted.locks.clone(),
+        })
     }
 }
 
-impl Drop for InflightGuard {
+impl Drop for InflightLockGuard {
     fn drop(&mut self) {
         self.inflight_locks.table().release(&self.locks);
     }

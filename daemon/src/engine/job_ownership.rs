@@ -15,16 +15,16 @@ const CACHE_ENTRIES_MAX: usize = 50_000;
 
 /// Caches each account's first job number, keyed by the revision that created the account.
 #[derive(Default)]
-pub struct FirstJobCache(Mutex<HashMap<u64, u64>>);
+pub struct FirstJobByAccountCache(Mutex<HashMap<u64, u64>>);
 
 impl Engine {
     /// Builds the `JobViewer` that decides which jobs this user may see.
     pub fn job_viewer(&self, user: &str) -> JobViewer {
-        JobViewer::new(&self.applied.state(), user, self.first_owned_job(user))
+        JobViewer::new(&self.applied.state(), user, self.first_job_sequence_of_account(user))
     }
 
     /// The first sequence number from which jobs with this user name belong to the current account.
-    pub fn first_owned_job(&self, user: &str) -> u64 {
+    pub fn first_job_sequence_of_account(&self, user: &str) -> u64 {
         let state = self.applied.state();
         if let Some(first) = state.first_jobs.get(user) {
             return *first;

@@ -4,23 +4,29 @@ use super::Engine;
 use super::propose_to_master::propose_via_master;
 use crate::auth;
 use std::sync::Arc;
-use tiebeam_core::raft_proposal::{Body, Rehash};
+use tiebeam_core::raft_proposal::{Body, PasswordRehashProposal};
 use tiebeam_core::{State, general_settings};
-use tiebeamd_front::service_trait::{AuthMethod, Caller, LoginStatus};
+use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, LoginStatus};
 
 /// Builds the caller for a user who authenticated with a one-time secret. Returns `None` if there
 /// is no such user.
-pub fn caller_for_one_time_secret(state: &State, user: &str) -> Option<Arc<Caller>> {
-    let credential_revision = state.credential_revision(user)?;
+pub fn caller_for_one_time_secret(state: &State, user: &str) -> Option<Arc<AuthenticatedCaller>> {
+    let credential_revision = state.user_entry_revision(user)?;
     let user = user.to_owned();
-    Some(Arc::new(Caller { user, via: AuthMethod::Basic, expires_us: None, credential_revision }))
+    Some(Arc::new(AuthenticatedCaller {
+        user,
+        via: AuthMethod::Basic,
+        expires_us: None,
+        credential_revision,
+    }))
 }
 
 /// Replaces a migrated password hash with a native one, after a login has verified the password.
 pub async fn store_rehashed_password(engine: &Engine, login: &auth::Login) {
     let Some(new) = &login.rehash else { return };
     let Some(old) = verified_password_hash(&engine.applied.state(), login) else { return };
-    let rehash = Rehash { user: login.caller.user.clone(), old, new: new.expose().clone() };
+    let rehash =
+        PasswordRehashProposal { user: login.caller.user.clone(), old, new: new.expose().clone() };
     // If the proposal fails, the next login tries again.
     let _ = propose_via_master(engine, Body::Rehash(rehash)).await;
 }
@@ -29,7 +35,7 @@ pub async fn store_rehashed_password(engine: &Engine, login: &auth::Login) {
 /// since. A rehash of the old password must not overwrite a new password.
 fn verified_password_hash(state: &State, login: &auth::Login) -> Option<String> {
     let caller = &login.caller;
-    let is_same = state.credential_revision(&caller.user) == Some(caller.credential_revision);
+    let is_same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);
     state.credentials.get(caller.user.as_str()).filter(|_| is_same)?.hash.clone()
 }
 
@@ -40,19 +46,19 @@ pub fn accepts_client_certs(state: &State) -> bool {
 }
 
 /// Whether a login is valid, revoked or expired, according to this node's State.
-pub fn login_status(engine: &Engine, caller: &Caller) -> LoginStatus {
+pub fn login_status(engine: &Engine, caller: &AuthenticatedCaller) -> LoginStatus {
     login_status_at(&engine.applied.state(), engine.applied.cluster_time_us(), caller)
 }
 
 /// Checks whether a login is valid, revoked or expired. Expiry uses cluster time, as it did when
 /// the user logged in, because the wall clocks of two nodes may be years apart.
-fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus {
+fn login_status_at(state: &State, clock_us: u64, caller: &AuthenticatedCaller) -> LoginStatus {
     let revoked = match &caller.via {
         AuthMethod::Bearer { token_id } => auth::bearer_token::is_revoked(state, token_id),
         AuthMethod::Certificate { .. } => !accepts_client_certs(state),
         AuthMethod::Basic | AuthMethod::Unix { .. } => false,
     };
-    let same = state.credential_revision(&caller.user) == Some(caller.credential_revision);
+    let same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);
     if revoked || !same || !state.is_user_enabled(&caller.user) {
         return LoginStatus::Revoked;
     }
@@ -63,7 +69,7 @@ fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus
 }
 
 /// Resolves only when the login is revoked.
-pub async fn wait_until_login_revoked(engine: &Engine, caller: &Caller) {
+pub async fn wait_until_login_revoked(engine: &Engine, caller: &AuthenticatedCaller) {
     let mut changes = engine.applied.watch_cluster_changes();
     while login_status(engine, caller) != LoginStatus::Revoked {
         if changes.changed().await.is_err() {
@@ -82,8 +88,8 @@ mod tests {
     #[test]
     fn rehash_does_not_restore_a_replaced_password() {
         let mut state = fixture::single_node_state();
-        let revision = state.credential_revision("admin").expect("there is an admin");
-        let caller = Caller {
+        let revision = state.user_entry_revision("admin").expect("there is an admin");
+        let caller = AuthenticatedCaller {
             user: "admin".to_owned(),
             via: AuthMethod::Basic,
             expires_us: None,
@@ -100,11 +106,11 @@ mod tests {
     #[test]
     fn token_expires_by_cluster_time() {
         let state = fixture::single_node_state();
-        let caller = Caller {
+        let caller = AuthenticatedCaller {
             user: "admin".to_owned(),
             via: AuthMethod::Bearer { token_id: "t".to_owned() },
             expires_us: Some(5_000),
-            credential_revision: state.credential_revision("admin").expect("there is an admin"),
+            credential_revision: state.user_entry_revision("admin").expect("there is an admin"),
         };
         assert_eq!(login_status_at(&state, 4_999, &caller), LoginStatus::Valid);
         assert_eq!(login_status_at(&state, 5_000, &caller), LoginStatus::Expired);

@@ -22,10 +22,10 @@ pub mod user_directory;
 pub mod wait_limits;
 
 use crate::auth::Authenticator;
-use crate::engine::inflight_locks::SharedInflightLocks;
+use crate::engine::inflight_locks::InflightJobLockTable;
 use crate::engine::published_revision::PublishedRevision;
 use crate::engine::unrecorded_read_results::VolatileResults;
-use crate::engine::wait_limits::WaitLimits;
+use crate::engine::wait_limits::WaitingCallLimiter;
 use crate::local::disk_space::DiskSpace;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
@@ -39,7 +39,7 @@ use arc_swap::ArcSwap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeamd_front::tls_config::TlsState;
+use tiebeamd_front::tls_config::ClientListenerTlsConfig;
 use tiebeamd_host::CommandHost;
 use tiebeamd_store::history::{History, HistoryHandle};
 use tokio::sync::watch;
@@ -59,7 +59,7 @@ pub struct Engine {
     /// Proposes entries to the raft log.
     pub proposer: Proposer,
     /// This node's view of the other members, and its connections to them.
-    pub cluster: Arc<crate::cluster::Cluster>,
+    pub cluster: Arc<crate::cluster::ClusterHandle>,
     /// The information that each other member last reported about itself, by node id.
     pub members_facts: ArcSwap<std::collections::BTreeMap<u32, serde_json::Value>>,
     /// This node's raft role.
@@ -76,7 +76,7 @@ pub struct Engine {
     /// This member's firmware files.
     pub image_store: Arc<tiebeamd_store::firmware_images::ImageStore>,
     /// The last errors of the background work that this master is retrying.
-    pub retry_errors: retry_errors::RetryErrors,
+    pub retry_errors: retry_errors::LastErrorByTask,
     /// One-time codes for console logins and downloads.
     pub codes: login_codes::LoginCodes,
     /// Events and logins that this node observed and that may not be replicated yet.
@@ -84,24 +84,24 @@ pub struct Engine {
     /// Authenticates callers.
     pub auth: Authenticator,
     /// The locks of jobs whose changes have been proposed but not yet applied.
-    pub inflight_locks: SharedInflightLocks,
+    pub inflight_locks: InflightJobLockTable,
     /// Results of unrecorded (volatile) read jobs, which have no history record.
     pub volatile: VolatileResults,
     /// Event subscriptions of polling clients.
-    pub subscriptions: event_subscriptions::Subscriptions,
-    pub wait_limits: Arc<WaitLimits>,
+    pub subscriptions: event_subscriptions::PolledEventSubscriptions,
+    pub wait_limits: Arc<WaitingCallLimiter>,
     /// Caches the number of the first job that each account owns.
-    pub first_jobs: job_ownership::FirstJobCache,
+    pub first_jobs: job_ownership::FirstJobByAccountCache,
     /// Per-user quota for the bytes of large parameters that read jobs add to the history.
-    pub read_parameters: hourly_quota::HourlyQuota,
+    pub read_parameters: hourly_quota::PerUserHourlyQuota,
     /// Per-user quota for logouts. It applies while State is near its limit of revoked tokens.
-    pub logouts: hourly_quota::HourlyQuota,
+    pub logouts: hourly_quota::PerUserHourlyQuota,
     pub published: PublishedRevision,
     /// Monitors the free disk space.
     pub space: Arc<DiskSpace>,
     pub metrics: Arc<Metrics>,
     /// The certificate that clients see.
-    pub tls: Arc<TlsState>,
+    pub tls: Arc<ClientListenerTlsConfig>,
     /// The certificate that peers see.
     pub peer_tls: Arc<crate::cluster::peer::PeerTls>,
     /// Cancelled when the node begins to shut down.
@@ -117,7 +117,7 @@ impl Engine {
     }
 
     /// The current time for checking the expiry of permits and tokens.
-    pub fn now_for_expiry(&self) -> tiebeam_core::credential_expiry::Now {
+    pub fn now_for_expiry(&self) -> tiebeam_core::credential_expiry::ClusterAndWallTime {
         self.cluster.now_for_expiry()
     }
 

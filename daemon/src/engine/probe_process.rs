@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{ProbeRequest, SurveyResult};
 use tiebeamd_probe::{INHERITED_ENV, PAUSE_AFTER_DENIAL, SUBCOMMAND, SURVEY};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -76,7 +76,7 @@ impl ProbeHandle {
     /// The probe cannot be started, has exited, or does not respond.
     pub async fn request(&self, mut request: ProbeRequest) -> SurveyResult {
         let failed = |why: &str| {
-            CheckFailureKind::Failed.into_failure(format!("the node's probe process {why}"))
+            DeviceCheckFailureKind::Failed.into_failure(format!("the node's probe process {why}"))
         };
         let _permit = self.permits.try_acquire().map_err(|_| failed("has too many requests"))?;
         request.number = self.next_number.fetch_add(1, Relaxed);

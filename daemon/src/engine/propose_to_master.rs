@@ -2,7 +2,7 @@
 
 use super::Engine;
 use crate::cluster::peer_rpc;
-use tiebeam_core::raft_proposal::{Body, Header, Proposal};
+use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 
 /// Proposes this node's own entry through the master. Returns false if the entry may not be in the
 /// log, so that the caller retries.
@@ -11,7 +11,8 @@ pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
         return engine.proposer.propose(body).await.is_ok();
     }
     let Some(master) = engine.cluster.remote_master() else { return false };
-    let header = Header { wall: engine.proposer.wall_now(), elapsed_us: 0, proposer: 0 };
+    let header =
+        RaftProposalHeader { wall: engine.proposer.wall_now(), elapsed_us: 0, proposer: 0 };
     let bytes = Proposal { header, body }.encode();
     let request = peer_rpc::post_request("/propose".to_owned(), bytes);
     let mut role = engine.role.clone();

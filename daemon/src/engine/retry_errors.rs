@@ -9,12 +9,12 @@ type Reasons = BTreeMap<(&'static str, String), String>;
 /// The last error of each retried task, keyed by the kind of task and its subject, such as a
 /// device.
 #[derive(Clone, Default)]
-pub struct RetryErrors(Arc<Mutex<Reasons>>);
+pub struct LastErrorByTask(Arc<Mutex<Reasons>>);
 
 /// The entry for one subject's last error. It is removed when the retrying task drops this value.
-pub struct RetryErrorSlot(RetryErrors, (&'static str, String));
+pub struct RetryErrorSlot(LastErrorByTask, (&'static str, String));
 
-impl RetryErrors {
+impl LastErrorByTask {
     fn lock_errors(&self) -> MutexGuard<'_, Reasons> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -19,25 +19,25 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// The in-memory store for the results of unrecorded (volatile) read jobs.
 pub struct VolatileResults {
     node: u32,
-    inner: Mutex<StoredResults>,
+    inner: Mutex<VolatileReadResultQueues>,
 }
 
 #[derive(Default)]
-struct StoredResults {
+struct VolatileReadResultQueues {
     last: u64,
     /// Results of `job_start`, which their callers have not fetched yet.
-    undelivered: VolatileQueue,
+    undelivered: UnrecordedReadResultQueue,
     /// Results of `job_exec`, which their callers have already received.
-    delivered: VolatileQueue,
+    delivered: UnrecordedReadResultQueue,
 }
 
 #[derive(Default)]
-struct VolatileQueue {
+struct UnrecordedReadResultQueue {
     bytes: usize,
-    results: VecDeque<VolatileEntry>,
+    results: VecDeque<UnrecordedReadResult>,
 }
 
-struct VolatileEntry {
+struct UnrecordedReadResult {
     created: Instant,
     user: String,
     id: String,
@@ -52,11 +52,14 @@ impl VolatileResults {
         let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
         VolatileResults {
             node,
-            inner: Mutex::new(StoredResults { last, ..StoredResults::default() }),
+            inner: Mutex::new(VolatileReadResultQueues {
+                last,
+                ..VolatileReadResultQueues::default()
+            }),
         }
     }
 
-    fn lock_results(&self) -> MutexGuard<'_, StoredResults> {
+    fn lock_results(&self) -> MutexGuard<'_, VolatileReadResultQueues> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,7 +77,7 @@ impl VolatileResults {
         // A result that cannot be serialized could not be returned either.
         let Ok(json) = serde_json::to_vec(result) else { return };
         let (user, id) = (user.to_owned(), result.result_jobid.clone());
-        let entry = VolatileEntry { created: Instant::now(), user, id, json };
+        let entry = UnrecordedReadResult { created: Instant::now(), user, id, json };
         let mut stored = self.lock_results();
         match delivered {
             true => stored.delivered.push_and_evict(entry),
@@ -85,7 +88,7 @@ impl VolatileResults {
     /// Returns the result with this job id, if the result belongs to `user` and has not expired.
     pub fn find(&self, user: &str, id: &str) -> Option<ResultObject> {
         let stored = self.lock_results();
-        let fits = |one: &&VolatileEntry| {
+        let fits = |one: &&UnrecordedReadResult| {
             one.id == id && one.user == user && one.created.elapsed() <= RESULT_TTL
         };
         let mut all = stored.undelivered.results.iter().chain(&stored.delivered.results);
@@ -93,8 +96,8 @@ impl VolatileResults {
     }
 }
 
-impl VolatileQueue {
-    fn push_and_evict(&mut self, entry: VolatileEntry) {
+impl UnrecordedReadResultQueue {
+    fn push_and_evict(&mut self, entry: UnrecordedReadResult) {
         self.bytes += entry.json.len();
         self.results.push_back(entry);
         while self.results.len() > RESULTS_MAX

@@ -1,31 +1,31 @@
 //! Gives the authenticator access to State's users and password hashes.
 
-use crate::auth::{Account, Users};
-use crate::cluster::Cluster;
+use crate::auth::{Account, UserAccountLookup};
+use crate::cluster::ClusterHandle;
 use crate::engine::login_validity::accepts_client_certs;
 use crate::local::certificate::is_user_name;
 use crate::state::applied_state::AppliedState;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::feature_level;
 use tiebeamd_front::service_trait::ClientCertificate;
 
 /// The users of the applied State.
-pub struct StateUsers {
+pub struct AppliedUserDirectory {
     applied: Arc<AppliedState>,
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterHandle>,
     cluster_id: String,
 }
 
-impl StateUsers {
+impl AppliedUserDirectory {
     pub fn new(
         applied: Arc<AppliedState>,
-        cluster: Arc<Cluster>,
+        cluster: Arc<ClusterHandle>,
         cluster_id: String,
-    ) -> StateUsers {
-        StateUsers { applied, cluster, cluster_id }
+    ) -> AppliedUserDirectory {
+        AppliedUserDirectory { applied, cluster, cluster_id }
     }
 }
 
@@ -42,7 +42,7 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
 }
 
 fn load_account(state: &State, name: &str) -> Option<Account> {
-    let credential_revision = state.credential_revision(name)?;
+    let credential_revision = state.user_entry_revision(name)?;
     let id = state.config.get_by_segments(&["users", name, "id"]).map(|id| id.to_redacted_value());
     let credential = state.credentials.get(name);
     Some(Account {
@@ -54,7 +54,7 @@ fn load_account(state: &State, name: &str) -> Option<Account> {
     })
 }
 
-impl Users for StateUsers {
+impl UserAccountLookup for AppliedUserDirectory {
     fn account_by_name(&self, name: &str) -> Option<Account> {
         load_account(&self.applied.state(), name)
     }
@@ -78,7 +78,7 @@ impl Users for StateUsers {
         crate::auth::bearer_token::is_revoked(&self.applied.state(), id)
     }
 
-    fn now(&self) -> Now {
+    fn now(&self) -> ClusterAndWallTime {
         self.cluster.now_for_expiry()
     }
 
@@ -86,7 +86,7 @@ impl Users for StateUsers {
         self.applied.state().feature_level
     }
 
-    fn audit_log_index(&self) -> Option<u64> {
+    fn index_for_immediate_audit(&self) -> Option<u64> {
         let state = self.applied.state();
         (state.feature_level >= feature_level::RECORDED).then_some(state.applied)
     }

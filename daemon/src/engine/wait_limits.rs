@@ -7,24 +7,24 @@ use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Counts the waiting calls, per user and in total.
 #[derive(Default)]
-pub struct WaitLimits {
-    inner: Mutex<WaitCounts>,
+pub struct WaitingCallLimiter {
+    inner: Mutex<WaitingCallCounts>,
 }
 
 #[derive(Default)]
-struct WaitCounts {
+struct WaitingCallCounts {
     all: usize,
     by_user: HashMap<String, usize>,
 }
 
 /// Counts one waiting call until it is dropped.
 pub struct WaitPermit {
-    waiting: Arc<WaitLimits>,
+    waiting: Arc<WaitingCallLimiter>,
     user: String,
 }
 
-impl WaitLimits {
-    fn counts(&self) -> MutexGuard<'_, WaitCounts> {
+impl WaitingCallLimiter {
+    fn lock_counts(&self) -> MutexGuard<'_, WaitingCallCounts> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -32,8 +32,8 @@ impl WaitLimits {
     ///
     /// # Errors
     /// `too_busy` if the user's or the node's limit is reached.
-    pub fn acquire(self: &Arc<WaitLimits>, user: &str) -> Result<WaitPermit, RpcError> {
-        let mut counts = self.counts();
+    pub fn acquire(self: &Arc<WaitingCallLimiter>, user: &str) -> Result<WaitPermit, RpcError> {
+        let mut counts = self.lock_counts();
         let of_user = counts.by_user.get(user).copied().unwrap_or(0);
         if of_user >= WAITING_PER_USER_MAX || counts.all >= WAITING_PER_NODE_MAX {
             let text = match of_user >= WAITING_PER_USER_MAX {
@@ -50,13 +50,13 @@ impl WaitLimits {
 
     /// The number of waiting calls.
     pub fn waiting_call_count(&self) -> usize {
-        self.counts().all
+        self.lock_counts().all
     }
 }
 
 impl Drop for WaitPermit {
     fn drop(&mut self) {
-        let mut counts = self.waiting.counts();
+        let mut counts = self.waiting.lock_counts();
         counts.all -= 1;
         if let Some(count) = counts.by_user.get_mut(&self.user) {
             *count -= 1;
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn refusal_names_the_limit_that_was_reached() {
-        let waiting = Arc::new(WaitLimits::default());
+        let waiting = Arc::new(WaitingCallLimiter::default());
         let refused = |user: &str| waiting.acquire(user).map(drop).map_err(|error| error.message);
         let begin = |user: String| (0..WAITING_PER_USER_MAX).map(move |_| user.clone());
         let users = WAITING_PER_NODE_MAX / WAITING_PER_USER_MAX;

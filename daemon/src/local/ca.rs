@@ -17,7 +17,7 @@ use rcgen::{
 };
 use std::{collections::BTreeSet, io, net::IpAddr, path::Path, path::PathBuf, time::Duration};
 use tiebeam_proto::time::Time;
-use tiebeamd_store::durable_file::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 
 /// The CA's certificate, in the keys folder.
 pub const CA_CERTIFICATE: &str = "ca.crt";
@@ -52,7 +52,7 @@ pub enum CaError {
     Sign(#[source] rcgen::Error),
     /// A certificate file could not be written.
     #[error("cannot write a certificate")]
-    Write(#[source] DurableError),
+    Write(#[source] DurableFileWriteError),
     /// A certificate file could not be read.
     #[error("cannot read {}", path.display())]
     Read {
@@ -401,13 +401,13 @@ pub(crate) mod tests {
         let pem =
             pki.authority().issue_user_certificate(&public, CLUSTER, "alice", NOW).expect("issued");
         let certificate = summaries_from_pem(&pem).expect("read").remove(0);
-        let alice = certificate::CertHolder::User("alice".to_owned());
+        let alice = certificate::CertSubjectIdentity::User("alice".to_owned());
         assert_eq!(certificate.holder(CLUSTER), alice);
-        assert_eq!(certificate.holder("c2"), certificate::CertHolder::Nobody);
+        assert_eq!(certificate.holder("c2"), certificate::CertSubjectIdentity::Nobody);
         let server = certificate::check_server_certificate(
             &pki.node_key,
             &pem,
-            certificate::ChainAnchor::Authority(&pki.ca),
+            certificate::CertificateTrustAnchor::Authority(&pki.ca),
             &[],
             false,
             NOW,

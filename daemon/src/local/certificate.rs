@@ -120,7 +120,7 @@ pub struct CertSummary {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CertHolder {
+pub enum CertSubjectIdentity {
     /// A node. The caller must check in State whether it is still a member.
     Node { node_id: u32, incarnation: u32 },
     /// A user. The caller must check in State whether the user exists.
@@ -167,31 +167,35 @@ impl CertSummary {
     ///
     /// A `tiebeam:` URI takes precedence. A certificate with several of them has no holder, so that
     /// a node certificate can never log a user in. Without such a URI, the common name is the user.
-    pub fn holder(&self, cluster_id: &str) -> CertHolder {
+    pub fn holder(&self, cluster_id: &str) -> CertSubjectIdentity {
         let mut ours = self
             .sans
             .iter()
             .filter_map(|san| san.strip_prefix("URI:").and_then(|uri| uri.strip_prefix(SCHEME)));
         let Some(path) = ours.next() else {
             let name = self.common_name.as_deref().filter(|name| is_user_name(name));
-            return name.map_or(CertHolder::Nobody, |name| CertHolder::User(name.to_owned()));
+            return name.map_or(CertSubjectIdentity::Nobody, |name| {
+                CertSubjectIdentity::User(name.to_owned())
+            });
         };
         if ours.next().is_some() {
-            return CertHolder::Nobody;
+            return CertSubjectIdentity::Nobody;
         }
         let parts: Vec<&str> = path.split('/').collect();
         let number = crate::local::keys::cluster_key::parse_canonical_u32;
         match parts.as_slice() {
             [cluster, "user", name] if *cluster == cluster_id && is_user_name(name) => {
-                CertHolder::User((*name).to_owned())
+                CertSubjectIdentity::User((*name).to_owned())
             }
             [cluster, "node", node, incarnation] if *cluster == cluster_id => {
                 match (number(node), number(incarnation)) {
-                    (Some(node_id), Some(incarnation)) => CertHolder::Node { node_id, incarnation },
-                    _ => CertHolder::Nobody,
+                    (Some(node_id), Some(incarnation)) => {
+                        CertSubjectIdentity::Node { node_id, incarnation }
+                    }
+                    _ => CertSubjectIdentity::Nobody,
                 }
             }
-            _ => CertHolder::Nobody,
+            _ => CertSubjectIdentity::Nobody,
         }
     }
 }
@@ -265,7 +269,7 @@ pub fn certified_key(
 
 /// The trust anchor of a chain.
 #[derive(Clone, Copy, Debug)]
-pub enum ChainAnchor<'a> {
+pub enum CertificateTrustAnchor<'a> {
     /// The chain must lead to one of these certificates (PEM).
     Authority(&'a str),
     /// The chain's last certificate is the anchor. Each must be signed by the next, and a single
@@ -305,7 +309,7 @@ pub fn build_served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String
 pub fn check_server_certificate(
     key_pem: &Secret<String>,
     cert_pem: &str,
-    anchor: ChainAnchor<'_>,
+    anchor: CertificateTrustAnchor<'_>,
     names: &[String],
     force: bool,
     now: Time,
@@ -354,13 +358,15 @@ fn check_validity(summary: &CertSummary, now: Time) -> Result<(), CertError> {
 fn check_chain(
     leaf: &CertificateDer<'static>,
     intermediates: &[CertificateDer<'static>],
-    anchor: ChainAnchor<'_>,
+    anchor: CertificateTrustAnchor<'_>,
     now: Time,
 ) -> Result<(), CertError> {
     let (anchor, anchors) = match anchor {
-        ChainAnchor::Authority(pem) => ("ca", trust_roots(pem)?),
-        ChainAnchor::Last => ("cert", intermediates.last().cloned().into_iter().collect()),
-        ChainAnchor::Unchecked => return Ok(()),
+        CertificateTrustAnchor::Authority(pem) => ("ca", trust_roots(pem)?),
+        CertificateTrustAnchor::Last => {
+            ("cert", intermediates.last().cloned().into_iter().collect())
+        }
+        CertificateTrustAnchor::Unchecked => return Ok(()),
     };
     if anchors.contains(leaf) {
         return Ok(());
@@ -499,7 +505,8 @@ mod tests {
         let all = names(&["127.0.0.11", "n11.example", "n11"]);
         let check =
             |key: &Secret<String>, cert: &str, ca: Option<&str>, names: &[String], force, now| {
-                let anchor = ca.map_or(ChainAnchor::Last, ChainAnchor::Authority);
+                let anchor =
+                    ca.map_or(CertificateTrustAnchor::Last, CertificateTrustAnchor::Authority);
                 check_server_certificate(key, cert, anchor, names, force, now)
             };
         let good = check(&pki.node_key, &cert, Some(ca), &all, false, NOW).expect("good");
@@ -534,8 +541,14 @@ mod tests {
         }
         assert!(check(key, &cert, Some(ca), &more, true, NOW).is_ok(), "force skips the names");
         assert_eq!(names_missing_from_cert(&cert, &more).expect("a chain"), ["127.0.0.12"]);
-        let unchecked =
-            check_server_certificate(key, &foreign, ChainAnchor::Unchecked, &all, false, NOW);
+        let unchecked = check_server_certificate(
+            key,
+            &foreign,
+            CertificateTrustAnchor::Unchecked,
+            &all,
+            false,
+            NOW,
+        );
         assert!(unchecked.is_ok(), "only the chain is not checked");
     }
 
@@ -546,21 +559,33 @@ mod tests {
             common_name: common_name.map(str::to_owned),
             ..summaries_from_pem(&Pki::new().ca).expect("a summary").remove(0)
         };
-        let user = |name: &str| CertHolder::User(name.to_owned());
-        let node = CertHolder::Node { node_id: 11, incarnation: 1 };
+        let user = |name: &str| CertSubjectIdentity::User(name.to_owned());
+        let node = CertSubjectIdentity::Node { node_id: 11, incarnation: 1 };
         let node_san = "URI:tiebeam://c1/node/11/1";
         let table = [
             (summary_with(&["URI:tiebeam://c1/user/alice"], None), user("alice")),
             (summary_with(&["URI:tiebeam://c1/user/alice"], Some("bob")), user("alice")),
-            (summary_with(&["URI:tiebeam://c2/user/alice"], Some("alice")), CertHolder::Nobody),
-            (summary_with(&["URI:tiebeam://c1/user/Alice"], Some("alice")), CertHolder::Nobody),
-            (summary_with(&["URI:tiebeam://c1/user/alice/x"], None), CertHolder::Nobody),
+            (
+                summary_with(&["URI:tiebeam://c2/user/alice"], Some("alice")),
+                CertSubjectIdentity::Nobody,
+            ),
+            (
+                summary_with(&["URI:tiebeam://c1/user/Alice"], Some("alice")),
+                CertSubjectIdentity::Nobody,
+            ),
+            (summary_with(&["URI:tiebeam://c1/user/alice/x"], None), CertSubjectIdentity::Nobody),
             (summary_with(&[node_san], Some("admin")), node),
-            (summary_with(&[node_san, "URI:tiebeam://c1/user/admin"], None), CertHolder::Nobody),
-            (summary_with(&["URI:tiebeam://c1/node/011/1"], Some("admin")), CertHolder::Nobody),
+            (
+                summary_with(&[node_san, "URI:tiebeam://c1/user/admin"], None),
+                CertSubjectIdentity::Nobody,
+            ),
+            (
+                summary_with(&["URI:tiebeam://c1/node/011/1"], Some("admin")),
+                CertSubjectIdentity::Nobody,
+            ),
             (summary_with(&["DNS:x", "URI:https://x"], Some("alice")), user("alice")),
-            (summary_with(&[], Some("Alice Smith")), CertHolder::Nobody),
-            (summary_with(&[], None), CertHolder::Nobody),
+            (summary_with(&[], Some("Alice Smith")), CertSubjectIdentity::Nobody),
+            (summary_with(&[], None), CertSubjectIdentity::Nobody),
         ];
         for (summary, holder) in table {
             assert_eq!(summary.holder("c1"), holder, "{summary:?}");
@@ -575,7 +600,10 @@ mod tests {
         assert_eq!(all.len(), 2);
         assert_eq!(all[0].issuer, all[1].subject);
         assert_eq!(all[0].common_name.as_deref(), Some("n11"));
-        assert_eq!(all[0].holder(CLUSTER), CertHolder::Node { node_id: 11, incarnation: 1 });
+        assert_eq!(
+            all[0].holder(CLUSTER),
+            CertSubjectIdentity::Node { node_id: 11, incarnation: 1 }
+        );
         assert_eq!(
             all[0].key_hash,
             crate::local::ca::public_key_hash(&pki.node_key).expect("a key")

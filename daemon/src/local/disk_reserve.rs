@@ -29,7 +29,7 @@ impl DiskReserve {
     /// Inspects the existing reserve file of a data directory, if there is one.
     pub fn open(data: &Path) -> DiskReserve {
         let path = data.join(FILE);
-        let held = allocated_bytes(&path);
+        let held = size_if_fully_allocated(&path);
         DiskReserve { path, held }
     }
 
@@ -58,7 +58,7 @@ impl DiskReserve {
             return Ok(());
         }
         let allocated = allocate(&self.path, bytes);
-        self.held = allocated_bytes(&self.path);
+        self.held = size_if_fully_allocated(&self.path);
         if self.held < bytes {
             let _ = fs::remove_file(&self.path);
             self.held = 0;
@@ -78,7 +78,7 @@ fn preallocate_file(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// The file's size if it is fully allocated, or 0 if it is sparse or missing.
-fn allocated_bytes(path: &Path) -> u64 {
+fn size_if_fully_allocated(path: &Path) -> u64 {
     let metadata = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
     metadata.filter(|facts| facts.blocks() * BLOCK >= facts.len()).map_or(0, |facts| facts.len())
 }

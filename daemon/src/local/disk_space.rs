@@ -28,11 +28,11 @@ pub struct DiskSpace {
     free_bytes: AtomicU64,
     total_bytes: AtomicU64,
     reserve_bytes: AtomicU64,
-    reserve: Mutex<ReserveState>,
+    reserve: Mutex<DiskReserveState>,
 }
 
 /// The reserve, and the size that last failed to allocate. That size is not retried.
-struct ReserveState {
+struct DiskReserveState {
     reserve: DiskReserve,
     failed_size: Option<u64>,
 }
@@ -48,7 +48,7 @@ impl DiskSpace {
             free_bytes: AtomicU64::new(0),
             total_bytes: AtomicU64::new(0),
             reserve_bytes: AtomicU64::new(reserve.bytes()),
-            reserve: Mutex::new(ReserveState { reserve, failed_size: None }),
+            reserve: Mutex::new(DiskReserveState { reserve, failed_size: None }),
         }
     }
 
@@ -108,7 +108,7 @@ impl DiskSpace {
     }
 }
 
-impl ReserveState {
+impl DiskReserveState {
     fn release(&mut self, free: u64) {
         let bytes = self.reserve.bytes();
         if bytes == 0 {

@@ -99,7 +99,7 @@ pub fn harden_process() -> Result<(), HardeningError> {
 /// An exclusive lock on the data directory. It is released on drop, or by the kernel if the daemon
 /// dies.
 #[derive(Debug)]
-pub struct DataLock {
+pub struct DataDirLock {
     _file: File,
 }
 
@@ -108,7 +108,7 @@ pub struct DataLock {
 ///
 /// The lock is close-on-exec, so the shim processes that supervise commands do not inherit it. A
 /// daemon can therefore restart while shims still wait for their commands.
-pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
+pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, HardeningError> {
     check_owner_and_mode(folder, Uid::effective().as_raw())?;
     let path = folder.join("lock");
     let failed = |source| HardeningError::Lock { path: path.clone(), source };
@@ -130,7 +130,7 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
     }
     // The holder's id only serves an error message, so a failed write on a full disk is ignored.
     let _ = write_pid(&mut file);
-    Ok(DataLock { _file: file })
+    Ok(DataDirLock { _file: file })
 }
 
 /// Searches the data directory, and one level below, for a file that belongs to another user and

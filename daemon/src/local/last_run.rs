@@ -21,7 +21,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 static FILE: OnceLock<PathBuf> = OnceLock::new();
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LastRun {
+pub enum PreviousDaemonExit {
     /// There was no previous run.
     None,
     /// The daemon was shut down on request.
@@ -34,26 +34,28 @@ pub enum LastRun {
     Restarted,
 }
 
-impl LastRun {
+impl PreviousDaemonExit {
     /// The machine-readable name.
     pub fn as_str(&self) -> &'static str {
         match self {
-            LastRun::None => "first",
-            LastRun::Stopped => "stopped",
-            LastRun::Failed(_) => "failed",
-            LastRun::Killed => "killed",
-            LastRun::Restarted => "machine_restarted",
+            PreviousDaemonExit::None => "first",
+            PreviousDaemonExit::Stopped => "stopped",
+            PreviousDaemonExit::Failed(_) => "failed",
+            PreviousDaemonExit::Killed => "killed",
+            PreviousDaemonExit::Restarted => "machine_restarted",
         }
     }
 
     /// A human-readable description of how the previous run ended.
     pub fn description(&self) -> String {
         match self {
-            LastRun::None => "for the first time".to_owned(),
-            LastRun::Stopped => "it had been stopped".to_owned(),
-            LastRun::Failed(why) => format!("it had failed: {why}"),
-            LastRun::Killed => "it had been killed, or had failed without a word".to_owned(),
-            LastRun::Restarted => "its machine was restarted".to_owned(),
+            PreviousDaemonExit::None => "for the first time".to_owned(),
+            PreviousDaemonExit::Stopped => "it had been stopped".to_owned(),
+            PreviousDaemonExit::Failed(why) => format!("it had failed: {why}"),
+            PreviousDaemonExit::Killed => {
+                "it had been killed, or had failed without a word".to_owned()
+            }
+            PreviousDaemonExit::Restarted => "its machine was restarted".to_owned(),
         }
     }
 }
@@ -66,7 +68,7 @@ fn boot_id() -> String {
 
 /// Records that this run has started. Returns how the previous run ended and when it was last
 /// alive.
-pub fn record_start(data: &Path) -> (LastRun, Option<Time>) {
+pub fn record_start(data: &Path) -> (PreviousDaemonExit, Option<Time>) {
     let path = data.join(NAME);
     let last_alive = std::fs::metadata(&path).and_then(|about| about.modified()).ok();
     let last_alive = last_alive.and_then(|last_alive| last_alive.duration_since(UNIX_EPOCH).ok());
@@ -86,14 +88,14 @@ pub fn record_still_alive() {
     let _ = file.map(|file| file.set_modified(SystemTime::now()));
 }
 
-fn parse_last_run(text: &str, boot: &str) -> LastRun {
+fn parse_last_run(text: &str, boot: &str) -> PreviousDaemonExit {
     let text = text.trim();
     match text.split_once(' ').unwrap_or((text, "")) {
-        ("", _) => LastRun::None,
-        ("stopped", _) => LastRun::Stopped,
-        ("failed", why) => LastRun::Failed(why.to_owned()),
-        (_, recorded_boot) if recorded_boot != boot => LastRun::Restarted,
-        _ => LastRun::Killed,
+        ("", _) => PreviousDaemonExit::None,
+        ("stopped", _) => PreviousDaemonExit::Stopped,
+        ("failed", why) => PreviousDaemonExit::Failed(why.to_owned()),
+        (_, recorded_boot) if recorded_boot != boot => PreviousDaemonExit::Restarted,
+        _ => PreviousDaemonExit::Killed,
     }
 }
 
@@ -125,13 +127,13 @@ mod tests {
 
     #[test]
     fn the_next_run_knows_how_this_one_ended() {
-        let failed = LastRun::Failed("fdatasync of log/: Input/output error".into());
+        let failed = PreviousDaemonExit::Failed("fdatasync of log/: Input/output error".into());
         for (text, last) in [
-            ("", LastRun::None),
-            ("stopped\n", LastRun::Stopped),
+            ("", PreviousDaemonExit::None),
+            ("stopped\n", PreviousDaemonExit::Stopped),
             ("failed fdatasync of log/: Input/output error\n", failed),
-            ("runs b1\n", LastRun::Killed),
-            ("runs b0\n", LastRun::Restarted),
+            ("runs b1\n", PreviousDaemonExit::Killed),
+            ("runs b0\n", PreviousDaemonExit::Restarted),
         ] {
             assert_eq!(parse_last_run(text, "b1"), last, "{text}");
         }

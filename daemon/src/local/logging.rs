@@ -58,9 +58,9 @@ pub fn recent_lines(from: Time, to: Time) -> String {
 ///
 /// Write errors, such as a full disk or a closed pipe, are ignored. The formatter would otherwise
 /// panic in the thread that logs.
-struct TeeWriter<W>(W);
+struct RecentLogTeeWriter<W>(W);
 
-impl<W: Write> Write for TeeWriter<W> {
+impl<W: Write> Write for RecentLogTeeWriter<W> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         RECENT.lock().unwrap_or_else(PoisonError::into_inner).push(line);
         let _ = self.0.write_all(line);
@@ -81,7 +81,7 @@ static FILTER: OnceLock<ReloadFilter> = OnceLock::new();
 
 /// Starts logging according to the settings. `RUST_LOG` overrides the level.
 pub fn init_logging(settings: &Settings) {
-    let lines = fmt().with_writer(|| TeeWriter(std::io::stderr())).with_ansi(false);
+    let lines = fmt().with_writer(|| RecentLogTeeWriter(std::io::stderr())).with_ansi(false);
     let filter = build_env_filter(settings);
     let started = match settings.log.format {
         LogFormat::Text => {
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_line_that_cannot_be_written_is_no_error() {
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").expect("a full disk");
-        let mut lines = TeeWriter(full);
+        let mut lines = RecentLogTeeWriter(full);
         assert!(lines.write_all(b"the disk is full\n").is_ok() && lines.flush().is_ok());
     }
 }

@@ -42,7 +42,7 @@ pub struct Identity {
 pub enum IdentityError {
     /// The file could not be written, or is there already.
     #[error("cannot write this node's identity")]
-    Write(#[source] durable_file::DurableError),
+    Write(#[source] durable_file::DurableFileWriteError),
     /// The file could not be read.
     #[error("cannot read {}", path.display())]
     Read {

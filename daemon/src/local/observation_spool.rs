@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use tiebeam_core::node_observation::{
-    Observation, ObservationBatch, ObservationCursor, ObservationRow,
+    AuditObservation, ObservationBatch, ObservationCursor, ObservationRow,
 };
 use tiebeam_proto::record::AuditRecord;
 use tiebeamd_store::durable_file;
@@ -36,7 +36,7 @@ const BYTES_MAX: usize = 256 << 10;
 
 /// The first line of the file.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct SpoolHeader {
+struct ObservationSpoolHeader {
     /// The spool's random id.
     file: String,
     /// The number of the next row.
@@ -46,7 +46,7 @@ struct SpoolHeader {
 /// The durable queue of events, logins and denied calls that this node observed and has yet to
 /// propose.
 pub struct ObservationSpool {
-    pending: Mutex<PendingRows>,
+    pending: Mutex<PendingObservations>,
     writer: mpsc::Sender<SpoolWrite>,
     /// Whether the last write failed.
     failed: Arc<AtomicBool>,
@@ -56,7 +56,7 @@ pub struct ObservationSpool {
 }
 
 #[derive(Default)]
-struct PendingRows {
+struct PendingObservations {
     file: String,
     next: u64,
     rows: VecDeque<ObservationRow>,
@@ -79,7 +79,8 @@ impl ObservationSpool {
     pub fn open(data: &Path) -> ObservationSpool {
         let path = data.join(NAME);
         let text = std::fs::read(&path).unwrap_or_default();
-        let mut pending = PendingRows::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
+        let mut pending =
+            PendingObservations::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
         if pending.file.is_empty() {
             let name = random_bytes::<8>().unwrap_or_default();
             (pending.file, pending.next) = (tiebeam_proto::canonical::hex(&name), 1);
@@ -107,7 +108,7 @@ impl ObservationSpool {
         observations
     }
 
-    fn lock_pending(&self) -> MutexGuard<'_, PendingRows> {
+    fn lock_pending(&self) -> MutexGuard<'_, PendingObservations> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -116,11 +117,11 @@ impl ObservationSpool {
     pub fn append_observations(
         &self,
         after: u64,
-        facts: Vec<Observation>,
+        facts: Vec<AuditObservation>,
     ) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        let has_event = facts.iter().any(|fact| matches!(fact, Observation::Event(_)));
-        let has_access = facts.iter().any(|fact| matches!(fact, Observation::Access(_)));
+        let has_event = facts.iter().any(|fact| matches!(fact, AuditObservation::Event(_)));
+        let has_access = facts.iter().any(|fact| matches!(fact, AuditObservation::Access(_)));
         let mut pending = self.lock_pending();
         let lines: String =
             facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
@@ -172,7 +173,7 @@ impl ObservationSpool {
         let mut pending = self.lock_pending();
         if pending.rows.is_empty() {
             let counts = std::mem::take(&mut pending.counts).into_values();
-            let rows: Vec<Observation> = counts.map(Observation::Access).collect();
+            let rows: Vec<AuditObservation> = counts.map(AuditObservation::Access).collect();
             for fact in rows {
                 pending.push(after, fact);
             }
@@ -201,8 +202,8 @@ impl ObservationSpool {
     pub fn next_access_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.lock_pending();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
-            Observation::Access(fact) => Some((row.number, fact.clone())),
-            Observation::Event(_) => None,
+            AuditObservation::Access(fact) => Some((row.number, fact.clone())),
+            AuditObservation::Event(_) => None,
         });
         access.take(BATCH_MAX).collect()
     }
@@ -215,35 +216,35 @@ impl ObservationSpool {
         self.rewrite_file(&mut pending);
     }
 
-    fn rewrite_file(&self, pending: &mut PendingRows) {
+    fn rewrite_file(&self, pending: &mut PendingObservations) {
         let text = pending.serialize();
         pending.bytes = text.len();
         let _ = self.writer.send(SpoolWrite::Replace(text));
     }
 }
 
-impl PendingRows {
+impl PendingObservations {
     /// Parses the file. Returns `None` if it has no valid header.
-    fn parse(text: &str) -> Option<PendingRows> {
+    fn parse(text: &str) -> Option<PendingObservations> {
         let mut lines = text.lines();
-        let head: SpoolHeader = serde_json::from_str(lines.next()?).ok()?;
+        let head: ObservationSpoolHeader = serde_json::from_str(lines.next()?).ok()?;
         let rows = lines.filter_map(|line| serde_json::from_str::<ObservationRow>(line).ok());
         let rows: VecDeque<ObservationRow> = rows.collect();
         let next = rows.back().map_or(head.next, |row| row.number + 1);
-        Some(PendingRows { file: head.file, next, rows, ..PendingRows::default() })
+        Some(PendingObservations { file: head.file, next, rows, ..PendingObservations::default() })
     }
 
     fn serialize(&self) -> String {
         let first = self.rows.front().map_or(self.next, |row| row.number);
-        let head = SpoolHeader { file: self.file.clone(), next: first };
+        let head = ObservationSpoolHeader { file: self.file.clone(), next: first };
         let rows = self.rows.iter().map(json_line);
         std::iter::once(json_line(&head)).chain(rows).collect()
     }
 
     /// Queues an observation as a numbered row and returns its line. Returns `None` if the spool is
     /// full.
-    fn push(&mut self, after: u64, fact: Observation) -> Option<String> {
-        if let (true, Observation::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
+    fn push(&mut self, after: u64, fact: AuditObservation) -> Option<String> {
+        if let (true, AuditObservation::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
             let (audit, format, time) = (fact.audit.clone(), fact.format, fact.time);
             let none = AuditRecord { audit, format, time, ..AuditRecord::default() };
             let sum = self.counts.entry(fact.audit.clone()).or_insert(none);
@@ -334,12 +335,12 @@ mod tests {
     use tiebeam_core::node_observation::ObservedEvent;
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
-    fn event(name: &str) -> Observation {
-        Observation::Event(ObservedEvent { event: name.into(), ..ObservedEvent::default() })
+    fn event(name: &str) -> AuditObservation {
+        AuditObservation::Event(ObservedEvent { event: name.into(), ..ObservedEvent::default() })
     }
 
-    fn login_failed(nth: u64) -> Observation {
-        Observation::Access(AuditRecord {
+    fn login_failed(nth: u64) -> AuditObservation {
+        AuditObservation::Access(AuditRecord {
             audit: "login_failed".into(),
             count: nth,
             ..Default::default()
@@ -402,7 +403,7 @@ mod tests {
             rows.extend(batch.rows);
         }
         assert_eq!(rows.len(), ROWS_MAX + 2);
-        let Some(Observation::Access(sum)) = rows.pop().map(|row| row.fact) else {
+        let Some(AuditObservation::Access(sum)) = rows.pop().map(|row| row.fact) else {
             panic!("no sum")
         };
         assert_eq!(sum.count, 7);

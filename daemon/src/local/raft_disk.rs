@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tiebeam_replica::io_traits::{Disk, DiskError, FileId, OpenMode, Rng};
+use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
 use tiebeamd_store::durable_file;
 
 /// A write waits this long for disk space. The node measures its free space every second, and
@@ -20,7 +20,7 @@ const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
 /// A `Disk` that is backed by the files under one directory.
 pub struct DataDisk {
     root: PathBuf,
-    open: BTreeMap<FileId, (String, File)>,
+    open: BTreeMap<OpenFileHandle, (String, File)>,
     last_id: u64,
 }
 
@@ -38,7 +38,7 @@ impl DataDisk {
         DataDisk { root: root.to_owned(), open: BTreeMap::new(), last_id: 0 }
     }
 
-    fn file_by_id(&self, id: FileId) -> &(String, File) {
+    fn file_by_id(&self, id: OpenFileHandle) -> &(String, File) {
         self.open.get(&id).expect("a file handle is used only while it is open")
     }
 }
@@ -79,7 +79,7 @@ impl Disk for DataDisk {
         durable_file::sync_folder_io(parent).map_err(|error| disk_error("sync", folder, error))
     }
 
-    fn open(&mut self, path: &str, mode: OpenMode) -> Result<FileId, DiskError> {
+    fn open(&mut self, path: &str, mode: OpenMode) -> Result<OpenFileHandle, DiskError> {
         let mut options = OpenOptions::new();
         options.read(true).mode(0o600);
         match mode {
@@ -94,16 +94,16 @@ impl Disk for DataDisk {
         let opened = options.open(self.root.join(path));
         let file = opened.map_err(|error| disk_error("open", path, error))?;
         self.last_id += 1;
-        let id = FileId(self.last_id);
+        let id = OpenFileHandle(self.last_id);
         self.open.insert(id, (path.to_owned(), file));
         Ok(id)
     }
 
-    fn close(&mut self, file: FileId) {
+    fn close(&mut self, file: OpenFileHandle) {
         self.open.remove(&file);
     }
 
-    fn file_len(&mut self, file: FileId) -> Result<u64, DiskError> {
+    fn file_len(&mut self, file: OpenFileHandle) -> Result<u64, DiskError> {
         let (path, file) = self.file_by_id(file);
         file.metadata()
             .map(|metadata| metadata.len())
@@ -112,7 +112,7 @@ impl Disk for DataDisk {
 
     fn read_at(
         &mut self,
-        file: FileId,
+        file: OpenFileHandle,
         offset: u64,
         buffer: &mut [u8],
     ) -> Result<usize, DiskError> {
@@ -130,7 +130,12 @@ impl Disk for DataDisk {
         Ok(done)
     }
 
-    fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+    fn write_at(
+        &mut self,
+        file: OpenFileHandle,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
         let (path, file) = self.file_by_id(file);
         let until = Instant::now() + DISK_FULL_WAIT;
         loop {
@@ -144,12 +149,12 @@ impl Disk for DataDisk {
         }
     }
 
-    fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {
+    fn set_len(&mut self, file: OpenFileHandle, len: u64) -> Result<(), DiskError> {
         let (path, file) = self.file_by_id(file);
         file.set_len(len).map_err(|error| disk_error("resize", path, error))
     }
 
-    fn sync(&mut self, file: FileId) -> Result<(), DiskError> {
+    fn sync(&mut self, file: OpenFileHandle) -> Result<(), DiskError> {
         let (path, file) = self.file_by_id(file);
         file.sync_data().map_err(|error| disk_error("sync", path, error))
     }

@@ -5,7 +5,7 @@
 use crate::engine::Engine;
 use tiebeam_core::deferred_jobs::DEFERRED_MAX;
 use tiebeam_core::{Job, State};
-use tiebeam_executor::job_admission::AdmittedCall;
+use tiebeam_executor::call_admission::AdmittedCall;
 use tiebeam_proto::json::weight_of_members;
 use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
@@ -57,7 +57,7 @@ fn charge_read_parameter_quota(
     state: &State,
     call: &AdmittedCall,
 ) -> Result<(), RpcError> {
-    if call.declaration.kind != Kind::Read || state.is_permit_issuer(&call.user) {
+    if call.declaration.kind != Kind::Read || state.may_issue_permits(&call.user) {
         return Ok(());
     }
     let bytes = weight_of_members(&call.params).saturating_sub(SMALL_PARAMETERS_BYTES);
@@ -95,7 +95,7 @@ pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedCall) -> Resul
     }
     let (user_max, all_max) = WAITING_JOBS_BYTES_MAX;
     // One user's share of the total is reserved for administrators.
-    let capacity = if state.is_permit_issuer(&call.user) { all_max } else { all_max - user_max };
+    let capacity = if state.may_issue_permits(&call.user) { all_max } else { all_max - user_max };
     let (whose, limit) = match (own > user_max, all > capacity) {
         (true, _) => ("your", user_max),
         (_, true) => ("all", capacity),

@@ -4,9 +4,9 @@
 use super::job_environment::{JobRunContext, JobWorld};
 use crate::engine::Engine;
 use std::sync::Arc;
-use tiebeam_core::{Path, State};
-use tiebeam_executor::job_admission::AdmittedCall;
-use tiebeam_jobs::world_traits::History;
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_executor::call_admission::AdmittedCall;
+use tiebeam_jobs::world_traits::HistoryAccess;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 fn stale_revision_error(why: String) -> RpcError {
@@ -28,7 +28,7 @@ pub(super) fn check_base_revision(
     let world = JobWorld::new(engine.clone(), JobRunContext { nonce: String::new(), live: None });
     let base_tree =
         world.config_at_revision(base).map_err(|error| stale_revision_error(error.to_string()))?;
-    let mut paths = call.locks.iter().filter_map(|lock| Path::parse(&lock.path).ok());
+    let mut paths = call.locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());
     let changed =
         paths.find(|path| base_tree.redacted_value(path) != state.config.redacted_value(path));
     changed.map_or(Ok(()), |place| {

@@ -13,9 +13,9 @@ use crate::pipeline::stop_and_key_waits::wait_for_job_stop;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::{Body, Cancel};
+use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_executor::node_command_steps;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::world_traits::ChildJob;
@@ -59,7 +59,8 @@ pub async fn run_child_job(
 /// Cancels the child job, and retries until the cancel entry is in the log.
 async fn cancel_child_job(engine: &Engine, sequence: u64, child: u64) {
     let user = format!("the job that it is a part of ({})", job_id_for_sequence(engine, sequence));
-    let cancel = Cancel { job: child, user, time: engine.proposer.wall_now(), late: false };
+    let cancel =
+        CancelJobProposal { job: child, user, time: engine.proposer.wall_now(), late: false };
     loop {
         let answer = engine.proposer.propose(Body::Cancel(cancel.clone())).await;
         let leadership = engine.role.borrow().leadership();
@@ -117,14 +118,14 @@ async fn submit_child_job(
     let found = tiebeam_jobs::find_job_or_internal(child_job.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;
     let origin = format!("part of {}", parent.job);
-    let kwargs = Kwargs {
+    let kwargs = JobCallOptions {
         params: child_job.params,
         request_id: Some(format!("{}/{}", parent.job, child_job.key)),
         reason: Some(
             caller_reason(&parent).map_or(origin.clone(), |why| format!("{why} ({origin})")),
         ),
         deadline_s: Some(child_job.deadline_s),
-        ..Kwargs::default()
+        ..JobCallOptions::default()
     };
     loop {
         if let Some(why) = parent_stop_error(engine, sequence) {

@@ -14,13 +14,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::feature_level;
-use tiebeam_core::live_job::{Command, parse_job_id};
+use tiebeam_core::live_job::{JobNodeCommand, parse_job_id};
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_executor::command_agent::{ActionResult, AgentAction, CommandAgent, CommandTracker};
+use tiebeam_executor::command_agent::{
+    AgentAction, CommandAgentActionResult, CommandTracker, TrackedNodeCommands,
+};
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver;
 use tiebeam_jobs::CommandRequest;
-use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, FenceResult, HostError, ProgramOrigin};
+use tiebeamd_host::{
+    CommandEnd, CommandFenceResult, CommandHostError, CommandProgramOrigin, CommandSpec,
+    CommandStart,
+};
 
 /// The interval for polling whether this node has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -28,15 +33,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
 /// The agent, shared with the tasks that track commands.
-type SharedAgent = Arc<Mutex<CommandAgent>>;
+type SharedAgent = Arc<Mutex<TrackedNodeCommands>>;
 
-fn lock(agent: &SharedAgent) -> MutexGuard<'_, CommandAgent> {
+fn lock(agent: &SharedAgent) -> MutexGuard<'_, TrackedNodeCommands> {
     agent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs this node's commands until the node stops.
 pub async fn run_command_agent(engine: Arc<Engine>) {
-    let agent = Arc::new(Mutex::new(CommandAgent::new(engine.identity.node_id, NoFaults)));
+    let agent = Arc::new(Mutex::new(TrackedNodeCommands::new(engine.identity.node_id, NoFaults)));
     let mut due = engine.applied.watch_running_jobs();
     loop {
         let caught_up = engine.cluster.is_caught_up();
@@ -87,33 +92,37 @@ async fn perform_agent_action(
     engine: &Engine,
     tracker: &CommandTracker,
     next: AgentAction,
-) -> ActionResult {
+) -> CommandAgentActionResult {
     let (id, (_, key)) = (tracker.job_id(), tracker.command_id());
-    let failed = |error: HostError| ActionResult::Failed(error.format_with_sources());
-    let warned = |what: &str, error: HostError| {
+    let failed =
+        |error: CommandHostError| CommandAgentActionResult::Failed(error.format_with_sources());
+    let warned = |what: &str, error: CommandHostError| {
         tracing::warn!(job = id, key, error = %error.format_with_sources(), "cannot {what}");
-        ActionResult::Failed(error.format_with_sources())
+        CommandAgentActionResult::Failed(error.format_with_sources())
     };
     match next {
         AgentAction::Query => {
-            engine.host.status(id, key).await.map_or_else(failed, ActionResult::State)
+            engine.host.status(id, key).await.map_or_else(failed, CommandAgentActionResult::State)
         }
         AgentAction::Start => match tracker.command() {
             Some(command) => start_command(engine, tracker, command).await,
-            None => ActionResult::Sealed,
+            None => CommandAgentActionResult::Sealed,
         },
         AgentAction::Wait => match engine.host.wait(id, key).await {
-            Ok(end) => ActionResult::Ended(Box::new(replicate_output(engine, tracker, end).await)),
+            Ok(end) => CommandAgentActionResult::Ended(Box::new(
+                replicate_output(engine, tracker, end).await,
+            )),
             Err(error) => failed(error),
         },
         AgentAction::Fence(why) => {
             let fenced = engine.host.fence(id, key, tracker.epoch(), &why).await;
-            let never = |fence| ActionResult::Fenced(fence == FenceResult::Refused);
+            let never =
+                |fence| CommandAgentActionResult::Fenced(fence == CommandFenceResult::Refused);
             fenced.map_or_else(|error| warned("fence", error), never)
         }
         AgentAction::Stop => {
             let stopped = engine.host.stop(id, key).await;
-            stopped.map_or_else(|error| warned("stop", error), |()| ActionResult::Done)
+            stopped.map_or_else(|error| warned("stop", error), |()| CommandAgentActionResult::Done)
         }
         AgentAction::Report(mut ended) => {
             let ran = ended.record.started.is_some();
@@ -121,13 +130,15 @@ async fn perform_agent_action(
             if !ended.record.output.is_empty() {
                 ended.record.salt = output_salt(engine);
             }
-            ActionResult::Reported(propose_via_master(engine, Body::CommandEnded(ended)).await)
+            CommandAgentActionResult::Reported(
+                propose_via_master(engine, Body::CommandEnded(ended)).await,
+            )
         }
         AgentAction::Sleep(us) => {
             tokio::time::sleep(Duration::from_micros(us)).await;
-            ActionResult::Done
+            CommandAgentActionResult::Done
         }
-        AgentAction::Leave => ActionResult::Done,
+        AgentAction::Leave => CommandAgentActionResult::Done,
     }
 }
 
@@ -179,11 +190,11 @@ async fn replicate_output(
 async fn start_command(
     engine: &Engine,
     tracker: &CommandTracker,
-    command: &Command,
-) -> ActionResult {
+    command: &JobNodeCommand,
+) -> CommandAgentActionResult {
     wait_for_cluster_key(&engine.keys.cluster, &command.spec).await;
     let Some(mut start) = build_command_start(engine, tracker.job_id(), command).await else {
-        return ActionResult::Sealed;
+        return CommandAgentActionResult::Sealed;
     };
     if command.terms.expires
         && let Err(why) = super::device_request_deadline::apply_master_deadline(
@@ -193,15 +204,19 @@ async fn start_command(
         )
         .await
     {
-        return ActionResult::StartFailed(why.to_owned());
+        return CommandAgentActionResult::StartFailed(why.to_owned());
     }
     match engine.host.start(start).await {
-        Ok(()) | Err(HostError::Unknown { .. }) => ActionResult::Started,
-        Err(error) => ActionResult::StartFailed(error.format_with_sources()),
+        Ok(()) | Err(CommandHostError::Unknown { .. }) => CommandAgentActionResult::Started,
+        Err(error) => CommandAgentActionResult::StartFailed(error.format_with_sources()),
     }
 }
 
-async fn build_command_start(engine: &Engine, id: &str, command: &Command) -> Option<CommandStart> {
+async fn build_command_start(
+    engine: &Engine,
+    id: &str,
+    command: &JobNodeCommand,
+) -> Option<CommandStart> {
     let opened = engine.keys.cluster.open(&command.spec).ok()?;
     let request: CommandRequest = serde_json::from_slice(opened.expose()).ok()?;
     let mut spec = CommandSpec::new(request.argv.iter().map(String::as_str));
@@ -219,10 +234,10 @@ async fn build_command_start(engine: &Engine, id: &str, command: &Command) -> Op
     let authority = match request.act {
         Some(act) => {
             super::probe_dispatch::prepare_device_action_command(engine, *act, &mut spec).await;
-            ProgramOrigin::BuiltIn
+            CommandProgramOrigin::BuiltIn
         }
-        None if request.own => ProgramOrigin::Declared,
-        None => ProgramOrigin::Caller,
+        None if request.own => CommandProgramOrigin::Declared,
+        None => CommandProgramOrigin::Caller,
     };
     Some(CommandStart {
         job: id.to_owned(),

@@ -14,7 +14,7 @@ pub async fn query_or_restart_daemon(
     ending: String,
 ) -> Option<DaemonInstance> {
     if node == engine.identity.node_id {
-        return Some(handle_restart_request(engine, &ending));
+        return Some(describe_and_restart_if_named(engine, &ending));
     }
     let member = engine.applied.state().members.get(&node)?.raft_id;
     let answer = engine
@@ -26,14 +26,14 @@ pub async fn query_or_restart_daemon(
 
 /// Describes this daemon instance, and starts a restart if this daemon's run id equals the argument
 /// `ending`.
-pub fn handle_restart_request(engine: &Engine, ending: &str) -> DaemonInstance {
+pub fn describe_and_restart_if_named(engine: &Engine, ending: &str) -> DaemonInstance {
     self_restart::request_restart(ending);
     DaemonInstance {
         run: self_restart::run_id().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_supervised: self_restart::is_run_by_systemd(),
         is_ready: engine.cluster.is_caught_up()
-            && engine.cluster.leader().is_some()
+            && engine.cluster.online_leader().is_some()
             && !self_restart::is_restart_requested(),
     }
 }

@@ -26,7 +26,7 @@ async fn fetch_remaining_send_time(engine: &Engine, (job, key): &CommandId) -> O
     let Some(master) = engine.cluster.remote_master() else {
         return remaining_time_on_master(engine, (*job, key)).await;
     };
-    let question = peer_rpc::get_request(format!("/time-left/{job}/{key}"));
+    let question = peer_rpc::build_get_request(format!("/time-left/{job}/{key}"));
     serde_json::from_slice(
         &engine.cluster.request_peer(master, question, RESPONSE_TIMEOUT).await.ok()?,
     )

@@ -9,9 +9,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::firmware::image_store_protocol::{
-    ImageRequest, ImportRequest, ImportResult, LOAD_S, TransferAttempt, TransferState,
+    FirmwareImageStoreRequest, FirmwareImportResult, ImageServedExtent, ImageTransferId,
+    ImportRequest, LOAD_S,
 };
-use tiebeam_devices::network_address::Address;
+use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::report;
 use tiebeamd_store::firmware_images::TransferMark;
 use tokio::io::AsyncWriteExt;
@@ -23,14 +24,17 @@ use tokio::io::AsyncWriteExt;
 pub async fn send_image_request(
     engine: &Engine,
     node: u32,
-    image_request: ImageRequest,
+    image_request: FirmwareImageStoreRequest,
 ) -> Result<Value, String> {
     if node == engine.identity.node_id {
         return handle_image_request(engine, image_request).await;
     }
     let member =
         engine.applied.state().members.get(&node).ok_or("the node is not in the cluster")?.raft_id;
-    let is_long = matches!(image_request, ImageRequest::Load(_) | ImageRequest::Keep(_));
+    let is_long = matches!(
+        image_request,
+        FirmwareImageStoreRequest::Load(_) | FirmwareImageStoreRequest::Keep(_)
+    );
     let request = peer_rpc::post_request("/errand".to_owned(), json!(image_request).to_string());
     let limit = if is_long { Duration::from_secs(LOAD_S) } else { RESPONSE_TIMEOUT };
     let goes_offline = async {
@@ -50,22 +54,25 @@ pub async fn send_image_request(
 ///
 /// # Errors
 /// A message that gives the reason for the failure.
-pub async fn handle_image_request(engine: &Engine, request: ImageRequest) -> Result<Value, String> {
+pub async fn handle_image_request(
+    engine: &Engine,
+    request: FirmwareImageStoreRequest,
+) -> Result<Value, String> {
     let serves = engine.settings.load().images.listen.is_some();
     let done = match request {
-        ImageRequest::Load(import) => {
+        FirmwareImageStoreRequest::Load(import) => {
             import_images(engine, *import).await.map(|loaded| json!(loaded))
         }
-        ImageRequest::Keep(file) => {
+        FirmwareImageStoreRequest::Keep(file) => {
             image_replication::ensure_local_copy(engine, &file).await.and(Ok(json!(serves)))
         }
-        ImageRequest::Locate(bmc) => {
+        FirmwareImageStoreRequest::Locate(bmc) => {
             address_for_bmc(engine, &bmc).await.map(|address| json!(address))
         }
-        ImageRequest::Count(attempt) => {
+        FirmwareImageStoreRequest::Count(attempt) => {
             query_or_close_transfer(engine, attempt, false).await.map(|state| json!(state))
         }
-        ImageRequest::Close(attempt) => {
+        FirmwareImageStoreRequest::Close(attempt) => {
             query_or_close_transfer(engine, attempt, true).await.map(|state| json!(state))
         }
     };
@@ -76,16 +83,16 @@ pub async fn handle_image_request(engine: &Engine, request: ImageRequest) -> Res
 /// name includes the cluster's incarnation, because a restored cluster may reuse job ids.
 pub fn transfer_mark_name(
     engine: &Engine,
-    TransferAttempt { job, nth }: TransferAttempt,
+    ImageTransferId { job, nth }: ImageTransferId,
 ) -> String {
     format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
 }
 
 async fn query_or_close_transfer(
     engine: &Engine,
-    attempt: TransferAttempt,
+    attempt: ImageTransferId,
     closes: bool,
-) -> io::Result<TransferState> {
+) -> io::Result<ImageServedExtent> {
     let name = transfer_mark_name(engine, attempt);
     with_image_store(engine, move |image_store| {
         if closes {
@@ -96,9 +103,9 @@ async fn query_or_close_transfer(
                 image_store.has_transfer_mark(&name, TransferMark::Asked)?,
                 image_store.has_transfer_mark(&name, TransferMark::Whole)?,
             ) {
-                (_, true) => TransferState::Whole,
-                (true, _) => TransferState::Part,
-                _ => TransferState::Nothing,
+                (_, true) => ImageServedExtent::Whole,
+                (true, _) => ImageServedExtent::Part,
+                _ => ImageServedExtent::Nothing,
             },
         )
     })
@@ -107,7 +114,7 @@ async fn query_or_close_transfer(
 
 /// The IP address and port at which a BMC reaches this node's image listener. BMCs often have no
 /// DNS, and see a different address than clients do.
-async fn address_for_bmc(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
+async fn address_for_bmc(engine: &Engine, bmc: &ValidatedNetworkAddress) -> io::Result<SocketAddr> {
     let settings = engine.settings.load().images.clone();
     let own = settings
         .advertise
@@ -123,7 +130,10 @@ async fn address_for_bmc(engine: &Engine, bmc: &Address) -> io::Result<SocketAdd
     Ok(SocketAddr::new(socket.local_addr()?.ip().to_canonical(), own.port()))
 }
 
-async fn import_images(engine: &Engine, mut request: ImportRequest) -> io::Result<ImportResult> {
+async fn import_images(
+    engine: &Engine,
+    mut request: ImportRequest,
+) -> io::Result<FirmwareImportResult> {
     super::probe_dispatch::decrypt_credentials(engine, &mut request.logins).await;
     request.folder.clone_from(&engine.settings.load().images.folder);
     let inbox = image_replication::new_staging_dir(engine).await?;
@@ -137,7 +147,7 @@ async fn import_images(engine: &Engine, mut request: ImportRequest) -> io::Resul
     let ended = child.wait_with_output().await?;
     let loaded = serde_json::from_slice(&ended.stdout)
         .unwrap_or(Err(format!("the reader ended with {}", ended.status)));
-    let loaded: ImportResult = loaded.map_err(io::Error::other)?;
+    let loaded: FirmwareImportResult = loaded.map_err(io::Error::other)?;
     with_image_store(engine, move |image_store| {
         let digests =
             loaded.images.iter().filter_map(|(_, fields)| fields["file"]["sha256"].as_str());

@@ -19,22 +19,24 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tiebeam_core::apply::cluster_recovery::GAP;
 use tiebeam_core::apply::history_truncation::TREE_EVERY;
-use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::raft_proposal::{AcquireLock, Body};
-use tiebeam_core::{Path, State, Tree, tree_diff};
-use tiebeam_devices::check_result::CheckFailureKind;
-use tiebeam_devices::firmware::image_store_protocol::ImageRequest;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::{Body, LateJobLockProposal};
+use tiebeam_core::{ConfigPath, ConfigTree, State, tree_diff};
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
-use tiebeam_executor::node_command_steps::{recorded_value, unrequested_recorded_command};
+use tiebeam_executor::node_command_steps::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_jobs::world_traits::{
     CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DaemonInstance, DebugArchive,
-    DebugRequest, DerivedSecret, SealedSecret, World,
+    DerivedSecret, SealedSecret, SupportArchiveRequest, World,
 };
-use tiebeam_jobs::world_traits::{Clock, Cluster, Devices, History, Secrets};
+use tiebeam_jobs::world_traits::{
+    Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess,
+};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -92,7 +94,7 @@ impl JobWorld {
 
     /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
     /// that a dry run has no side effects, whatever its job function requests.
-    fn require_live_job(&self) -> Result<LiveJob, JobError> {
+    fn require_live_non_dry_run_job(&self) -> Result<LiveJob, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no child jobs"));
         }
@@ -129,19 +131,19 @@ impl World for JobWorld {
         self
     }
 
-    fn secrets(&self) -> &dyn Secrets {
+    fn secrets(&self) -> &dyn SecretsAccess {
         self
     }
 
-    fn history(&self) -> &dyn History {
+    fn history(&self) -> &dyn HistoryAccess {
         self
     }
 
-    fn cluster(&self) -> &dyn Cluster {
+    fn cluster(&self) -> &dyn ClusterAccess {
         self
     }
 
-    fn devices(&self) -> &dyn Devices {
+    fn devices(&self) -> &dyn DeviceAccess {
         self
     }
 
@@ -149,7 +151,7 @@ impl World for JobWorld {
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
         Box::pin(async move { node_command::run_node_command(&engine, live?, request).await })
     }
 
@@ -157,17 +159,17 @@ impl World for JobWorld {
         self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
     }
 
-    fn try_acquire_lock(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
-        let (engine, live) = (self.engine.clone(), self.require_live_job());
+    fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
         Box::pin(async move {
             let job = live?.sequence;
-            propose_job_entry(&engine, job, Body::Acquire(AcquireLock { job, lock })).await
+            propose_job_entry(&engine, job, Body::Acquire(LateJobLockProposal { job, lock })).await
         })
     }
 
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
         let live = self.facts.live.as_ref()?;
-        unrequested_recorded_command(&self.engine.applied.state(), live.sequence, asked)
+        find_unrequested_logged_command(&self.engine.applied.state(), live.sequence, asked)
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
@@ -186,7 +188,7 @@ impl World for JobWorld {
     }
 
     fn run_child(&self, child: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
-        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
         Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
     }
 
@@ -227,7 +229,7 @@ impl Clock for JobWorld {
         self.engine.cluster.clocks.own_clock_error_us(&self.engine.applied.state())
     }
 
-    fn expiry_clock(&self) -> Now {
+    fn expiry_clock(&self) -> ClusterAndWallTime {
         self.engine.now_for_expiry()
     }
 
@@ -244,7 +246,7 @@ impl Clock for JobWorld {
     }
 }
 
-impl Secrets for JobWorld {
+impl SecretsAccess for JobWorld {
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {
@@ -258,7 +260,7 @@ impl Secrets for JobWorld {
         crate::auth::check_imported_hash(hash).map_err(|error| JobError::Failed(error.to_string()))
     }
 
-    fn seal(&self, path: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+    fn seal(&self, path: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
         let keys = &self.engine.keys.cluster;
         let text =
@@ -282,7 +284,8 @@ impl Secrets for JobWorld {
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
         // A removed node still has the older cluster keys, so a secret that is encrypted with an
         // older key must be encrypted again.
-        keys.uses_newest_key(sealed) && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
+        keys.is_sealed_with_newest_key(sealed)
+            && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
     }
 
     fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
@@ -301,9 +304,9 @@ impl Secrets for JobWorld {
     }
 }
 
-impl History for JobWorld {
+impl HistoryAccess for JobWorld {
     fn first_job_of(&self, user: &str) -> u64 {
-        self.engine.first_owned_job(user)
+        self.engine.first_job_sequence_of_account(user)
     }
 
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
@@ -336,7 +339,7 @@ impl History for JobWorld {
             .map_err(|error| log_internal_error("read the history", &error))
     }
 
-    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         let state = self.engine.applied.state();
         let unknown = || {
             let newest = state.revision;
@@ -391,7 +394,7 @@ impl History for JobWorld {
     }
 }
 
-impl Cluster for JobWorld {
+impl ClusterAccess for JobWorld {
     fn master_and_term(&self) -> (u32, u64) {
         (self.engine.identity.node_id, self.engine.role.borrow().term)
     }
@@ -443,7 +446,7 @@ impl Cluster for JobWorld {
         Box::pin(async move { wait.await.unwrap_or(false) })
     }
 
-    fn daemon_instance(
+    fn query_or_restart_daemon(
         &self,
         node: u32,
         ending: String,
@@ -455,8 +458,10 @@ impl Cluster for JobWorld {
     }
 
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
-        let (engine, job) =
-            (self.engine.clone(), self.require_live_job().map(|live| live.id).unwrap_or_default());
+        let (engine, job) = (
+            self.engine.clone(),
+            self.require_live_non_dry_run_job().map(|live| live.id).unwrap_or_default(),
+        );
         Box::pin(async move {
             crate::background::notification_feeds::send_test_notification(&engine, &name, &job)
                 .await
@@ -482,7 +487,7 @@ impl Cluster for JobWorld {
 
     fn collect_debug(
         &self,
-        request: DebugRequest,
+        request: SupportArchiveRequest,
     ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
         let engine = self.engine.clone();
         let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
@@ -493,7 +498,7 @@ impl Cluster for JobWorld {
     }
 }
 
-impl Devices for JobWorld {
+impl DeviceAccess for JobWorld {
     fn send_probe_request(
         &self,
         node: u32,
@@ -510,14 +515,14 @@ impl Devices for JobWorld {
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
-        let stopped = || Err(CheckFailureKind::Late.into_failure("the probe was stopped"));
+        let stopped = || Err(DeviceCheckFailureKind::Late.into_failure("the probe was stopped"));
         Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
     }
 
     fn image_request(
         &self,
         node: u32,
-        request: ImageRequest,
+        request: FirmwareImageStoreRequest,
     ) -> BoxFuture<'static, Result<Value, String>> {
         let engine = self.engine.clone();
         let done = self.await_unless_stopped(async move {
@@ -530,7 +535,11 @@ impl Devices for JobWorld {
 impl JobWorld {
     /// The nearest complete configuration at or above a revision: a stored full tree, or the
     /// current configuration.
-    fn nearest_full_config(&self, state: &State, revision: u64) -> Result<(Tree, u64), JobError> {
+    fn nearest_full_config(
+        &self,
+        state: &State,
+        revision: u64,
+    ) -> Result<(ConfigTree, u64), JobError> {
         // The history also stores a full configuration for the first revision of a new cluster
         // incarnation.
         for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
@@ -540,7 +549,7 @@ impl JobWorld {
             let found = record_lookup::full_config_tree(&self.engine, full);
             let found = found.map_err(|error| log_internal_error("read the history", &error))?;
             if let Some(record) = found {
-                let tree = Tree::new().set(&Path::root(), &record.tree.config, full)?;
+                let tree = ConfigTree::new().set(&ConfigPath::root(), &record.tree.config, full)?;
                 return Ok((tree, full));
             }
         }

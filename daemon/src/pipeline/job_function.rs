@@ -9,7 +9,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::Plan;
+use tiebeam_core::raft_proposal::JobPlan;
 use tiebeam_jobs::{Job, JobError, Run};
 
 /// Runs the job function against `state`. This never fails, because an error or a panic becomes a
@@ -22,7 +22,7 @@ pub async fn run_job_function(
     state: Arc<State>,
     facts: JobRunContext,
     dry_run: bool,
-) -> Plan {
+) -> JobPlan {
     let world = Arc::new(JobWorld::new(engine.clone(), facts));
     let run = Run::new(user.to_owned(), params.clone(), state, world);
     for warning in tiebeam_core::job_call_validation::non_string_warnings(&job.declaration, params)

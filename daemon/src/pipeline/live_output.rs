@@ -6,8 +6,8 @@
 //! command has ended, the record has both the head and the tail of the output. `job_info` is the
 //! caller. Offline nodes are skipped instead of awaited.
 
-use crate::cluster::Cluster;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::ClusterHandle;
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -104,7 +104,7 @@ pub async fn read_chunk(
 ) -> Option<Vec<u8>> {
     if node != engine.identity.node_id {
         let member = engine.applied.state().members.get(&node)?.raft_id;
-        let request = peer_rpc::get_request(format!("/printed/{job}/{key}/{from}"));
+        let request = peer_rpc::build_get_request(format!("/printed/{job}/{key}/{from}"));
         return engine
             .cluster
             .request_peer(member, request, 3 * NODE_WAIT)
@@ -137,15 +137,15 @@ fn decode_utf8_fragment(bytes: &[u8]) -> String {
 
 /// Requests a command's output tail from another member.
 async fn request_remote_tail(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     member: u64,
     wanted: &LiveOutputRequest,
     limit: Duration,
-) -> Result<LiveOutput, RemoteError> {
+) -> Result<LiveOutput, PeerRpcError> {
     let body = serde_json::to_vec(wanted).unwrap_or_default();
     let request = peer_rpc::post_request("/output".to_owned(), body);
     let response = cluster.request_peer(member, request, limit).await?;
-    serde_json::from_slice(&response).map_err(|_| RemoteError::Status {
+    serde_json::from_slice(&response).map_err(|_| PeerRpcError::Status {
         status: 200,
         text: "the node's response cannot be read".to_owned(),
     })

@@ -10,10 +10,10 @@ use crate::engine::Engine;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::raft_proposal::{Body, ExpireRequest, Intent};
+use tiebeam_core::raft_proposal::{Body, CommandRunIntent, ExpireDeviceRequestProposal};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::should_stop_commands;
-use tiebeam_executor::node_command_steps::{self, CommandAction, NodePresence};
+use tiebeam_executor::node_command_steps::{self, CommandNodeLiveness, NextCommandStep};
 use tiebeam_jobs::{CommandRequest, JobError};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::CommandRecord;
@@ -46,28 +46,31 @@ pub async fn run_node_command(
             continue;
         }
         match node_command_steps::next_command_action(&state, command, &digest, is_given_up, node) {
-            CommandAction::Ended(record) => return Ok(*record),
-            CommandAction::Refused(refusal) => return Err(refusal.into()),
+            NextCommandStep::Ended(record) => return Ok(*record),
+            NextCommandStep::Refused(refusal) => return Err(refusal.into()),
             // The command's end wakes this task. The loop then rereads State, which may have been
             // replaced.
-            CommandAction::Await => tokio::select! {
+            NextCommandStep::Await => tokio::select! {
                 _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
                 () = wait_node_timeout(engine, sequence, &request, begun) => {}
             },
-            CommandAction::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
-            CommandAction::GiveUpNode(key) => {
+            NextCommandStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
+            NextCommandStep::GiveUpNode(key) => {
                 memoize_job_value(engine, sequence, key, Value::Null).await?;
             }
-            CommandAction::ProposeIntent
+            NextCommandStep::ProposeIntent
                 if request.act.is_some()
-                    && !device_request_expiry::can_take_device_request(&state, request.node) =>
+                    && !device_request_expiry::has_free_device_request_slot(
+                        &state,
+                        request.node,
+                    ) =>
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            CommandAction::ProposeIntent => {
+            NextCommandStep::ProposeIntent => {
                 let sealed = engine.keys.cluster.seal(&plain);
-                let intent = Intent {
+                let intent = CommandRunIntent {
                     job: sequence,
                     key: request.key.clone(),
                     node: request.node,
@@ -91,8 +94,12 @@ async fn expire_request_if_due(
     due_us: u64,
 ) -> Result<(), JobError> {
     if engine.applied.cluster_time_us() >= due_us {
-        propose_job_entry(engine, job, Body::Expire(ExpireRequest { job, key: key.to_owned() }))
-            .await?;
+        propose_job_entry(
+            engine,
+            job,
+            Body::Expire(ExpireDeviceRequestProposal { job, key: key.to_owned() }),
+        )
+        .await?;
     }
     tokio::time::sleep(POLL_INTERVAL).await;
     Ok(())
@@ -106,18 +113,18 @@ fn node_presence(
     job: u64,
     request: &CommandRequest,
     begun: Instant,
-) -> NodePresence {
+) -> CommandNodeLiveness {
     let state = engine.applied.state();
     let online = !engine.cluster.is_offline(request.node)
         || should_stop_commands(&state, job, engine.applied.cluster_time_us());
     let waited_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-    NodePresence::from_wait(online, waited_us, request.timeout_s.saturating_mul(1_000_000))
+    CommandNodeLiveness::from_wait(online, waited_us, request.timeout_s.saturating_mul(1_000_000))
 }
 
 /// Resolves when the command's node is offline and the command's timeout has elapsed.
 async fn wait_node_timeout(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) {
     tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
-    while node_presence(engine, job, request, begun) != NodePresence::TimedOut {
+    while node_presence(engine, job, request, begun) != CommandNodeLiveness::TimedOut {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -5,12 +5,14 @@ use super::stop_and_key_waits::wait_for_cluster_key;
 use crate::cluster::peer_rpc;
 use crate::engine::{Engine, probe_process};
 use std::time::Duration;
-use tiebeam_devices::action_request::{DeviceAction, DeviceRequest, UpdateRequest};
-use tiebeam_devices::check_result::CheckFailureKind;
-use tiebeam_devices::probe_protocol::{
-    DeviceCredentials, DeviceSurvey, ExecGrant, ProbeRequest, SurveyResult,
+use tiebeam_devices::action_request::{
+    BmcFirmwareUpdateRequest, DeviceActionRequest, PreparedDeviceRequest,
 };
-use tiebeam_devices::site_program::{ProgramLocation, SiteProgram};
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::probe_protocol::{
+    DeviceCredentials, DeviceSurvey, ProbeRequest, SiteProgramGrant, SurveyResult,
+};
+use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
 use tiebeam_proto::report;
 use tiebeamd_host::CommandSpec;
 use zeroize::Zeroizing;
@@ -24,7 +26,8 @@ pub async fn probe_from_node(engine: &Engine, node: u32, survey: DeviceSurvey) -
         return probe_from_local_node(engine, survey).await;
     }
     let failed = |why: String| {
-        CheckFailureKind::Failed.into_failure(format!("node {node} could not run the probe: {why}"))
+        DeviceCheckFailureKind::Failed
+            .into_failure(format!("node {node} could not run the probe: {why}"))
     };
     let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
     let member = member.ok_or_else(|| failed("it is not in the cluster".to_owned()))?;
@@ -61,29 +64,31 @@ pub(super) async fn decrypt_credentials(engine: &Engine, logins: &mut DeviceCred
     }
 }
 
-fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<ExecGrant, String> {
+fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<SiteProgramGrant, String> {
     let granted = match program.on {
-        ProgramLocation::Member => engine.host.policy().authorize_check_program(&program.argv),
-        ProgramLocation::Device => engine.host.policy().check_enabled().and(Ok(Default::default())),
+        SiteProgramRunsOn::Member => engine.host.policy().authorize_check_program(&program.argv),
+        SiteProgramRunsOn::Device => {
+            engine.host.policy().check_enabled().and(Ok(Default::default()))
+        }
     };
     let node = engine.identity.node_id;
     let (program, account) =
         granted.map_err(|error| format!("node {node}: {}", error.format_with_sources()))?;
-    Ok(ExecGrant { program, account })
+    Ok(SiteProgramGrant { program, account })
 }
 
 /// Fills in `spec` so that the command performs a device action. The command runs the daemon's
 /// executable as a probe process, with the action as JSON on stdin.
 pub async fn prepare_device_action_command(
     engine: &Engine,
-    mut act: DeviceAction,
+    mut act: PreparedDeviceRequest,
     spec: &mut CommandSpec,
 ) {
     decrypt_credentials(engine, &mut act.logins).await;
-    if let DeviceRequest::Program { program, .. } = &act.to {
+    if let DeviceActionRequest::Program { program, .. } = &act.to {
         act.grant = Some(authorize_program(engine, program));
     }
-    if let DeviceRequest::Update(UpdateRequest::Upload(upload)) = &mut act.to {
+    if let DeviceActionRequest::Update(BmcFirmwareUpdateRequest::Upload(upload)) = &mut act.to {
         let (image_store, digest) = (engine.image_store.clone(), upload.file.sha256.clone());
         let checked = tokio::task::spawn_blocking(move || image_store.verified_path(&digest)).await;
         upload.copy = checked.ok().flatten();

@@ -12,14 +12,14 @@ use crate::state::task_supervisor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, Plan};
+use tiebeam_core::raft_proposal::{Body, JobPlan};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver::{
-    self, ClockReading, JobDriver, RunAction, STOP_GRACE_US,
+    self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, STOP_GRACE_US,
 };
 use tiebeam_executor::scheduler::{
-    NextWakeup, Scheduler, SchedulerAction, SchedulerInput, SchedulerOutput,
+    NextWakeup, Scheduler, SchedulerAction, SchedulerOutput, SchedulerView,
 };
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
@@ -67,14 +67,9 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
 fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutput {
     let state = engine.applied.state();
     let leadership = engine.role.borrow().leadership();
-    let ClockReading { now_us, clock_us } = read_clocks(engine);
-    let input = SchedulerInput {
-        own: engine.identity.node_id,
-        leadership,
-        state: &state,
-        now_us,
-        clock_us,
-    };
+    let MonotonicAndClusterTime { now_us, clock_us } = read_clocks(engine);
+    let input =
+        SchedulerView { own: engine.identity.node_id, leadership, state: &state, now_us, clock_us };
     lock(scheduler).next_actions(input, &engine.cluster.member_progress_view(leadership.term))
 }
 
@@ -87,8 +82,8 @@ async fn propose_action(engine: &Engine, act: &SchedulerAction) {
 }
 
 /// Reads the monotonic clock and the cluster time.
-fn read_clocks(engine: &Engine) -> ClockReading {
-    ClockReading { now_us: now_us(engine), clock_us: engine.applied.cluster_time_us() }
+fn read_clocks(engine: &Engine) -> MonotonicAndClusterTime {
+    MonotonicAndClusterTime { now_us: now_us(engine), clock_us: engine.applied.cluster_time_us() }
 }
 
 /// The monotonic clock: microseconds since the daemon started.
@@ -112,12 +107,17 @@ fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
 
 async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
     let began = (engine.role.borrow().leadership(), read_clocks(engine));
-    let mut run =
-        JobDriver::begin(state, job, began, engine.proposer.wall_now(), (STOP_GRACE_US, NoFaults));
+    let mut run = JobFunctionDriver::begin(
+        state,
+        job,
+        began,
+        engine.proposer.wall_now(),
+        (STOP_GRACE_US, NoFaults),
+    );
     loop {
         let plan = match run.replans_exhausted_result() {
             Some(ended) => ended,
-            None => compute_plan(engine, &mut run).await,
+            None => run_job_function_to_plan(engine, &mut run).await,
         };
         if !propose_finish(engine, &mut run, plan, engine.proposer.wall_now()).await {
             return;
@@ -127,9 +127,10 @@ async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>
 
 /// Runs the job function until it returns or is abandoned. Returns the plan: the job's outcome and
 /// the changes to apply.
-async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
-    let (job, view) = (run.job().clone(), run.visible_state().clone());
-    let indeterminate = |why: &str| Plan::unsuccessful(view.revision, Outcome::Indeterminate, why);
+async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDriver) -> JobPlan {
+    let (job, view) = (run.job().clone(), run.state_seen_by_job().clone());
+    let indeterminate =
+        |why: &str| JobPlan::unsuccessful(view.revision, Outcome::Indeterminate, why);
     let Some(found) = tiebeam_jobs::find_job_or_internal(&job.record.name) else {
         return indeterminate("this version has no such job any more");
     };
@@ -192,8 +193,8 @@ async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
 /// to make a new plan.
 async fn propose_finish(
     engine: &Engine,
-    run: &mut JobDriver,
-    mut plan: Plan,
+    run: &mut JobFunctionDriver,
+    mut plan: JobPlan,
     finished: Time,
 ) -> bool {
     loop {
@@ -217,9 +218,9 @@ async fn propose_finish(
             leadership,
             &engine.applied.state(),
         ) {
-            RunAction::Replan => return true,
-            RunAction::Done => return false,
-            RunAction::ProposeIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
+            JobDriverAction::Replan => return true,
+            JobDriverAction::Done => return false,
+            JobDriverAction::ProposeIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
         }
     }
 }

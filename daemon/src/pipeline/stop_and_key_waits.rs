@@ -2,7 +2,7 @@
 //! be stopped.
 
 use crate::engine::Engine;
-use crate::local::keys::{ClusterKeys, KeyError};
+use crate::local::keys::{ClusterKeys, NodeKeyError};
 use std::time::Duration;
 use tiebeam_executor::job_function_driver;
 
@@ -13,7 +13,7 @@ const KEY_WAIT: Duration = Duration::from_secs(10);
 /// first have to fetch the key for a command or a job's parameters.
 pub async fn wait_for_cluster_key(keys: &ClusterKeys, sealed: &str) {
     let until = tokio::time::Instant::now() + KEY_WAIT;
-    while let Err(KeyError::UnknownKey(_)) = keys.open(sealed)
+    while let Err(NodeKeyError::UnknownKey(_)) = keys.open(sealed)
         && tokio::time::Instant::now() < until
     {
         tokio::time::sleep(Duration::from_millis(100)).await;

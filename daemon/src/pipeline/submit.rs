@@ -13,15 +13,15 @@ use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::Kwargs;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Params, Principal};
+use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Params, Principal};
 use tiebeam_core::raft_proposal::{Body, Submission};
-use tiebeam_executor::fault_injection::NoFaults;
-pub use tiebeam_executor::job_admission::StartedJob;
-use tiebeam_executor::job_admission::{
-    self, AdmissionError, CallContext, PlanAttempts, RetryDecision, SubmitOutcome,
+pub use tiebeam_executor::call_admission::StartedJob;
+use tiebeam_executor::call_admission::{
+    self, AdmissionError, JobCallContext, JobConflictRetryDecision, PlanAttempts, SubmitOutcome,
 };
-use tiebeam_jobs::world_traits::ChildOptions;
+use tiebeam_executor::fault_injection::NoFaults;
+use tiebeam_jobs::world_traits::ChildJobOptions;
 use tiebeam_jobs::{Job, reserved_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
@@ -32,7 +32,7 @@ use tiebeamd_front::service_trait::{RequestSource, RpcCallContext};
 /// A call that passed admission, with its job definition.
 struct AdmittedJobCall {
     job: &'static Job,
-    call: job_admission::AdmittedCall,
+    call: call_admission::AdmittedCall,
 }
 
 /// Looks up a job definition by name. Returns `unknown_job` if no such job exists at the cluster's
@@ -59,7 +59,7 @@ pub async fn start_job_by_name(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     name: &str,
-    kwargs: Kwargs,
+    kwargs: JobCallOptions,
 ) -> Result<StartedJob, RpcError> {
     let key = kwargs.request_id.clone();
     let started = match find_job_definition(engine, name) {
@@ -78,7 +78,7 @@ pub async fn start_job(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     job: &'static Job,
-    kwargs: Kwargs,
+    kwargs: JobCallOptions,
 ) -> Result<StartedJob, RpcError> {
     start_admitted_job(engine, admit_job_call(engine, &Submitter::from_call(call)?, job, kwargs)?)
         .await
@@ -92,8 +92,8 @@ pub async fn start_child(
     engine: &Arc<Engine>,
     parent: &JobRecord,
     job: &'static Job,
-    kwargs: Kwargs,
-    child_options: &ChildOptions,
+    kwargs: JobCallOptions,
+    child_options: &ChildJobOptions,
 ) -> Result<StartedJob, RpcError> {
     let source = format!("job {}", parent.job);
     let (protocol, peer) = ("internal".to_owned(), parent.request.peer.clone());
@@ -123,9 +123,10 @@ pub async fn start_as_root(
         user: "root".to_owned(),
         source: "master".to_owned(),
         facts,
-        child_options: ChildOptions::default(),
+        child_options: ChildJobOptions::default(),
     };
-    let kwargs = Kwargs { params, reason: Some(reason.to_owned()), ..Kwargs::default() };
+    let kwargs =
+        JobCallOptions { params, reason: Some(reason.to_owned()), ..JobCallOptions::default() };
     start_admitted_job(
         engine,
         admit_job_call(engine, &submitter, find_job_definition(engine, name)?, kwargs)?,
@@ -165,7 +166,7 @@ pub async fn run_unrecorded_read(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     name: &str,
-    kwargs: Kwargs,
+    kwargs: JobCallOptions,
 ) -> Result<tiebeam_proto::ResultObject, RpcError> {
     let job = find_job_definition(engine, name)?;
     let admitted = admit_job_call(engine, &Submitter::from_call(call)?, job, kwargs)?;
@@ -180,7 +181,7 @@ pub async fn run_unrecorded_read(
         // new master.
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
-    let job_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
+    let call_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
     (job.declaration.state_check)(&state, principal_for_user(engine, &user), &params)?;
     let facts = JobRunContext { nonce, live: None };
     let plan =
@@ -199,7 +200,7 @@ struct Submitter {
     user: String,
     source: String,
     facts: Arc<RequestFacts>,
-    child_options: ChildOptions,
+    child_options: ChildJobOptions,
 }
 
 impl Submitter {
@@ -210,7 +211,7 @@ impl Submitter {
             user,
             source: format_request_source(call.source),
             facts: call.facts.clone(),
-            child_options: ChildOptions::default(),
+            child_options: ChildJobOptions::default(),
         })
     }
 }
@@ -223,7 +224,7 @@ fn admit_job_call(
     engine: &Arc<Engine>,
     submitter: &Submitter,
     job: &'static Job,
-    kwargs: Kwargs,
+    kwargs: JobCallOptions,
 ) -> Result<AdmittedJobCall, RpcError> {
     check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
@@ -231,19 +232,19 @@ fn admit_job_call(
     let nonce = engine.keys.cluster.fresh_nonce();
     let nonce = nonce.map_err(|error| internal_error("make a nonce", &error))?;
     let (request, submitted) = (submitter.facts.clone(), engine.proposer.wall_now());
-    let caller = CallContext { user: user.clone(), request, nonce, submitted };
+    let caller = JobCallContext { user: user.clone(), request, nonce, submitted };
     let state = engine.applied.state();
     let digest = |call: &Value| {
         engine.keys.cluster.keyed_digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
     };
-    let needs = |declaration: &Declaration, params: &Params| {
+    let needs = |declaration: &JobDeclaration, params: &Params| {
         let mut needs = tiebeam_jobs::rights_with_permit_scope(
             &state,
             principal_for_user(engine, &user),
             declaration,
             params,
         );
-        let ChildOptions { permits, charged_permit: paid, .. } = &submitter.child_options;
+        let ChildJobOptions { permits, charged_permit: paid, .. } = &submitter.child_options;
         if !permits.is_empty() || paid.is_some() {
             let scope = needs.scope.get_or_insert_default();
             (scope.permits, scope.paid) = (permits.clone(), *paid);
@@ -251,7 +252,7 @@ fn admit_job_call(
         needs
     };
     let callbacks = (needs, digest, NoFaults);
-    let admission = job_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
+    let admission = call_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
     match admission {
         Ok(call) => Ok(AdmittedJobCall { job, call }),
         Err(AdmissionError::Malformed(error)) => Err(error),
@@ -264,15 +265,17 @@ fn admit_job_call(
 
 /// Rejects integers that do not fit into `i64`, because XML-RPC has no larger ones.
 fn check_integer_range(params: &Params) -> Result<(), RpcError> {
-    fn fits(value: &Value) -> bool {
+    fn integers_fit_i64(value: &Value) -> bool {
         match value {
             Value::Number(number) => number.is_i64() || number.is_f64(),
-            Value::Array(items) => items.iter().all(fits),
-            Value::Object(map) => map.values().all(fits),
+            Value::Array(items) => items.iter().all(integers_fit_i64),
+            Value::Object(map) => map.values().all(integers_fit_i64),
             Value::Null | Value::Bool(_) | Value::String(_) => true,
         }
     }
-    let Some((name, _)) = params.iter().find(|(_, value)| !fits(value)) else { return Ok(()) };
+    let Some((name, _)) = params.iter().find(|(_, value)| !integers_fit_i64(value)) else {
+        return Ok(());
+    };
     let text = format!("`{name}` has a whole number above {}", i64::MAX);
     Err(RpcError::new(ErrorCode::InvalidParameter, text)
         .field(name.as_str())
@@ -306,7 +309,7 @@ async fn run_or_queue_job(
 /// Submits the job to the queue in State, where the job waits for its locks.
 async fn queue_job(
     engine: &Arc<Engine>,
-    call: &job_admission::AdmittedCall,
+    call: &call_admission::AdmittedCall,
     state: &State,
 ) -> Result<StartedJob, RpcError> {
     super::base_revision_check::check_base_revision(
@@ -361,8 +364,10 @@ async fn run_single_entry_job(
         }
         state = engine.applied.state();
         match attempts.decide_retry_after_conflict(&state, &call.locks) {
-            RetryDecision::Queue => return Box::pin(queue_job(engine, call, &state)).await,
-            RetryDecision::Replan => engine.metrics.replans.inc(),
+            JobConflictRetryDecision::Queue => {
+                return Box::pin(queue_job(engine, call, &state)).await;
+            }
+            JobConflictRetryDecision::Replan => engine.metrics.replans.inc(),
         };
     }
 }
@@ -371,14 +376,14 @@ async fn run_single_entry_job(
 /// because the State that the job was planned against has changed.
 async fn propose_call(
     engine: &Engine,
-    call: &job_admission::AdmittedCall,
+    call: &call_admission::AdmittedCall,
     body: Body,
 ) -> Result<Option<StartedJob>, RpcError> {
     let key = &call.kwargs.request_id;
     let with_key = |error: RpcError| RpcError { request_id: key.clone(), ..error };
     let answer = engine.proposer.propose(body).await;
     let answer = answer.map_err(|error| with_key(error.to_rpc_error(key.is_some())))?;
-    match job_admission::to_submit_outcome(answer) {
+    match call_admission::to_submit_outcome(answer) {
         SubmitOutcome::Started(started) => Ok(Some(started)),
         SubmitOutcome::Stale => Ok(None),
         SubmitOutcome::Refused(error) => Err(with_key(error)),
@@ -387,7 +392,7 @@ async fn propose_call(
 
 fn build_submission(
     engine: &Engine,
-    call: &job_admission::AdmittedCall,
+    call: &call_admission::AdmittedCall,
     state: &State,
     inputs: Option<String>,
 ) -> Result<Submission, RpcError> {

@@ -34,7 +34,7 @@ pub fn spawn_background_loops(
 ) {
     tokio::spawn(task_supervisor::stop_on_panic(
         "catch-up",
-        membership_loop::wait_until_caught_up(engine.clone()),
+        membership_loop::wait_and_mark_caught_up(engine.clone()),
     ));
     let snapshots = snapshot_install::fetch_snapshots(
         engine.cluster.clone(),

@@ -7,14 +7,14 @@ use crate::local::hardening::{self, HardeningError};
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::raft_disk::DataDisk;
-use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError, ReplayedState};
 use std::path::Path;
 use tiebeam_core::State;
 use tiebeam_core::replicated_state::HistoryChain;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{canonical::hex, chain};
 use tiebeam_replica::io_traits::Disk;
-use tiebeam_replica::raft_log::{self, FindingKind, LogError};
+use tiebeam_replica::raft_log::{self, LogError, RaftLogFindingKind};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
 use tiebeamd_store::history::{
@@ -22,7 +22,7 @@ use tiebeamd_store::history::{
 };
 
 #[derive(Debug, thiserror::Error)]
-pub enum CheckError {
+pub enum DataDirCheckError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be checked now")]
     Folder(#[source] HardeningError),
@@ -49,15 +49,15 @@ pub enum CheckError {
 ///
 /// # Errors
 /// The index is compacted or not known to be committed, or the directory is in use or damaged.
-pub fn print_digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
-    let identity = Identity::read(data).map_err(CheckError::Identity)?;
-    let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
+pub fn print_state_hashes(data: &Path, at: Option<u64>) -> Result<(), DataDirCheckError> {
+    let identity = Identity::read(data).map_err(DataDirCheckError::Identity)?;
+    let _lock = hardening::lock_data_dir(data).map_err(DataDirCheckError::Folder)?;
     let own = identity.raft_id();
-    let replayed = OfflineState::read(data).and_then(|offline| match at {
+    let replayed = OfflineRaftStorage::read(data).and_then(|offline| match at {
         Some(index) => offline.replay_committed_to(index, own),
         None => offline.replay_committed(own),
     });
-    print!("{}", format_digest(&replayed.map_err(CheckError::Digest)?.state));
+    print!("{}", format_digest(&replayed.map_err(DataDirCheckError::Digest)?.state));
     Ok(())
 }
 
@@ -79,9 +79,9 @@ fn format_digest(state: &State) -> String {
 ///
 /// # Errors
 /// The data directory or one of its files cannot be read at all.
-pub fn check_data_dir(data: &Path) -> Result<bool, CheckError> {
-    let identity = Identity::read(data).map_err(CheckError::Identity)?;
-    let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
+pub fn check_data_dir(data: &Path) -> Result<bool, DataDirCheckError> {
+    let identity = Identity::read(data).map_err(DataDirCheckError::Identity)?;
+    let _lock = hardening::lock_data_dir(data).map_err(DataDirCheckError::Folder)?;
     println!("node {} ({}) of cluster {}", identity.node_id, identity.name, identity.cluster_id);
     let (snapshots, newest) = check_snapshots(data)?;
     let log = check_log(data)?;
@@ -129,7 +129,7 @@ impl NewestSnapshot {
 }
 
 /// Returns whether all snapshots are intact, and the newest intact one.
-fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), CheckError> {
+fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), DataDirCheckError> {
     let mut disk = DataDisk::new(data);
     let mut sound = true;
     let names = disk.list_files(SNAPSHOT_FOLDER).unwrap_or_default();
@@ -163,7 +163,7 @@ fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), CheckE
                 sound = false;
                 println!("snapshot {path}: WRONG: {what}");
             }
-            Err(error) => return Err(CheckError::Snapshots(error)),
+            Err(error) => return Err(DataDirCheckError::Snapshots(error)),
         }
     }
     if newest.is_none() {
@@ -178,16 +178,16 @@ fn is_empty_dir(folder: &Path) -> bool {
     std::fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none())
 }
 
-fn check_log(data: &Path) -> Result<bool, CheckError> {
+fn check_log(data: &Path) -> Result<bool, DataDirCheckError> {
     let mut disk = DataDisk::new(data);
-    let findings = raft_log::verify(&mut disk, LOG_FOLDER).map_err(CheckError::Log)?;
+    let findings = raft_log::verify(&mut disk, LOG_FOLDER).map_err(DataDirCheckError::Log)?;
     // `init` makes the first segment, and compaction never drops the last one.
     let mut sound = !is_empty_dir(&data.join(LOG_FOLDER));
     if !sound {
         println!("log: WRONG: it is gone; what this node acknowledged cannot be known");
     }
     for finding in &findings {
-        let harmless = finding.kind < FindingKind::SnapshotUnreadable;
+        let harmless = finding.kind < RaftLogFindingKind::SnapshotUnreadable;
         sound &= harmless;
         let word = if harmless { "note" } else { "WRONG" };
         println!(
@@ -211,7 +211,7 @@ fn check_history(
     data: &Path,
     chain: Option<HistoryChain>,
     alone: bool,
-) -> Result<(bool, Option<HistoryVerifyReport>), CheckError> {
+) -> Result<(bool, Option<HistoryVerifyReport>), DataDirCheckError> {
     let folder = data.join("history");
     if !folder.exists() && chain.is_some_and(|chain| chain.index == 0) {
         // `init` makes no history; the first start does.
@@ -224,9 +224,9 @@ fn check_history(
         Some(chain) => verify_against_state(&folder, begin, expected_digest_chain(chain)),
         None => verify_segments(&folder, None),
     };
-    let mut report = report.map_err(CheckError::History)?;
+    let mut report = report.map_err(DataDirCheckError::History)?;
     if chain.is_some() {
-        report.require_range(floor_index, index.max(report.to));
+        report.add_gaps_at_range_ends(floor_index, index.max(report.to));
     }
     for problem in &report.problems {
         println!("history {}: WRONG: {}", problem.path.display(), problem.what);
@@ -272,9 +272,9 @@ fn check_truncation(
     identity: &Identity,
     newest: Option<&NewestSnapshot>,
     history: Option<&HistoryVerifyReport>,
-) -> Result<bool, CheckError> {
+) -> Result<bool, DataDirCheckError> {
     let (log, _) = raft_log::read_intact_prefix(&mut DataDisk::new(data), LOG_FOLDER)
-        .map_err(CheckError::Log)?;
+        .map_err(DataDirCheckError::Log)?;
     let (last, snapshot_index) =
         (log.last_position().index, newest.map_or(0, |newest| newest.meta.position.index));
     let alone = newest.is_some_and(|newest| newest.is_only_voter(identity));
@@ -291,8 +291,8 @@ fn check_truncation(
              which the master sent"
         );
     }
-    let replayed = OfflineState::read(data).and_then(|offline| offline.replay_all());
-    let replayed = replayed.map_err(CheckError::Replay)?;
+    let replayed = OfflineRaftStorage::read(data).and_then(|offline| offline.replay_all());
+    let replayed = replayed.map_err(DataDirCheckError::Replay)?;
     let wrong = history.and_then(|history| history_mismatch(&replayed, history));
     if let Some(what) = &wrong {
         println!("{what}");
@@ -370,11 +370,11 @@ mod tests {
     #[test]
     fn a_gap_is_no_damage_where_another_voter_can_fill_it() {
         use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
-        use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+        use tiebeamd_store::history::{HistoryOptions, RunningHistory};
         let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
         let records = maker.next_jobs(30);
         let write = |start: &HistoryOptions, of: std::ops::Range<usize>| {
-            let thread = HistoryThread::spawn(start).unwrap();
+            let thread = RunningHistory::spawn(start).unwrap();
             of.clone().for_each(|at| thread.handle.archive(records[at].clone()).unwrap());
             thread.handle.sync_to(of.end as u64).unwrap();
             thread.stop().unwrap();

@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    AuthMethod, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo, MethodClass,
-    RequestSource, Routing, RpcCallContext, Service,
+    AuthMethod, AuthenticatedCaller, CallDestination, DaemonApiService, Events, LoginError,
+    LoginStatus, MasterInfo, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
 };
 
 /// The only RPC method that a damaged node serves. The method reports the corruption.
 const STATUS_METHOD: &str = "node_damage";
 
 /// The service of a damaged node.
-pub struct DamagedService {
+pub struct DamagedNodeService {
     pub node_id: u32,
     /// A one-line description of the data corruption.
     pub damage: String,
@@ -27,7 +27,7 @@ const HINT: &str = "\
     then tiebeamd join with an empty data directory. A single node: put back a copy of the \
     data directory, or tiebeamd restore with a backup";
 
-impl DamagedService {
+impl DamagedNodeService {
     fn damage_report(&self) -> Value {
         json!({
             "live": true,
@@ -44,21 +44,21 @@ impl DamagedService {
     }
 }
 
-impl Service for DamagedService {
+impl DaemonApiService for DamagedNodeService {
     fn node_id(&self) -> u32 {
         self.node_id
     }
 
-    fn routing(&self) -> Routing {
-        Routing::NoMaster
+    fn routing(&self) -> CallDestination {
+        CallDestination::NoMaster
     }
 
     fn method_names(&self) -> Vec<&'static str> {
         vec![STATUS_METHOD]
     }
 
-    fn method_class(&self, method: &str) -> MethodClass {
-        if method == STATUS_METHOD { MethodClass::Here } else { MethodClass::Master }
+    fn method_class(&self, method: &str) -> RpcMethodPlacement {
+        if method == STATUS_METHOD { RpcMethodPlacement::Here } else { RpcMethodPlacement::Master }
     }
 
     fn method_help(&self, method: &str) -> Option<String> {
@@ -81,27 +81,27 @@ impl Service for DamagedService {
     /// trusted on a damaged node.
     fn login(
         &self,
-        credentials: Credentials,
+        credentials: RequestCredentials,
         _source: RequestSource,
-    ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>> {
+    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
         let caller = match credentials {
-            Credentials::Unix { uid: 0, pid } => Ok(Arc::new(Caller {
+            RequestCredentials::Unix { uid: 0, pid } => Ok(Arc::new(AuthenticatedCaller {
                 user: "root".to_owned(),
                 via: AuthMethod::Unix { uid: 0, pid },
                 expires_us: None,
                 credential_revision: 0,
             })),
-            Credentials::Unix { .. } => Err(LoginError::Wrong),
+            RequestCredentials::Unix { .. } => Err(LoginError::Wrong),
             _ => Err(LoginError::NoMaster),
         };
         Box::pin(async { caller })
     }
 
-    fn login_status(&self, _caller: &Caller) -> LoginStatus {
+    fn login_status(&self, _caller: &AuthenticatedCaller) -> LoginStatus {
         LoginStatus::Valid
     }
 
-    fn wait_until_revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
+    fn wait_until_revoked(&self, _caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
 
@@ -121,7 +121,7 @@ impl Service for DamagedService {
 
     fn subscribe(
         &self,
-        _caller: Arc<Caller>,
+        _caller: Arc<AuthenticatedCaller>,
         _filter: Value,
     ) -> BoxFuture<'static, Result<Events, RpcError>> {
         let refusal = self.damaged_node_error();
@@ -148,7 +148,7 @@ impl Service for DamagedService {
         0
     }
 
-    fn may_read_metrics(&self, caller: &Caller) -> bool {
+    fn may_read_metrics(&self, caller: &AuthenticatedCaller) -> bool {
         caller.user == "root"
     }
 

@@ -12,8 +12,8 @@ mod simulator;
 use crate::local::ca;
 use crate::local::keys;
 use crate::local::node_identity::{self, Identity};
-use admin_client::{AdminCallError, AdminClient};
-use demo::Demo;
+use admin_client::{AdminClient, DevAdminCallError};
+use demo::DevDemoEnvironment;
 use nix::sys::signal::Signal;
 use node_process::{NodeProcess, StopSignals};
 use serde_json::{Value, json};
@@ -63,10 +63,10 @@ pub enum DevError {
     Io(String, #[source] std::io::Error),
     /// A file could not be written.
     #[error("a file cannot be written")]
-    Write(#[source] tiebeamd_store::durable_file::DurableError),
+    Write(#[source] tiebeamd_store::durable_file::DurableFileWriteError),
     /// A password cannot be made.
     #[error("a password cannot be made")]
-    Password(#[source] keys::KeyError),
+    Password(#[source] keys::NodeKeyError),
     /// A node's folder has no identity that can be read.
     #[error("a node's directory cannot be used")]
     Identity(#[source] node_identity::IdentityError),
@@ -84,7 +84,7 @@ pub enum DevError {
     NotReady(PathBuf),
     /// A job that the cluster needs could not be run.
     #[error("the cluster cannot be set up")]
-    Call(#[source] AdminCallError),
+    Call(#[source] DevAdminCallError),
     #[error("the demo's machines did not start: {0}. If another demo runs, take another --listen")]
     Simulator(String),
     /// A stop signal arrived.
@@ -98,12 +98,12 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> DevError 
 }
 
 /// The cluster's directory. A temporary one is removed on drop.
-struct ClusterFolder {
+struct DevClusterFolder {
     path: PathBuf,
     temporary: bool,
 }
 
-impl ClusterFolder {
+impl DevClusterFolder {
     /// Keeps the temporary directory if a node did not start, because the error points to the
     /// node's log there.
     fn keep_if_not_ready(&mut self, error: &DevError) {
@@ -111,7 +111,7 @@ impl ClusterFolder {
     }
 }
 
-impl Drop for ClusterFolder {
+impl Drop for DevClusterFolder {
     fn drop(&mut self) {
         if self.temporary {
             // A leftover is harmless in the system's temporary directory.
@@ -124,9 +124,9 @@ impl Drop for ClusterFolder {
 struct DevCluster {
     // Dropped before `folder`, so that no node writes to the directory while it is removed.
     nodes: Vec<NodeProcess>,
-    demo: Option<Demo>,
+    demo: Option<DevDemoEnvironment>,
     password: PathBuf,
-    folder: ClusterFolder,
+    folder: DevClusterFolder,
     signals: StopSignals,
 }
 
@@ -155,7 +155,11 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevError> {
     }
     if options.demo {
         let first_node = options.listen.ip();
-        cluster.demo = Some(Demo::start(&cluster.folder.path, first_node, &mut cluster.signals)?);
+        cluster.demo = Some(DevDemoEnvironment::start(
+            &cluster.folder.path,
+            first_node,
+            &mut cluster.signals,
+        )?);
     }
     cluster.bring_up(options).inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
     if let Some(demo) = &cluster.demo {
@@ -170,7 +174,7 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevError> {
     }
 }
 
-fn create_cluster_dir(options: &DevOptions) -> Result<ClusterFolder, DevError> {
+fn create_cluster_dir(options: &DevOptions) -> Result<DevClusterFolder, DevError> {
     let (path, temporary) = match &options.data {
         Some(path) => (path.clone(), false),
         None => {
@@ -183,7 +187,7 @@ fn create_cluster_dir(options: &DevOptions) -> Result<ClusterFolder, DevError> {
     };
     tiebeamd_store::durable_file::ensure_dir(&path, 0o700).map_err(DevError::Write)?;
     let path = std::path::absolute(&path).map_err(io_error("find the directory"))?;
-    Ok(ClusterFolder { path, temporary })
+    Ok(DevClusterFolder { path, temporary })
 }
 
 /// Returns a node's listen address: the first node's address plus the difference between their ids.
@@ -451,7 +455,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("tiebeam-kept-{}", std::process::id()));
         let ends_with = |error: DevError| {
             std::fs::create_dir_all(&path).expect("a folder");
-            let mut folder = ClusterFolder { path: path.clone(), temporary: true };
+            let mut folder = DevClusterFolder { path: path.clone(), temporary: true };
             folder.keep_if_not_ready(&error);
             drop(folder);
             path.exists()

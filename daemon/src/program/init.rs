@@ -5,7 +5,7 @@ use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::disk_space::DiskSpace;
 use crate::local::hardening;
 use crate::local::keys::cluster_key::random_bytes;
-use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
@@ -16,9 +16,9 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::initial_state::{GENESIS, Genesis};
 use tiebeam_proto::canonical::hex;
-use tiebeam_replica::raft_log::LogSettings;
-use tiebeam_replica::recovery::{self, RecoveryError};
-use tiebeamd_store::durable_file::{self, DurableError};
+use tiebeam_replica::raft_log::RaftLogSettings;
+use tiebeam_replica::recovery::{self, RaftRecoveryError};
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 
 #[derive(Clone, Debug)]
 pub struct InitOptions {
@@ -56,7 +56,7 @@ pub enum InitError {
     Password(#[source] PasswordError),
     /// Keys cannot be made.
     #[error("the keys cannot be made")]
-    Keys(#[source] KeyError),
+    Keys(#[source] NodeKeyError),
     /// Certificates cannot be made.
     #[error("the certificates cannot be made")]
     Certificates(#[source] CaError),
@@ -65,13 +65,13 @@ pub enum InitError {
     Identity(#[source] IdentityError),
     /// A file cannot be written.
     #[error("the settings cannot be written")]
-    Write(#[source] DurableError),
+    Write(#[source] DurableFileWriteError),
     /// The initial State exceeds its own limits.
     #[error("the first configuration cannot be made")]
     Genesis(#[source] tiebeam_core::config_tree::TreeError),
     /// The first snapshot or log cannot be written.
     #[error("the first snapshot and log cannot be written")]
-    Replica(#[source] RecoveryError),
+    Replica(#[source] RaftRecoveryError),
 }
 
 pub struct InitReport {
@@ -219,7 +219,8 @@ fn write_initial_snapshot(
     );
     let body = tiebeam_core::state_snapshot::encode(state);
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
-    recovery::bootstrap(disk, LogSettings::default(), rng, meta, &body).map_err(InitError::Replica)
+    recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
+        .map_err(InitError::Replica)
 }
 
 #[cfg(test)]

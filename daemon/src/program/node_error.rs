@@ -1,22 +1,22 @@
 //! The errors that keep a node from running.
 
-use crate::background::certificates::served_certificate::CertificatesError;
+use crate::background::certificates::served_certificate::ServedCertificateError;
 use crate::local::hardening::{self, HardeningError};
-use crate::local::keys::KeyError;
+use crate::local::keys::NodeKeyError;
 use crate::local::node_identity::IdentityError;
 use crate::local::settings::SettingsError;
-use crate::state::replica_threads::ReplicaError;
+use crate::state::replica_threads::RaftReplicaError;
 use nix::unistd::{Uid, User};
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
-use tiebeam_replica::recovery::RecoveryError;
-use tiebeamd_front::FrontError;
-use tiebeamd_host::HostError;
+use tiebeam_replica::recovery::RaftRecoveryError;
+use tiebeamd_front::ApiServerStartError;
+use tiebeamd_host::CommandHostError;
 use tiebeamd_store::history::HistoryError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum NodeError {
+pub enum DaemonRunError {
     /// Hardening the process or checking the data directory failed.
     #[error("this node cannot start")]
     Hygiene(#[source] HardeningError),
@@ -51,19 +51,19 @@ pub enum NodeError {
         "the keys cannot be used. Put keys/ back from a copy, or remove this node on another one \
             and join again"
     )]
-    Keys(#[source] KeyError),
+    Keys(#[source] NodeKeyError),
     /// The certificates cannot be used.
     #[error("the certificates cannot be used")]
-    Certificates(#[source] CertificatesError),
+    Certificates(#[source] ServedCertificateError),
     /// Snapshot or log cannot be used.
     #[error("the replicated state cannot be recovered")]
-    Replica(#[source] ReplicaError),
+    Replica(#[source] RaftReplicaError),
     /// The history cannot be used.
     #[error("the history cannot be opened")]
     History(#[source] HistoryError),
     /// The command journal cannot be used.
     #[error("the command journal cannot be opened")]
-    Host(#[source] HostError),
+    Host(#[source] CommandHostError),
     /// The node certificate cannot be used for peer connections.
     #[error("the node certificate cannot be used towards other nodes")]
     Peers(#[source] crate::cluster::peer::PeerTlsError),
@@ -72,7 +72,7 @@ pub enum NodeError {
     Listen(std::net::SocketAddr, #[source] std::io::Error),
     /// The API server cannot start.
     #[error("cannot serve")]
-    Front(#[source] FrontError),
+    Front(#[source] ApiServerStartError),
     /// The runtime or a signal handler cannot be made.
     #[error("the runtime cannot start")]
     Runtime(#[source] std::io::Error),
@@ -102,10 +102,10 @@ fn user_name(uid: Uid) -> String {
     User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
 }
 
-impl NodeError {
+impl DaemonRunError {
     /// Replaces a permission error with an ownership error if another user owns a file in `data`.
     #[must_use]
-    pub fn diagnose_wrong_owner(self, data: &Path) -> NodeError {
+    pub fn diagnose_wrong_owner(self, data: &Path) -> DaemonRunError {
         let mut causes =
             std::iter::successors(Some(&self as &dyn Error), |error| (*error).source());
         let is_denied = causes.any(|cause| {
@@ -118,24 +118,29 @@ impl NodeError {
             return self;
         };
         let owner = user_name(Uid::from_raw(owner));
-        NodeError::Owner { data: data.to_owned(), file, owner, own: user_name(Uid::effective()) }
+        DaemonRunError::Owner {
+            data: data.to_owned(),
+            file,
+            owner,
+            own: user_name(Uid::effective()),
+        }
     }
 
     /// Whether the stored data is corrupt. A retry cannot help then, so the node must report the
     /// damage.
     pub fn is_data_corruption(&self) -> bool {
         match self {
-            NodeError::LogLost { .. } => true,
-            NodeError::History(error) => {
+            DaemonRunError::LogLost { .. } => true,
+            DaemonRunError::History(error) => {
                 matches!(error, HistoryError::Damaged { .. } | HistoryError::Forked { .. })
             }
-            NodeError::Replica(ReplicaError::Recover(error)) => matches!(
+            DaemonRunError::Replica(RaftReplicaError::Recover(error)) => matches!(
                 error,
-                RecoveryError::Damaged { .. }
-                    | RecoveryError::LogLost { .. }
-                    | RecoveryError::SnapshotLost { .. }
+                RaftRecoveryError::Damaged { .. }
+                    | RaftRecoveryError::LogLost { .. }
+                    | RaftRecoveryError::SnapshotLost { .. }
             ),
-            NodeError::Replica(ReplicaError::State(error)) => !error.needs_newer_version(),
+            DaemonRunError::Replica(RaftReplicaError::State(error)) => !error.needs_newer_version(),
             _ => false,
         }
     }

@@ -6,7 +6,7 @@ use crate::local::hardening;
 use crate::program::backup::{self, BackupOptions};
 use crate::program::check;
 use crate::program::new_node_args::NewNodeArgs;
-use crate::program::recover::skip_entry::{self, SkipOptions, SkipOutcome};
+use crate::program::recover::skip_entry::{self, SkipEntryOptions, SkipEntryOutcome};
 use crate::program::recover::{self, OnlyVoterOptions};
 use crate::program::restore::{self, RestoreOptions};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use tiebeam_proto::report;
 
 /// Verify log, snapshots, history and chain of a stopped node
 #[derive(clap::Args)]
-pub struct CheckArguments {
+pub struct DataDirCheckArguments {
     /// The data directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -80,7 +80,7 @@ pub struct RestoreArguments {
 type Error = Box<dyn std::error::Error>;
 
 /// Converts a result to exit status 0 or 1, and prints an error to standard error.
-fn exit_code(result: Result<(), Error>) -> ExitCode {
+fn report_error_as_exit_code(result: Result<(), Error>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -96,20 +96,22 @@ fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
 }
 
 /// Runs `tiebeamd check` and returns its exit status.
-pub fn check_main(args: &CheckArguments) -> ExitCode {
+pub fn check_main(args: &DataDirCheckArguments) -> ExitCode {
     if args.digest {
-        return exit_code(check::print_digest(&args.data, args.at).map_err(Error::from));
+        return report_error_as_exit_code(
+            check::print_state_hashes(&args.data, args.at).map_err(Error::from),
+        );
     }
     match check::check_data_dir(&args.data) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(error) => exit_code(Err(error.into())),
+        Err(error) => report_error_as_exit_code(Err(error.into())),
     }
 }
 
 /// Runs `tiebeamd recover` and returns its exit status.
 pub fn recover_main(args: RecoverArguments) -> ExitCode {
-    exit_code(match args.skip_entry {
+    report_error_as_exit_code(match args.skip_entry {
         Some(index) => recover_by_skipping_entry(&args, index),
         None => recover_as_only_voter(&args),
     })
@@ -136,14 +138,14 @@ fn recover_as_only_voter(args: &RecoverArguments) -> Result<(), Error> {
 fn recover_by_skipping_entry(args: &RecoverArguments, index: u64) -> Result<(), Error> {
     hardening::harden_process()?;
     let data = absolute_path(&args.data)?;
-    let options = SkipOptions { data, index, cluster: args.cluster.clone() };
+    let options = SkipEntryOptions { data, index, cluster: args.cluster.clone() };
     match skip_entry::skip_entry(&options)? {
-        SkipOutcome::Replaced { digest, old_log: kept } => {
+        SkipEntryOutcome::Replaced { digest, old_log: kept } => {
             println!("entry {index} is passed over; it was sha256:{digest}");
             println!("the log as it was: {}", options.data.join(kept).display());
             println!("do the same on every other node, with the same digest, then start them");
         }
-        SkipOutcome::AlreadyReplaced { digest } => {
+        SkipEntryOutcome::AlreadyReplaced { digest } => {
             println!("entry {index} was passed over before; it was sha256:{digest}");
         }
     }
@@ -152,7 +154,7 @@ fn recover_by_skipping_entry(args: &RecoverArguments, index: u64) -> Result<(), 
 
 /// Runs `tiebeamd backup` and returns its exit status.
 pub fn backup_main(args: BackupArguments) -> ExitCode {
-    exit_code(run_backup(args))
+    report_error_as_exit_code(run_backup(args))
 }
 
 fn run_backup(args: BackupArguments) -> Result<(), Error> {
@@ -186,7 +188,7 @@ fn run_backup(args: BackupArguments) -> Result<(), Error> {
 
 /// Runs `tiebeamd restore` and returns its exit status.
 pub fn restore_main(args: RestoreArguments) -> ExitCode {
-    exit_code(run_restore(args))
+    report_error_as_exit_code(run_restore(args))
 }
 
 fn run_restore(args: RestoreArguments) -> Result<(), Error> {

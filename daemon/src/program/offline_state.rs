@@ -9,18 +9,18 @@ use crate::local::raft_disk::DataDisk;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use tiebeam_core::State;
-use tiebeam_core::apply_effects::Effect;
+use tiebeam_core::apply_effects::RaftApplyEffect;
 use tiebeam_core::membership::MemberRole;
-use tiebeam_core::raft_proposal::{DecodeError, Proposal};
+use tiebeam_core::raft_proposal::{Proposal, ProposalDecodeError};
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::replicated_state::HistoryChain;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
-use tiebeam_replica::membership::{ChangeError, RaftMemberChange, decode_change};
+use tiebeam_replica::membership::{RaftMemberChange, RaftMemberChangeError, decode_change};
 use tiebeam_replica::raft_log::{self, LogCorruption, LogError, RecoveredLog};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
-use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition};
+use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry};
 
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineStateError {
@@ -81,14 +81,14 @@ pub enum OfflineStateError {
     Entry {
         index: u64,
         #[source]
-        source: DecodeError,
+        source: ProposalDecodeError,
     },
     /// An entry does not decode to a membership change.
     #[error("entry {index} is no change of membership")]
     Change {
         index: u64,
         #[source]
-        source: ChangeError,
+        source: RaftMemberChangeError,
     },
     /// An entry raises the feature level beyond the levels that this version supports.
     #[error(
@@ -105,7 +105,7 @@ pub enum OfflineStateError {
 }
 
 /// The snapshots and the log of a data folder.
-pub struct OfflineState {
+pub struct OfflineRaftStorage {
     disk: DataDisk,
     /// The newest intact snapshot.
     newest: Snapshot,
@@ -125,12 +125,12 @@ pub struct ReplayedState {
     pub records: Vec<Archived>,
 }
 
-impl OfflineState {
+impl OfflineRaftStorage {
     /// Reads the newest snapshot and the log.
     ///
     /// # Errors
     /// The log is corrupt or missing, or an I/O error occurs.
-    pub fn read(data: &Path) -> Result<OfflineState, OfflineStateError> {
+    pub fn read(data: &Path) -> Result<OfflineRaftStorage, OfflineStateError> {
         let mut disk = DataDisk::new(data);
         // Read the snapshots before the log. On a running node, this order ensures that the log
         // continues from a snapshot that was read.
@@ -155,7 +155,7 @@ impl OfflineState {
             log.hard_state.commit = position.index;
             log = RecoveredLog { floor: position, entries: Vec::new(), ..log };
         }
-        Ok(OfflineState { disk, newest, snapshots, log })
+        Ok(OfflineRaftStorage { disk, newest, snapshots, log })
     }
 
     /// The raft log, which is empty if it does not continue from the newest snapshot.
@@ -280,7 +280,7 @@ impl OfflineState {
         Ok(ReplayedState { from: state.chain, state, records: Vec::new() })
     }
 
-    fn entries_after(&self, index: u64) -> &[Entry] {
+    fn entries_after(&self, index: u64) -> &[RaftLogEntry] {
         let after = self.log.entries.partition_point(|entry| entry.index <= index);
         self.log.entries.get(after..).unwrap_or_default()
     }
@@ -300,8 +300,8 @@ fn has_position(log: &RecoveredLog, position: LogPosition) -> bool {
 
 impl ReplayedState {
     /// Applies the next entry.
-    fn apply_entry(&mut self, entry: &Entry) -> Result<(), OfflineStateError> {
-        let Entry { index, term, .. } = *entry;
+    fn apply_entry(&mut self, entry: &RaftLogEntry) -> Result<(), OfflineStateError> {
+        let RaftLogEntry { index, term, .. } = *entry;
         let decoded = |bytes: &[u8]| {
             Proposal::decode(bytes).map_err(|source| OfflineStateError::Entry { index, source })
         };
@@ -326,7 +326,7 @@ impl ReplayedState {
             return Err(OfflineStateError::Level { index, level });
         }
         self.records.extend(effects.into_iter().filter_map(|effect| match effect {
-            Effect::Archive(archived, _) => Some(archived),
+            RaftApplyEffect::Archive(archived, _) => Some(archived),
             _ => None,
         }));
         Ok(())
@@ -359,11 +359,11 @@ mod tests {
         let folder = init_single_node_dir().await;
         let data = folder.path();
         let own = 11 << 16 | 1;
-        let first = OfflineState::read(data).unwrap().replay_all().unwrap().state;
+        let first = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap().state;
         let entries =
             |from: u64| (from..from + 4).map(|n| config_set_proposal(&first, n).encode()).collect();
         append_log_entries(data, entries(100), 3);
-        let before = OfflineState::read(data).unwrap();
+        let before = OfflineRaftStorage::read(data).unwrap();
         // The node is the only voter, so its entire log is committed.
         assert_eq!((before.known_commit_index(), before.last_index()), (3, 5));
         let digests: Vec<_> = (1..=5)
@@ -379,7 +379,7 @@ mod tests {
         assert!(matches!(other, OfflineStateError::NotCommitted { known: 3, .. }), "{other}");
         take_snapshot(data);
         append_log_entries(data, entries(200), 9);
-        let after = OfflineState::read(data).unwrap();
+        let after = OfflineRaftStorage::read(data).unwrap();
         for (at, digest) in (1..).zip(&digests) {
             assert_eq!(
                 after.replay_committed_to(at, own).unwrap().state.state_digest(),
@@ -388,7 +388,7 @@ mod tests {
             );
         }
         take_snapshot(data);
-        let old = OfflineState::read(data).unwrap().replay_committed_to(4, own).unwrap_err();
+        let old = OfflineRaftStorage::read(data).unwrap().replay_committed_to(4, own).unwrap_err();
         assert!(matches!(old, OfflineStateError::TooOld { wanted: 4, oldest: 5, .. }), "{old}");
     }
 }

@@ -9,13 +9,13 @@
 
 use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpace;
-use crate::local::keys::{ClusterKeys, KeyError, NodeKeys};
+use crate::local::keys::{ClusterKeys, NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::{self, Settings};
 use crate::local::wall_clock::wall_now;
 use crate::program::backup::archive_format::{self, BackupFileError, VerifiedBackup};
-use crate::program::backup::key_encryption::{self, DecryptedKeys, SealedKeysError};
+use crate::program::backup::key_encryption::{self, BackupKeyEncryptionError, DecryptedBackupKeys};
 use crate::program::init::{InitError, InitOptions, require_empty_dir, validate_options};
 use crate::program::recover::confirm::os_user;
 use crate::program::recover::issue_certificates;
@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::cluster_recovery::{Incarnation, IncarnationCause};
+use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryParams, IncarnationCause};
 use tiebeam_core::config_tree::TreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::state_snapshot::SnapshotError as StateError;
@@ -34,11 +34,11 @@ use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::Archived;
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_log::LogSettings;
-use tiebeam_replica::recovery::{self, RecoveryError};
+use tiebeam_replica::raft_log::RaftLogSettings;
+use tiebeam_replica::recovery::{self, RaftRecoveryError};
 use tiebeam_replica::snapshot::SnapshotMeta;
-use tiebeamd_store::durable_file::{self, DurableError};
-use tiebeamd_store::history::{HistoryError, HistoryOptions, HistoryThread, verify_segments};
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
+use tiebeamd_store::history::{HistoryError, HistoryOptions, RunningHistory, verify_segments};
 
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
@@ -85,10 +85,10 @@ pub enum RestoreError {
     NoPassphrase,
     /// The keys cannot be decrypted.
     #[error("the keys cannot be opened")]
-    Open(#[source] SealedKeysError),
+    Open(#[source] BackupKeyEncryptionError),
     /// The keys cannot be written.
     #[error("the keys cannot be written")]
-    Keys(#[source] KeyError),
+    Keys(#[source] NodeKeyError),
     /// Certificates cannot be made.
     #[error("the certificates cannot be made")]
     Certificates(#[source] CaError),
@@ -118,10 +118,10 @@ pub enum RestoreError {
     Broken(String),
     /// A file cannot be written.
     #[error("a file cannot be written")]
-    Write(#[source] DurableError),
+    Write(#[source] DurableFileWriteError),
     /// The first snapshot or log cannot be written.
     #[error("the first snapshot and log cannot be written")]
-    Replica(#[source] RecoveryError),
+    Replica(#[source] RaftRecoveryError),
     /// The identity cannot be written.
     #[error("the identity cannot be written")]
     Identity(#[source] IdentityError),
@@ -190,7 +190,7 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(&state);
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
-    recovery::bootstrap(disk, LogSettings::default(), rng, meta, &body)
+    recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
         .map_err(RestoreError::Replica)?;
     let text = settings::template::render_settings_file(&settings);
     durable_file::create_new_file(&data.join(settings::FILE), text.as_bytes(), 0o600)
@@ -227,7 +227,7 @@ fn validate_restore_options(
 fn decrypt_backup_keys(
     options: &RestoreOptions,
     backup: &VerifiedBackup,
-) -> Result<Option<DecryptedKeys>, RestoreError> {
+) -> Result<Option<DecryptedBackupKeys>, RestoreError> {
     if options.without_secrets {
         return Ok(None);
     }
@@ -275,7 +275,7 @@ fn parse_chain_head(hash: &str, index: u64) -> Result<Head, RestoreError> {
 fn write_keys_and_certificates(
     data: &Path,
     backup: &VerifiedBackup,
-    opened: Option<DecryptedKeys>,
+    opened: Option<DecryptedBackupKeys>,
     node: (&Identity, &Settings),
 ) -> Result<(NodeKeys, bool), RestoreError> {
     let (cluster, ca_key) = match opened {
@@ -330,7 +330,7 @@ fn build_restored_incarnation(
     backup: &VerifiedBackup,
     state: &State,
     (keys, settings): (&NodeKeys, &Settings),
-) -> Result<Incarnation, RestoreError> {
+) -> Result<ClusterRecoveryParams, RestoreError> {
     let manifest = &backup.manifest;
     let made = manifest.made.to_rfc3339();
     let mut facts = Map::new();
@@ -339,7 +339,7 @@ fn build_restored_incarnation(
     facts.insert("backup_made".into(), json!(made));
     facts.insert("backup_node".into(), json!(manifest.node));
     facts.insert("without_secrets".into(), json!(options.without_secrets));
-    Ok(Incarnation {
+    Ok(ClusterRecoveryParams {
         cause: IncarnationCause::Restored,
         term: state.term + 1,
         node: options.node_id,
@@ -365,7 +365,7 @@ fn append_and_verify_history(
 ) -> Result<(), RestoreError> {
     let failed = RestoreError::History;
     let thread =
-        HistoryThread::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
+        RunningHistory::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
     let missing = thread.opened.missing;
     let written = (|| {
         for record in records {
@@ -380,7 +380,7 @@ fn append_and_verify_history(
         return Err(RestoreError::Broken(format!("records {from} to {to} are missing")));
     }
     let mut report = verify_segments(&data.join("history"), None).map_err(failed)?;
-    report.require_range(state.chain.floor_index, state.chain.index);
+    report.add_gaps_at_range_ends(state.chain.floor_index, state.chain.index);
     if let Some(problem) = report.problems.first() {
         let what = format!("{}: {}", problem.path.display(), problem.what);
         return Err(RestoreError::Broken(what));

@@ -18,11 +18,11 @@ use crate::local::settings::Settings;
 use crate::local::wall_clock::wall_now;
 use crate::pipeline::job_environment;
 use crate::program::background_tasks;
-use crate::program::damaged_mode::DamagedService;
-use crate::program::node_error::NodeError;
+use crate::program::damaged_mode::DamagedNodeService;
+use crate::program::node_error::DaemonRunError;
 use crate::program::startup;
 use crate::program::startup::{RunningNode, assemble_node};
-use crate::service::client_service::ClientService;
+use crate::service::client_service::ClientRpcService;
 use crate::state::task_supervisor;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -32,8 +32,8 @@ use std::time::{Duration, Instant};
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::node_observation::ObservedEvent;
 use tiebeam_proto::report;
-use tiebeamd_front::tls_config::TlsState;
-use tiebeamd_front::{Front, ListenerHandle};
+use tiebeamd_front::tls_config::ClientListenerTlsConfig;
+use tiebeamd_front::{ApiServer, ListenerHandle};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -51,22 +51,22 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// See [`NodeError`].
-pub fn run_daemon(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
+pub fn run_daemon(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunError> {
     run_node(data, flags).map_err(|error| error.diagnose_wrong_owner(data))
 }
 
-fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
-    hardening::harden_process().map_err(NodeError::Hygiene)?;
+fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunError> {
+    hardening::harden_process().map_err(DaemonRunError::Hygiene)?;
     // Raise the open-file limit before the API server reads that limit.
     tiebeamd_host::open_file_limit::raise_limit();
-    let data = std::path::absolute(data).map_err(NodeError::Runtime)?;
+    let data = std::path::absolute(data).map_err(DaemonRunError::Runtime)?;
     let identity =
-        Identity::read(&data).map_err(|error| NodeError::Identity(data.clone(), error))?;
-    let _lock = hardening::lock_data_dir(&data).map_err(NodeError::Hygiene)?;
+        Identity::read(&data).map_err(|error| DaemonRunError::Identity(data.clone(), error))?;
+    let _lock = hardening::lock_data_dir(&data).map_err(DaemonRunError::Hygiene)?;
     let flags: Vec<(&str, String)> =
         flags.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
     let settings =
-        Settings::load(&data, std::env::vars_os(), &flags).map_err(NodeError::Settings)?;
+        Settings::load(&data, std::env::vars_os(), &flags).map_err(DaemonRunError::Settings)?;
     crate::local::logging::init_logging(&settings);
     let workers = std::thread::available_parallelism().map_or(2, |n| n.get().min(8));
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -74,7 +74,7 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
         .max_blocking_threads(16)
         .enable_all()
         .build()
-        .map_err(NodeError::Runtime)?;
+        .map_err(DaemonRunError::Runtime)?;
     let ended = runtime.block_on(serve_until_shutdown(data, identity, settings, flags));
     // All important data is durable at this point. Do not wait for read-only work, because
     // verifying the history could delay the exit by minutes.
@@ -87,7 +87,7 @@ async fn serve_until_shutdown(
     identity: Identity,
     settings: Settings,
     flags: Vec<(&str, String)>,
-) -> Result<(), NodeError> {
+) -> Result<(), DaemonRunError> {
     let node = match assemble_node(data.clone(), identity.clone(), settings.clone()) {
         Err(error) if error.is_data_corruption() => {
             return serve_in_damaged_mode(&data, &identity, settings, &error).await;
@@ -106,13 +106,13 @@ async fn serve_until_shutdown(
         }
         engine.cluster.note_caught_up();
     }
-    let service = Arc::new(ClientService(engine.clone()));
-    let front = Front::new(service).map_err(NodeError::Front)?;
+    let service = Arc::new(ClientRpcService(engine.clone()));
+    let front = ApiServer::new(service).map_err(DaemonRunError::Front)?;
     if let Some(peers) = engine.cluster.peers() {
         front.set_peer_acceptor(peers.acceptor());
     }
-    let ssl_revision =
-        served_certificate::serve_latest_certificates(&engine).map_err(NodeError::Certificates)?;
+    let ssl_revision = served_certificate::serve_latest_certificates(&engine)
+        .map_err(DaemonRunError::Certificates)?;
     // Install the signal handlers before reporting readiness, because a signal may arrive
     // immediately afterwards.
     let signals = DaemonSignals::install()?;
@@ -157,14 +157,19 @@ fn announce_stop(engine: &Engine) {
     last_run::record_clean_stop();
     observation_sender::spool_event(
         engine,
-        new_node_event(engine, "stopped", "stopped", "it was stopped".to_owned()),
+        event_about_this_node(engine, "stopped", "stopped", "it was stopped".to_owned()),
     );
     // Announce the clean shutdown, so that the next master can record why an election took place.
     engine.cluster.broadcast_stop_reason("");
 }
 
 /// Creates an event about this node with the current time.
-fn new_node_event(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEvent {
+fn event_about_this_node(
+    engine: &Engine,
+    event: &str,
+    reason: &str,
+    text: String,
+) -> ObservedEvent {
     let node = Some(engine.identity.node_id);
     let (event, reason) = (event.to_owned(), Some(reason.to_owned()));
     ObservedEvent {
@@ -186,11 +191,16 @@ fn record_startup_event(engine: &Arc<Engine>) {
     // Versions before feature level 3 did not write `last-run`.
     let is_upgrade = engine.applied.state().feature_level < tiebeam_core::feature_level::RECORDED;
     let how = match last {
-        last_run::LastRun::None if is_upgrade => "for the first time with this version".to_owned(),
+        last_run::PreviousDaemonExit::None if is_upgrade => {
+            "for the first time with this version".to_owned()
+        }
         _ => last.description(),
     };
     let text = format!("version {}, {how}{last_alive}", env!("CARGO_PKG_VERSION"));
-    observation_sender::spool_event(engine, new_node_event(engine, "started", last.as_str(), text));
+    observation_sender::spool_event(
+        engine,
+        event_about_this_node(engine, "started", last.as_str(), text),
+    );
     let cluster = Arc::downgrade(&engine.cluster);
     crate::state::set_fatal_hook(move |why| {
         cluster.upgrade().map_or(Duration::ZERO, |cluster| cluster.broadcast_fatal_error(why))
@@ -244,7 +254,7 @@ fn notify_systemd(state: &str) {
     }
 }
 
-async fn wait_until_elected(engine: &Arc<Engine>) -> Result<(), NodeError> {
+async fn wait_until_elected(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
     let mut role = engine.role.clone();
     let led = role.wait_for(|role| role.leads);
     let led = matches!(tokio::time::timeout(FIRST_LEADER_WAIT, led).await, Ok(Ok(_)));
@@ -253,7 +263,7 @@ async fn wait_until_elected(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let applied = engine.applied.watch_applied_index();
     match led && wait_while_applying(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
         true => Ok(()),
-        false => Err(NodeError::NoLeader),
+        false => Err(DaemonRunError::NoLeader),
     }
 }
 
@@ -275,13 +285,13 @@ async fn wait_while_applying(
 
 /// Fails if the history is ahead of the log. An entry is applied only once it is durable in the
 /// local log, so the log must have lost its tail. Such a loss leaves no corrupt byte to detect.
-async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), NodeError> {
+async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
     // Read the history first, so that the confirmed State is at least as new.
     let history = engine.history.newest_index();
-    let Ok(state) = engine.linearizable_state().await else { return Err(NodeError::NoLeader) };
+    let Ok(state) = engine.linearizable_state().await else { return Err(DaemonRunError::NoLeader) };
     let chain = state.chain.index;
     if history > chain {
-        return Err(NodeError::LogLost { data: engine.data.clone(), history, chain });
+        return Err(DaemonRunError::LogLost { data: engine.data.clone(), history, chain });
     }
     Ok(())
 }
@@ -292,18 +302,19 @@ async fn serve_in_damaged_mode(
     data: &Path,
     identity: &Identity,
     settings: Settings,
-    error: &NodeError,
-) -> Result<(), NodeError> {
+    error: &DaemonRunError,
+) -> Result<(), DaemonRunError> {
     let found = report::chain(error);
     tracing::error!(found, "this node found damage: it serves nothing but its health");
-    let keys = NodeKeys::load(data).map_err(NodeError::Keys)?;
+    let keys = NodeKeys::load(data).map_err(DaemonRunError::Keys)?;
     // State cannot be trusted, so serve the node's own certificate.
     let own = tiebeam_core::State::default();
-    let tls =
-        served_certificate::build_tls_config(data, &keys, &own).map_err(NodeError::Certificates)?;
+    let tls = served_certificate::build_tls_config(data, &keys, &own)
+        .map_err(DaemonRunError::Certificates)?;
     let status = format!("READY=1\nSTATUS=damaged: {found}");
-    let front = Front::new(Arc::new(DamagedService { node_id: identity.node_id, damage: found }))
-        .map_err(NodeError::Front)?;
+    let front =
+        ApiServer::new(Arc::new(DamagedNodeService { node_id: identity.node_id, damage: found }))
+            .map_err(DaemonRunError::Front)?;
     let signals = DaemonSignals::install()?;
     let listening = start_listeners(data, &settings, &tls, &front).await?;
     notify_systemd(&status);
@@ -319,20 +330,20 @@ async fn serve_in_damaged_mode(
 async fn start_listeners(
     data: &Path,
     settings: &Settings,
-    tls: &Arc<TlsState>,
-    front: &Front,
-) -> Result<Vec<ListenerHandle>, NodeError> {
+    tls: &Arc<ClientListenerTlsConfig>,
+    front: &ApiServer,
+) -> Result<Vec<ListenerHandle>, DaemonRunError> {
     let address = settings.listen;
     let bound = TcpListener::bind(address).await;
-    let listener = bound.map_err(|error| NodeError::Listen(address, error))?;
+    let listener = bound.map_err(|error| DaemonRunError::Listen(address, error))?;
     let mut listening = vec![front.serve_tls(listener, tls.clone())];
     if let Some(address) = settings.metrics.listen {
         let bound = TcpListener::bind(address).await;
-        let listener = bound.map_err(|error| NodeError::Listen(address, error))?;
+        let listener = bound.map_err(|error| DaemonRunError::Listen(address, error))?;
         listening.push(front.serve_metrics(listener));
     }
     let socket = data.join(SOCKET);
-    listening.push(front.serve_unix(&socket).map_err(NodeError::Front)?);
+    listening.push(front.serve_unix(&socket).map_err(DaemonRunError::Front)?);
     grant_group_socket_access(&settings.unix_socket.group, data, &socket);
     for listener in &listening {
         tokio::spawn(task_supervisor::supervise_until_stopped(
@@ -366,8 +377,8 @@ struct DaemonSignals {
 }
 
 impl DaemonSignals {
-    fn install() -> Result<DaemonSignals, NodeError> {
-        let follow = |kind| signal(kind).map_err(NodeError::Runtime);
+    fn install() -> Result<DaemonSignals, DaemonRunError> {
+        let follow = |kind| signal(kind).map_err(DaemonRunError::Runtime);
         Ok(DaemonSignals {
             terminate: follow(SignalKind::terminate())?,
             interrupt: follow(SignalKind::interrupt())?,
@@ -439,10 +450,10 @@ pub fn is_node_ready(socket: &Path) -> bool {
         && answer.starts_with("HTTP/1.1 200")
 }
 
-async fn start_firmware_server(engine: &Arc<Engine>) -> Result<(), NodeError> {
+async fn start_firmware_server(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
     let Some(address) = engine.settings.load().images.listen else { return Ok(()) };
     let bound = TcpListener::bind(address).await;
-    let listener = bound.map_err(|error| NodeError::Listen(address, error))?;
+    let listener = bound.map_err(|error| DaemonRunError::Listen(address, error))?;
     background_tasks::spawn_supervised(
         engine,
         "image-listener",

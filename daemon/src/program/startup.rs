@@ -6,25 +6,25 @@ use crate::background::certificates::served_certificate;
 use crate::background::membership::membership_loop;
 use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerTls, Peers};
-use crate::cluster::{Cluster, ClusterOutbox};
+use crate::cluster::{ClusterHandle, ClusterOutbox};
 use crate::engine::Engine;
 use crate::engine::probe_process::ProbeHandle;
 use crate::engine::unrecorded_read_results::VolatileResults;
-use crate::engine::user_directory::StateUsers;
+use crate::engine::user_directory::AppliedUserDirectory;
 use crate::local::ca;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
 use crate::program::background_tasks;
-use crate::program::node_error::NodeError;
+use crate::program::node_error::DaemonRunError;
 use crate::service::peer_handler::PeerHandler;
 use crate::state::applied_state::AppliedState;
 use crate::state::metrics::Metrics;
-use crate::state::proposer::{ElapsedCounter, Proposer};
+use crate::state::proposer::{ClusterTimeElapsedCounter, Proposer};
 use crate::state::raft_role::RaftRole;
 use crate::state::raft_thread::ToRaft;
-use crate::state::replica_threads::{RecoveredReplica, ReplicaThreads, ReplicaWiring};
+use crate::state::replica_threads::{RaftReplicaDependencies, RecoveredReplica, ReplicaThreads};
 use crate::state::task_supervisor;
 use arc_swap::ArcSwap;
 use std::path::{Path, PathBuf};
@@ -34,8 +34,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain::Head;
-use tiebeamd_host::{CommandHost, ExecPolicy, RecoveredCommand, RecoveredState};
-use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+use tiebeamd_host::{CommandHost, ExecPolicy, RecoveredCommand, RecoveredCommandState};
+use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 use tiebeamd_store::job_yaml;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,7 @@ pub struct RunningNode {
     pub engine: Arc<Engine>,
     /// The threads that run raft, write the log and apply entries.
     pub replica: ReplicaThreads,
-    pub history: HistoryThread,
+    pub history: RunningHistory,
     /// The thread that writes the YAML copies of job records.
     pub job_files: job_yaml::JobFileWriterThread,
     /// The raft thread's queue.
@@ -72,8 +72,8 @@ pub fn assemble_node(
     data: PathBuf,
     identity: Identity,
     settings: Settings,
-) -> Result<RunningNode, NodeError> {
-    let startup = NodeBuilder { data, identity, settings };
+) -> Result<RunningNode, DaemonRunError> {
+    let startup = DaemonStartupBuilder { data, identity, settings };
     let (stored, host, commands) = startup.open_storage()?;
     let applied = Arc::new(AppliedState::new(stored.recovered.snapshot_state().clone()));
     let members = startup.connect_peers(&stored.keys, &applied)?;
@@ -83,7 +83,7 @@ pub fn assemble_node(
     Ok(node)
 }
 
-struct NodeBuilder {
+struct DaemonStartupBuilder {
     data: PathBuf,
     identity: Identity,
     settings: Settings,
@@ -91,7 +91,7 @@ struct NodeBuilder {
 
 /// The peer connections, and the channels between them and raft.
 struct PeerNetwork {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterHandle>,
     peer_handler: Arc<PeerHandler>,
     tls: Arc<PeerTls>,
     end: CancellationToken,
@@ -99,8 +99,10 @@ struct PeerNetwork {
     queue: (Sender<ToRaft>, Receiver<ToRaft>),
 }
 
-impl NodeBuilder {
-    fn open_storage(&self) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), NodeError> {
+impl DaemonStartupBuilder {
+    fn open_storage(
+        &self,
+    ) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), DaemonRunError> {
         let (stored, host) = std::thread::scope(|scope| {
             // Open the command journal, which has thousands of small files, in parallel with the
             // snapshot, the log and the history.
@@ -116,10 +118,10 @@ impl NodeBuilder {
         &self,
         keys: &NodeKeys,
         applied: &Arc<AppliedState>,
-    ) -> Result<PeerNetwork, NodeError> {
+    ) -> Result<PeerNetwork, DaemonRunError> {
         let queue = channel();
         let (role, role_receiver) = watch::channel(RaftRole::default());
-        let cluster = Arc::new(Cluster::new(
+        let cluster = Arc::new(ClusterHandle::new(
             self.identity.raft_id(),
             self.identity.cluster_id.clone(),
             applied.clone(),
@@ -145,17 +147,18 @@ impl NodeBuilder {
         host: CommandHost,
         applied: Arc<AppliedState>,
         members: PeerNetwork,
-    ) -> Result<RunningNode, NodeError> {
-        let NodeBuilder { data, identity, settings } = self;
+    ) -> Result<RunningNode, DaemonRunError> {
+        let DaemonStartupBuilder { data, identity, settings } = self;
         let NodeStorage { keys, recovered, alone, history } = stored;
         let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
-            .map_err(NodeError::Certificates)?;
+            .map_err(DaemonRunError::Certificates)?;
         let observations = Arc::new(ObservationSpool::open(&data));
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
-        let (raft, stamp) = (members.queue.0.clone(), Arc::new(ElapsedCounter::default()));
-        let wiring = ReplicaWiring {
+        let (raft, stamp) =
+            (members.queue.0.clone(), Arc::new(ClusterTimeElapsedCounter::default()));
+        let wiring = RaftReplicaDependencies {
             applied: applied.clone(),
             history: history.handle.clone(),
             metrics: Arc::new(Metrics::default()),
@@ -166,7 +169,8 @@ impl NodeBuilder {
         };
         let metrics = wiring.metrics.clone();
         let volatile = VolatileResults::new(identity.node_id, recovered.last_known_term());
-        let replica = recovered.spawn_threads(&settings, wiring).map_err(NodeError::Replica)?;
+        let replica =
+            recovered.spawn_threads(&settings, wiring).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());
         let probe = ProbeHandle::new(host.daemon_binary_path().to_owned(), &data);
         let engine = Arc::new(Engine {
@@ -182,7 +186,7 @@ impl NodeBuilder {
             proposer: Proposer::new(inbox, identity.node_id, jobs_waiting.clone(), stamp),
             cluster: members.cluster,
             members_facts: ArcSwap::default(),
-            role: replica.watch_role(),
+            role: replica.subscribe_to_role(),
             history: history.history.clone(),
             history_thread: history.handle.clone(),
             job_files: job_files.metrics.clone(),
@@ -214,13 +218,13 @@ struct NodeStorage {
     keys: Arc<NodeKeys>,
     recovered: RecoveredReplica,
     alone: bool,
-    history: HistoryThread,
+    history: RunningHistory,
 }
 
 impl NodeStorage {
-    fn open(data: &Path, identity: &Identity) -> Result<NodeStorage, NodeError> {
-        let keys = Arc::new(NodeKeys::load(data).map_err(NodeError::Keys)?);
-        let recovered = RecoveredReplica::load(data, identity).map_err(NodeError::Replica)?;
+    fn open(data: &Path, identity: &Identity) -> Result<NodeStorage, DaemonRunError> {
+        let keys = Arc::new(NodeKeys::load(data).map_err(DaemonRunError::Keys)?);
+        let recovered = RecoveredReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
         let chain = recovered.snapshot_state().chain;
         // A sole voter never installs a snapshot from a peer, so its history must not end before
@@ -231,7 +235,7 @@ impl NodeStorage {
                 HistoryOptions::for_recovery(data, Head { index: chain.index, hash: chain.head })
             }
         };
-        let history = HistoryThread::spawn(&start).map_err(NodeError::History)?;
+        let history = RunningHistory::spawn(&start).map_err(DaemonRunError::History)?;
         log_history_opened(&history);
         Ok(NodeStorage { keys, recovered, alone, history })
     }
@@ -240,10 +244,10 @@ impl NodeStorage {
 fn open_command_host(
     data: &Path,
     settings: &Settings,
-) -> Result<(CommandHost, Vec<RecoveredCommand>), NodeError> {
-    let program = std::env::current_exe().map_err(NodeError::Runtime)?;
+) -> Result<(CommandHost, Vec<RecoveredCommand>), DaemonRunError> {
+    let program = std::env::current_exe().map_err(DaemonRunError::Runtime)?;
     let (host, found) =
-        CommandHost::open(data, program, exec_policy(settings)).map_err(NodeError::Host)?;
+        CommandHost::open(data, program, exec_policy(settings)).map_err(DaemonRunError::Host)?;
     tracing::info!(commands = found.len(), "command journal opened");
     Ok((host, found))
 }
@@ -270,7 +274,7 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
 /// for an indeterminate outcome.
 fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
     commands.retain(|one| {
-        one.state == RecoveredState::Running && replicate::is_job_archived(state, &one.job)
+        one.state == RecoveredCommandState::Running && replicate::is_job_archived(state, &one.job)
     });
     commands
 }
@@ -279,16 +283,16 @@ fn start_apply_progress_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU6
     background_tasks::spawn_supervised(
         engine,
         "load",
-        membership_loop::track_apply_load(engine.clone(), jobs_waiting),
+        membership_loop::signal_busy_while_applying(engine.clone(), jobs_waiting),
     );
     membership_loop::report_after_each_apply(engine);
 }
 
 fn spawn_job_file_writer(
     data: &Path,
-    history: &HistoryThread,
+    history: &RunningHistory,
     jobs_waiting: &Arc<AtomicU64>,
-) -> Result<job_yaml::JobFileWriterThread, NodeError> {
+) -> Result<job_yaml::JobFileWriterThread, DaemonRunError> {
     job_yaml::JobFileWriterThread::spawn(job_yaml::JobFileWriterOptions {
         folder: data.join("jobs"),
         history: history.history.clone(),
@@ -296,7 +300,7 @@ fn spawn_job_file_writer(
         jobs_waiting: jobs_waiting.clone(),
         limits: job_yaml::JobFileLimits::default(),
     })
-    .map_err(NodeError::JobFiles)
+    .map_err(DaemonRunError::JobFiles)
 }
 
 /// The shortest time without a leader after which a member asks for an election.
@@ -305,18 +309,18 @@ fn election_timeout(settings: &Settings) -> Duration {
     Duration::from_millis(u64::from(raft.tick_ms) * u64::from(raft.election_ticks))
 }
 
-fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, NodeError> {
+fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, DaemonRunError> {
     let own = |name: &str| {
         let read = ca::read_certificate(data, name);
         read.map_err(|error| {
-            NodeError::Certificates(served_certificate::CertificatesError::Read(error))
+            DaemonRunError::Certificates(served_certificate::ServedCertificateError::Read(error))
         })
     };
     let (node, authority) = (own(ca::NODE_CERTIFICATE)?, own(ca::CA_CERTIFICATE)?);
-    PeerTls::new(&node, &keys.node_key, &authority).map_err(NodeError::Peers)
+    PeerTls::new(&node, &keys.node_key, &authority).map_err(DaemonRunError::Peers)
 }
 
-fn log_history_opened(history: &HistoryThread) {
+fn log_history_opened(history: &RunningHistory) {
     let opened = &history.opened;
     tracing::info!(
         newest = opened.last,
@@ -343,10 +347,12 @@ fn new_authenticator(
     applied: &Arc<AppliedState>,
     members: &PeerNetwork,
     observations: &Arc<ObservationSpool>,
-) -> Result<Authenticator, NodeError> {
+) -> Result<Authenticator, DaemonRunError> {
     let cluster_id = identity.cluster_id.clone();
-    let users = Arc::new(StateUsers::new(applied.clone(), members.cluster.clone(), cluster_id));
-    Authenticator::new(users, keys.cluster.clone(), observations.clone()).map_err(NodeError::Keys)
+    let users =
+        Arc::new(AppliedUserDirectory::new(applied.clone(), members.cluster.clone(), cluster_id));
+    Authenticator::new(users, keys.cluster.clone(), observations.clone())
+        .map_err(DaemonRunError::Keys)
 }
 
 #[cfg(test)]
@@ -361,9 +367,10 @@ mod tests {
         let call = fixture::config_set_submission(&state);
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         let (job, key) = ("11.1".to_owned(), "run-n11".to_owned());
-        let running = RecoveredCommand { job, key, epoch: 1, state: RecoveredState::Running };
+        let running =
+            RecoveredCommand { job, key, epoch: 1, state: RecoveredCommandState::Running };
         let found = vec![
-            RecoveredCommand { state: RecoveredState::Ended, ..running.clone() },
+            RecoveredCommand { state: RecoveredCommandState::Ended, ..running.clone() },
             running.clone(),
         ];
         assert!(orphaned_commands(&state, found.clone()).is_empty(), "it is live");

@@ -18,8 +18,9 @@ use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    API_V1_PROTOCOL, Caller, Credentials, Events, JoinCall, LoginError, LoginStatus, MasterInfo,
-    MethodClass, RequestSource, Routing, RpcCallContext, Service, SessionCredential,
+    API_V1_PROTOCOL, AuthenticatedCaller, CallDestination, DaemonApiService, Events, JoinCall,
+    LoginError, LoginStatus, MasterInfo, RequestCredentials, RequestSource, RpcCallContext,
+    RpcMethodPlacement, SessionCredential,
 };
 use zeroize::Zeroizing;
 
@@ -27,9 +28,9 @@ use zeroize::Zeroizing;
 const MOVES_MAX: u32 = 3;
 
 /// Serves client calls with the engine.
-pub struct ClientService(pub Arc<Engine>);
+pub struct ClientRpcService(pub Arc<Engine>);
 
-impl ClientService {
+impl ClientRpcService {
     fn engine(&self) -> &Engine {
         &self.0
     }
@@ -37,15 +38,15 @@ impl ClientService {
 
 pub(super) async fn log_in(
     engine: Arc<Engine>,
-    credentials: Credentials,
+    credentials: RequestCredentials,
     source: RequestSource,
-) -> Result<Arc<Caller>, LoginError> {
+) -> Result<Arc<AuthenticatedCaller>, LoginError> {
     match engine.auth.login(credentials, &format_request_source(source)).await {
         Ok(login) => {
             store_rehashed_password(&engine, &login).await;
             Ok(Arc::new(login.caller))
         }
-        Err(auth::Denied::Busy) => Err(LoginError::NoMaster),
+        Err(auth::LoginDenied::Busy) => Err(LoginError::NoMaster),
         Err(_) => Err(LoginError::Wrong),
     }
 }
@@ -84,21 +85,21 @@ pub(super) async fn run_or_forward(
     }
 }
 
-impl Service for ClientService {
+impl DaemonApiService for ClientRpcService {
     fn node_id(&self) -> u32 {
         self.engine().identity.node_id
     }
 
-    fn routing(&self) -> Routing {
+    fn routing(&self) -> CallDestination {
         let engine = self.engine();
         if engine.is_master() {
-            return Routing::Here;
+            return CallDestination::Here;
         }
         match crate::service::forward_to_master::master_address(engine) {
             // This node is elected, but not ready until it has applied the first entry of its term.
-            _ if engine.role.borrow().leads => Routing::NoMaster,
-            Some(address) => Routing::Master { address },
-            None => Routing::NoMaster,
+            _ if engine.role.borrow().leads => CallDestination::NoMaster,
+            Some(address) => CallDestination::Master { address },
+            None => CallDestination::NoMaster,
         }
     }
 
@@ -112,7 +113,7 @@ impl Service for ClientService {
 
     fn can_answer_locally(&self, method: &str, params: &Params) -> bool {
         crate::service::masterless_diagnosis::is_what_happened_call(method, params)
-            && self.routing() == Routing::NoMaster
+            && self.routing() == CallDestination::NoMaster
     }
 
     fn is_read_only(&self, method: &str, params: &Params) -> bool {
@@ -132,8 +133,8 @@ impl Service for ClientService {
         rpc_methods::METHODS.iter().map(|method| method.name).collect()
     }
 
-    fn method_class(&self, method: &str) -> MethodClass {
-        rpc_methods::find_method(method).map_or(MethodClass::Unknown, |method| method.class)
+    fn method_class(&self, method: &str) -> RpcMethodPlacement {
+        rpc_methods::find_method(method).map_or(RpcMethodPlacement::Unknown, |method| method.class)
     }
 
     fn method_help(&self, method: &str) -> Option<String> {
@@ -158,17 +159,17 @@ impl Service for ClientService {
 
     fn login(
         &self,
-        credentials: Credentials,
+        credentials: RequestCredentials,
         source: RequestSource,
-    ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>> {
+    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
         Box::pin(log_in(self.0.clone(), credentials, source))
     }
 
-    fn login_status(&self, caller: &Caller) -> LoginStatus {
+    fn login_status(&self, caller: &AuthenticatedCaller) -> LoginStatus {
         login_validity::login_status(self.engine(), caller)
     }
 
-    fn wait_until_revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()> {
+    fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
         let engine = self.0.clone();
         Box::pin(async move { login_validity::wait_until_login_revoked(&engine, &caller).await })
     }
@@ -187,7 +188,7 @@ impl Service for ClientService {
             || call.facts.path == tiebeamd_front::web_console::RPC
             || self.can_answer_locally(&method, &params);
         Box::pin(async move {
-            if class != MethodClass::Master || !may_forward {
+            if class != RpcMethodPlacement::Master || !may_forward {
                 return rpc_methods::dispatch_call(engine, call, &method, params).await;
             }
             Box::pin(run_or_forward(&engine, call, &method, params)).await
@@ -196,7 +197,7 @@ impl Service for ClientService {
 
     fn subscribe(
         &self,
-        caller: Arc<Caller>,
+        caller: Arc<AuthenticatedCaller>,
         filter: Value,
     ) -> BoxFuture<'static, Result<Events, RpcError>> {
         let engine = self.0.clone();
@@ -211,7 +212,7 @@ impl Service for ClientService {
 
     fn master(&self) -> Option<MasterInfo> {
         let engine = self.engine();
-        let leader = engine.cluster.leader()?;
+        let leader = engine.cluster.online_leader()?;
         let node = RaftId(leader).node();
         let entry = engine.applied.state().config.redacted_value(&State::node_path(node))?;
         let address = entry["address"].as_str()?;
@@ -236,7 +237,7 @@ impl Service for ClientService {
     fn readiness(&self) -> (bool, Value) {
         let engine = self.engine();
         let state = engine.applied.state();
-        let led = engine.cluster.leader().is_some();
+        let led = engine.cluster.online_leader().is_some();
         let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let caught_up = engine.cluster.is_caught_up();
         // A sole voter has no peer from which to fetch missing history records, so the node reports
@@ -260,7 +261,7 @@ impl Service for ClientService {
         self.engine().applied.state().applied
     }
 
-    fn may_read_metrics(&self, caller: &Caller) -> bool {
+    fn may_read_metrics(&self, caller: &AuthenticatedCaller) -> bool {
         let state = self.engine().applied.state();
         caller.user == "root" || state.is_in_any_group(&caller.user, &["monitor", "root", "exaadm"])
     }

@@ -13,7 +13,8 @@ use tiebeam_core::State;
 use tiebeam_proto::Params;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeamd_front::service_trait::{
-    AuthMethod, Caller, Credentials, LoginError, LoginStatus, RequestSource, SessionCredential,
+    AuthMethod, AuthenticatedCaller, LoginError, LoginStatus, RequestCredentials, RequestSource,
+    SessionCredential,
 };
 use zeroize::Zeroizing;
 
@@ -23,8 +24,9 @@ const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 /// Redeems a one-time code and returns what the code grants, if the login that created the code is
 /// still valid.
 fn redeem_one_time_code(engine: &Engine, code: &str) -> Option<LoginCodeGrant> {
-    let is_good =
-        |caller: &Arc<Caller>| login_validity::login_status(engine, caller) == LoginStatus::Valid;
+    let is_good = |caller: &Arc<AuthenticatedCaller>| {
+        login_validity::login_status(engine, caller) == LoginStatus::Valid
+    };
     engine.codes.redeem(code).filter(|grant| grant.call.caller.as_ref().is_some_and(is_good))
 }
 
@@ -34,7 +36,7 @@ async fn log_in_by_code(
     engine: &Engine,
     code: &str,
     source: RequestSource,
-) -> Result<Arc<Caller>, LoginError> {
+) -> Result<Arc<AuthenticatedCaller>, LoginError> {
     let grant = redeem_one_time_code(engine, code).filter(|grant| grant.output.is_none());
     let caller = grant.and_then(|grant| grant.call.caller);
     let user = caller.as_ref().map(|caller| caller.user.as_str());
@@ -50,7 +52,7 @@ pub async fn open_session(
     key: Zeroizing<String>,
     source: RequestSource,
 ) -> Result<(Zeroizing<String>, Value), LoginError> {
-    let is_renewal = matches!(proof, SessionCredential::Login(Credentials::Session { .. }));
+    let is_renewal = matches!(proof, SessionCredential::Login(RequestCredentials::Session { .. }));
     let caller = match proof {
         SessionCredential::Login(credentials) => {
             log_in(engine.clone(), credentials, source).await?
@@ -64,7 +66,7 @@ pub async fn open_session(
     // A session must not outlive the login from which it was created.
     let ends_us =
         caller.expires_us.unwrap_or(u64::MAX).min(now_us + bearer_token::TTL_DEFAULT_S * 1_000_000);
-    let mut claims = bearer_token::Claims::new(
+    let mut claims = bearer_token::BearerTokenClaims::new(
         &caller.user,
         caller.credential_revision,
         ends_us,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_store_protocol::{ImageOffer, LOAD_S, TransferAttempt};
+use tiebeam_devices::firmware::image_store_protocol::{ImageOffer, ImageTransferId, LOAD_S};
 use tiebeam_proto::limits::HEAD_READ;
 use tiebeamd_store::firmware_images::TransferMark;
 use tokio::net::TcpListener;
@@ -62,18 +62,18 @@ pub async fn serve_firmware_images(engine: Arc<Engine>, listener: TcpListener) {
 
 /// Returns the firmware image that this node offers for a transfer attempt, if the local state
 /// shows that the attempt is in progress.
-fn active_image_offer(engine: &Engine, attempt: TransferAttempt) -> Option<ImageOffer> {
+fn active_image_offer(engine: &Engine, attempt: ImageTransferId) -> Option<ImageOffer> {
     let state = engine.applied.state();
     let job = state
         .jobs
         .get(&attempt.job)
         .filter(|job| !job.has_ended() && !job.recorded.contains_key(&attempt.closed_key()))?;
-    let offer = ImageOffer::deserialize(job.recorded.get(&attempt.offer_key())?).ok()?;
+    let offer = ImageOffer::deserialize(job.recorded.get(&attempt.image_offer_key())?).ok()?;
     (offer.node == engine.identity.node_id && engine.cluster.is_caught_up()).then_some(offer)
 }
 
 async fn resolve_image_url(engine: &Engine, path: &str) -> Option<(String, ImageFile)> {
-    let (attempt, code) = TransferAttempt::parse_download_path(path)?;
+    let (attempt, code) = ImageTransferId::parse_download_path(path)?;
     if active_image_offer(engine, attempt).is_none() {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, engine.linearizable_state()).await;
     }

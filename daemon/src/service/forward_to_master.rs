@@ -3,7 +3,7 @@
 //! A call that was never sent is retried. A call that may have arrived is retried only if it is
 //! idempotent.
 
-use crate::cluster::{Cluster, member_address, peer_rpc};
+use crate::cluster::{ClusterHandle, member_address, peer_rpc};
 use crate::engine::Engine;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::service_trait::{AuthMethod, Caller, RequestSource, RpcCallContext};
+use tiebeamd_front::service_trait::{
+    AuthMethod, AuthenticatedCaller, RequestSource, RpcCallContext,
+};
 use tokio::time::Instant;
 
 /// Timeout for a forwarded call to find a master.
@@ -67,7 +69,7 @@ pub struct ForwardedCaller {
 }
 
 impl ForwardedCaller {
-    fn from_caller(caller: &Caller) -> ForwardedCaller {
+    fn from_caller(caller: &AuthenticatedCaller) -> ForwardedCaller {
         let detail = match &caller.via {
             AuthMethod::Basic => String::new(),
             AuthMethod::Bearer { token_id } => token_id.clone(),
@@ -84,7 +86,7 @@ impl ForwardedCaller {
     }
 
     /// Converts back to a `Caller`. Returns `None` if `via` or `detail` is invalid.
-    pub fn into_caller(self) -> Option<Caller> {
+    pub fn into_caller(self) -> Option<AuthenticatedCaller> {
         let via = match self.via.as_str() {
             "basic" => AuthMethod::Basic,
             "bearer" => AuthMethod::Bearer { token_id: self.detail },
@@ -93,7 +95,7 @@ impl ForwardedCaller {
             _ => return None,
         };
         let ForwardedCaller { user, expires_us, credential_revision, .. } = self;
-        Some(Caller { user, via, expires_us, credential_revision })
+        Some(AuthenticatedCaller { user, via, expires_us, credential_revision })
     }
 }
 
@@ -262,7 +264,7 @@ async fn forward_once(
 /// Ends a forwarded call when this node shuts down. The master is notified, and responds as it
 /// would if it were shutting down itself.
 async fn cancel_call_on_shutdown(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     call: &RpcCallContext,
     master: u64,
     forwarded: &ForwardedCall,
@@ -302,7 +304,7 @@ fn decode_response(text: &[u8]) -> Option<Result<Value, RpcError>> {
 
 /// The master's `host:port` for clients.
 pub fn master_address(engine: &Engine) -> Option<String> {
-    let leader = engine.cluster.leader()?;
+    let leader = engine.cluster.online_leader()?;
     member_address(&engine.applied.state(), leader)
 }
 

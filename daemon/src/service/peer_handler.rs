@@ -6,16 +6,16 @@
 
 use crate::background::image_replication;
 use crate::background::output_replication::replicate;
-use crate::cluster::peer::{PeerId, PeerService};
+use crate::cluster::peer::{PeerId, PeerMessageHandler};
 use crate::cluster::stop_notice::StopNotice;
 use crate::cluster::{
-    Cluster, FRAME_HISTORIES, FRAME_RAFT, FRAME_REPORT, FRAME_STOP_REASON, HistoryRangesReport,
-    MemberReport, snapshot_source,
+    ClusterHandle, FRAME_HISTORIES, FRAME_RAFT, FRAME_REPORT, FRAME_STOP_REASON,
+    HistoryRangesReport, MemberReport, snapshot_source,
 };
 use crate::engine::Engine;
 use crate::service::forward_to_master::ForwardedCall;
 use crate::service::forward_to_master::encode_response;
-use crate::state::metrics::RetryState;
+use crate::state::metrics::LastRetryFailure;
 use crate::state::raft_thread::ToRaft;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -34,7 +34,7 @@ use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{CHUNK_BYTES, snapshot_path};
 use tiebeamd_front::service_trait::{
-    AuthMethod, Caller, LoginStatus, RequestSource, RpcCallContext,
+    AuthMethod, AuthenticatedCaller, LoginStatus, RequestSource, RpcCallContext,
 };
 use tiebeamd_store::blobs::is_digest;
 use tiebeamd_store::blobs::job_references::{BlobRefs, TEXT_BYTES_MAX};
@@ -46,14 +46,14 @@ pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
 
 /// Handles the frames and HTTP requests that arrive on peer connections.
 pub struct PeerHandler {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterHandle>,
     raft: Sender<ToRaft>,
     engine: OnceLock<Weak<Engine>>,
 }
 
 impl PeerHandler {
     /// Creates a handler without an engine. Requests get a 503 until the engine is attached.
-    pub fn new(cluster: Arc<Cluster>, raft: Sender<ToRaft>) -> PeerHandler {
+    pub fn new(cluster: Arc<ClusterHandle>, raft: Sender<ToRaft>) -> PeerHandler {
         PeerHandler { cluster, raft, engine: OnceLock::new() }
     }
 
@@ -64,7 +64,7 @@ impl PeerHandler {
     }
 }
 
-impl PeerService for PeerHandler {
+impl PeerMessageHandler for PeerHandler {
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes) {
         match kind {
             FRAME_RAFT => {
@@ -72,7 +72,7 @@ impl PeerService for PeerHandler {
                 let _ = self.raft.send(ToRaft::Message { from, bytes: frame });
             }
             FRAME_REPORT => match MemberReport::decode(&frame) {
-                Some(report) => self.cluster.note_report(from, report),
+                Some(report) => self.cluster.store_member_report(from, report),
                 None => tracing::warn!(from, "a node's report cannot be read"),
             },
             FRAME_HISTORIES => match HistoryRangesReport::decode(&frame) {
@@ -159,7 +159,7 @@ async fn route_peer_request(
             plain_response(StatusCode::OK, piece.unwrap_or_default())
         }
         (&Method::POST, ["life"]) if engine.cluster.is_following(from.raft_id) => {
-            let life = crate::pipeline::daemon_restart_request::handle_restart_request(
+            let life = crate::pipeline::daemon_restart_request::describe_and_restart_if_named(
                 &engine,
                 &String::from_utf8_lossy(&body),
             );
@@ -232,7 +232,7 @@ fn login_required_error() -> RpcError {
 }
 
 /// Checks the login again, because the forwarding node may have used an older State.
-fn recheck_login(engine: &Engine, caller: &Caller) -> Result<(), RpcError> {
+fn recheck_login(engine: &Engine, caller: &AuthenticatedCaller) -> Result<(), RpcError> {
     if matches!(caller.via, AuthMethod::Unix { uid: 0, .. })
         && !engine.settings.load().unix_socket.remote_root
     {
@@ -273,7 +273,7 @@ async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResp
 /// Returns whether a snapshot file that is about to be sent is corrupt. If the newest snapshot is
 /// corrupt, also requests a new snapshot. An idle cluster would otherwise keep offering the corrupt
 /// file.
-async fn is_snapshot_damaged(engine: &Engine, index: u64) -> bool {
+async fn detect_damage_request_snapshot(engine: &Engine, index: u64) -> bool {
     let data = engine.data.clone();
     let checked = tokio::task::spawn_blocking(move || {
         (
@@ -282,7 +282,7 @@ async fn is_snapshot_damaged(engine: &Engine, index: u64) -> bool {
         )
     });
     let (is_damaged, is_newest) = checked.await.unwrap_or_default();
-    if is_damaged && is_newest && may_take_snapshot(&engine.metrics.snapshot_missing) {
+    if is_damaged && is_newest && may_trigger_snapshot(&engine.metrics.snapshot_missing) {
         tracing::error!(index, "a snapshot of this node is damaged: another one is taken");
         engine.proposer.request_snapshot();
     }
@@ -291,7 +291,7 @@ async fn is_snapshot_damaged(engine: &Engine, index: u64) -> bool {
 
 /// Whether a peer's request may trigger a snapshot. A failed snapshot is already retried
 /// periodically, and retrying on every request would fill the disk.
-fn may_take_snapshot(missing: &RetryState) -> bool {
+fn may_trigger_snapshot(missing: &LastRetryFailure) -> bool {
     missing.since_failure().is_none()
 }
 
@@ -300,7 +300,7 @@ async fn serve_snapshot_chunk(engine: &Engine, index: &str, at: &str) -> PeerRes
     let (Ok(index), Ok(at)) = (index.parse::<u64>(), at.parse::<u64>()) else {
         return error_response(StatusCode::BAD_REQUEST, "index and offset are numbers");
     };
-    if at == 0 && is_snapshot_damaged(engine, index).await {
+    if at == 0 && detect_damage_request_snapshot(engine, index).await {
         return error_response(StatusCode::NOT_FOUND, "that snapshot is damaged here");
     }
     let path = engine.data.join(snapshot_path(SNAPSHOT_FOLDER, index));
@@ -387,12 +387,12 @@ async fn replicate_command_output(
 /// would never be deleted. The requesting node may have applied more entries than this node, so
 /// catch up to the commit index before refusing.
 async fn are_jobs_known(engine: &Engine, refs: &BlobRefs) -> bool {
-    if replicate::are_refs_known(&engine.applied.state(), refs) {
+    if replicate::are_all_ref_ids_assigned(&engine.applied.state(), refs) {
         return true;
     }
     let Ok(index) = engine.proposer.read_index().await else { return false };
     engine.applied.wait_for_index(index).await;
-    replicate::are_refs_known(&engine.applied.state(), refs)
+    replicate::are_all_ref_ids_assigned(&engine.applied.state(), refs)
 }
 
 /// Serves this node's diagnostic data for the cluster's support archive.
@@ -530,11 +530,11 @@ mod tests {
 
     #[test]
     fn peer_requests_do_not_retry_a_failed_snapshot() {
-        let missing = RetryState::default();
-        assert!(may_take_snapshot(&missing));
+        let missing = LastRetryFailure::default();
+        assert!(may_trigger_snapshot(&missing));
         missing.record_attempt(true);
-        assert!(!may_take_snapshot(&missing));
+        assert!(!may_trigger_snapshot(&missing));
         missing.record_attempt(false);
-        assert!(may_take_snapshot(&missing));
+        assert!(may_trigger_snapshot(&missing));
     }
 }

@@ -58,7 +58,7 @@ const SYSTEM_SECTIONS: [&str; 6] = ["cluster", "groups", "nodes", "settings", "s
 
 /// Whether two States are equal in the fields that `watch_cluster_changes` watches. Config sections
 /// are compared by pointer, because unchanged sections are shared.
-fn has_same_system_state(one: &State, other: &State) -> bool {
+fn has_same_watched_cluster_state(one: &State, other: &State) -> bool {
     let same_section = |name: &&str| match (
         one.config.get_by_segments(&[name]),
         other.config.get_by_segments(&[name]),
@@ -124,7 +124,7 @@ impl AppliedState {
             self.state.swap(Arc::new(state))
         };
         self.applied.send_replace(applied);
-        if !has_same_system_state(&before, &self.state.load()) {
+        if !has_same_watched_cluster_state(&before, &self.state.load()) {
             self.cluster.send_modify(|count| *count += 1);
         }
     }
@@ -315,14 +315,17 @@ impl AppliedState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::apply_effects::EventBody;
+    use tiebeam_core::apply_effects::ClusterEventBody;
     use tiebeam_core::live_job::Job;
     use tiebeam_proto::Stage;
     use tiebeam_testkit::eventually_async;
 
     fn event(index: u64, number: u32) -> Event {
-        let what =
-            EventBody::Config { revision: index, job: Arc::from("11.1"), user: Arc::from("admin") };
+        let what = ClusterEventBody::Config {
+            revision: index,
+            job: Arc::from("11.1"),
+            user: Arc::from("admin"),
+        };
         Event { cursor: (index, number), body: what }
     }
 

@@ -6,18 +6,18 @@
 //! write, and ensures that a job that has left State is found in the history.
 
 use super::raft_thread::ToRaft;
-use super::replica_threads::ReplicaError;
+use super::replica_threads::RaftReplicaError;
 use super::snapshotter::Snapshotter;
-use super::{ApplyBatch, ProposalWaiter, ToApply, exit_fatally, exit_on_panic};
+use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally, exit_on_panic};
 use crate::state::applied_state::AppliedState;
 use crate::state::metrics::{Metrics, OutcomeLabel};
-use crate::state::proposer::{ElapsedCounter, ProposalResult, ProposeError};
+use crate::state::proposer::{ClusterTimeElapsedCounter, ProposalResult, ProposeError};
 use crate::state::raft_role::RaftRole;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
-use tiebeam_core::apply_effects::{ApplyResult, Effect, Event, EventBody};
+use tiebeam_core::apply_effects::{ApplyResult, ClusterEventBody, Event, RaftApplyEffect};
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::Proposal;
@@ -26,7 +26,7 @@ use tiebeam_core::{State, live_job};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::membership::{RaftMemberChange, decode_change};
-use tiebeam_replica::{Entry, EntryKind};
+use tiebeam_replica::{EntryKind, RaftLogEntry};
 use tiebeamd_store::history::HistoryHandle;
 use tokio::sync::{oneshot, watch};
 
@@ -41,7 +41,7 @@ pub struct Applier {
     pub metrics: Arc<Metrics>,
     /// Tracks the real time that has passed but has not yet been added to the replicated cluster
     /// clock.
-    pub elapsed: Arc<ElapsedCounter>,
+    pub elapsed: Arc<ClusterTimeElapsedCounter>,
     pub snapshotter: Snapshotter,
     /// The current leader, as this node knows it.
     pub role: watch::Receiver<RaftRole>,
@@ -62,19 +62,19 @@ impl Applier {
     /// Processes the queue until the raft thread exits.
     pub fn run_apply_loop(
         mut self,
-        queue: &Receiver<ToApply>,
+        queue: &Receiver<ApplyThreadMessage>,
         raft: &Sender<ToRaft>,
         applied: &AtomicU64,
     ) {
         while let Ok(work) = queue.recv() {
             let term = self.state.term;
             let conf = match work {
-                ToApply::Batch(batch) => self.apply_batch(batch),
-                ToApply::Install(state) => {
+                ApplyThreadMessage::Batch(batch) => self.apply_batch(batch),
+                ApplyThreadMessage::Install(state) => {
                     self.install_snapshot(*state);
                     Vec::new()
                 }
-                ToApply::Snapshot => {
+                ApplyThreadMessage::Snapshot => {
                     self.snapshotter.start_snapshot(&self.state);
                     continue;
                 }
@@ -156,7 +156,7 @@ impl Applier {
 
     fn apply_entry(
         &mut self,
-        entry: &Entry,
+        entry: &RaftLogEntry,
         waiter: Option<ProposalWaiter>,
         batch_out: &mut BatchEffects,
     ) {
@@ -195,7 +195,7 @@ impl Applier {
             None => self.state.apply(entry.index, entry.term, proposal),
         };
         if self.state.feature_level > FEATURE_LEVEL {
-            let error = ReplicaError::Level(self.state.feature_level);
+            let error = RaftReplicaError::Level(self.state.feature_level);
             exit_fatally("this version is too old for its cluster", &error);
         }
         for effect in effects {
@@ -213,12 +213,15 @@ impl Applier {
 
     /// Returns the new-master event for the empty entry that begins a term. The entry does not name
     /// its leader, so there is no event when an old term is replayed.
-    fn new_master_event(&self, entry: &Entry) -> Option<Event> {
+    fn new_master_event(&self, entry: &RaftLogEntry) -> Option<Event> {
         let role = *self.role.borrow();
         let is_first = entry.kind == EntryKind::Empty && entry.term > self.state.term;
         let leader = role.leader.filter(|_| is_first && role.term == entry.term)?;
         let node = RaftId(leader).node();
-        Some(Event { cursor: (entry.index, 0), body: EventBody::Master { node, term: entry.term } })
+        Some(Event {
+            cursor: (entry.index, 0),
+            body: ClusterEventBody::Master { node, term: entry.term },
+        })
     }
 
     /// Counts a job's outcome in the metrics. Records that the history already has are skipped,
@@ -231,9 +234,9 @@ impl Applier {
         }
     }
 
-    fn handle_effect(&mut self, effect: Effect, batch_out: &mut BatchEffects) {
+    fn handle_effect(&mut self, effect: RaftApplyEffect, batch_out: &mut BatchEffects) {
         match effect {
-            Effect::Archive(archived, record) => {
+            RaftApplyEffect::Archive(archived, record) => {
                 // Tell the history where the second hash chain (over record digests) starts, before
                 // that chain's first record becomes visible.
                 let proof = self.state.chain.proof;
@@ -249,8 +252,8 @@ impl Applier {
                     exit_fatally("the history takes no more records", &error);
                 }
             }
-            Effect::Revision(_) | Effect::Due => batch_out.due = true,
-            Effect::Event(event) => {
+            RaftApplyEffect::Revision(_) | RaftApplyEffect::Due => batch_out.due = true,
+            RaftApplyEffect::Event(event) => {
                 collect_ended_work(&event, batch_out);
                 batch_out.events.push(event);
             }
@@ -265,7 +268,7 @@ fn decode_proposal(index: u64, payload: &[u8]) -> Proposal {
 }
 
 /// For a conf change entry, returns the affected member's raft id and new role.
-fn decode_role_change(entry: &Entry) -> Option<(u64, MemberRole)> {
+fn decode_role_change(entry: &RaftLogEntry) -> Option<(u64, MemberRole)> {
     if entry.kind != EntryKind::Conf {
         return None;
     }
@@ -280,19 +283,19 @@ fn decode_role_change(entry: &Entry) -> Option<(u64, MemberRole)> {
 /// Collects the job or command that the event reports as ended, so that its waiters are woken.
 fn collect_ended_work(event: &Event, batch_out: &mut BatchEffects) {
     match &event.body {
-        EventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
+        ClusterEventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
             batch_out.ended_jobs.extend(live_job::parse_job_id(job).map(|(_, sequence)| sequence));
         }
-        EventBody::Command { job, command, result, .. } if &**result != "open" => {
+        ClusterEventBody::Command { job, command, result, .. } if &**result != "open" => {
             let sequence = live_job::parse_job_id(job).map(|(_, sequence)| sequence);
             batch_out.ended_commands.extend(sequence.map(|s| (s, command.to_string())));
         }
-        EventBody::Stage { .. }
-        | EventBody::Command { .. }
-        | EventBody::Config { .. }
-        | EventBody::Node { .. }
-        | EventBody::Cluster { .. }
-        | EventBody::Master { .. } => {}
+        ClusterEventBody::Stage { .. }
+        | ClusterEventBody::Command { .. }
+        | ClusterEventBody::Config { .. }
+        | ClusterEventBody::Node { .. }
+        | ClusterEventBody::Cluster { .. }
+        | ClusterEventBody::Master { .. } => {}
     }
 }
 
@@ -300,7 +303,7 @@ fn collect_ended_work(event: &Event, batch_out: &mut BatchEffects) {
 /// another term get `NotMaster`, because those proposals never took effect.
 fn take_waiter(
     waiters: &mut VecDeque<ProposalWaiter>,
-    entry: &Entry,
+    entry: &RaftLogEntry,
     batch_out: &mut BatchEffects,
 ) -> Option<ProposalWaiter> {
     while waiters.front().is_some_and(|waiter| waiter.index <= entry.index) {
@@ -318,12 +321,12 @@ mod tests {
     use super::*;
     use std::time::{Duration, Instant};
     use tiebeam_core::fixture;
-    use tiebeam_core::raft_proposal::{Body, Schedule};
+    use tiebeam_core::raft_proposal::{Body, ScheduleJobProposal};
     use tiebeam_proto::time::Time;
     use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
     use tiebeam_replica::snapshot::{list_indices, snapshot_path};
     use tiebeamd_store::history::fixture::ScratchFolder;
-    use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+    use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 
     fn applier(folder: &ScratchFolder, history: HistoryHandle, state: State) -> Applier {
         let (data, metrics) = (folder.path().to_owned(), Arc::<Metrics>::default());
@@ -350,7 +353,7 @@ mod tests {
             std::fs::write(path, "fetched").unwrap();
         }
         let history =
-            HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+            RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
         applier(&folder, history.handle.clone(), state.clone()).install_snapshot(state);
         let left = list_indices(
             &mut crate::local::raft_disk::DataDisk::new(folder.path()),
@@ -366,16 +369,16 @@ mod tests {
         let (folder, state) = (ScratchFolder::new(), fixture::single_node_state());
         let payloads =
             crate::program::recover::fixture::encode_config_changes(&state, 1, 3).into_iter();
-        let entry = |(payload, index): (Vec<u8>, u64)| Entry {
+        let entry = |(payload, index): (Vec<u8>, u64)| RaftLogEntry {
             index,
             term: 3,
             kind: EntryKind::Normal,
             payload: payload.into(),
         };
-        let entries: Vec<Entry> = payloads.zip(state.applied + 1..).map(entry).collect();
+        let entries: Vec<RaftLogEntry> = payloads.zip(state.applied + 1..).map(entry).collect();
         let counted = || {
             let history =
-                HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+                RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
             let mut applier = applier(&folder, history.handle.clone(), state.clone());
             applier.apply_batch(ApplyBatch { entries: entries.clone(), waiters: Vec::new() });
             history.stop().unwrap();
@@ -392,11 +395,14 @@ mod tests {
         let mut call = fixture::config_set_submission(&state);
         call.inputs = Some("sealed".into());
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        fixture::apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
+        fixture::apply_next_entry(
+            &mut state,
+            Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }),
+        );
         fixture::apply_next_entry(&mut state, fixture::command_intent_entry(11));
         let folder = ScratchFolder::new();
         let history =
-            HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+            RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
         let mut applier = applier(&folder, history.handle.clone(), state.clone());
         let mut waiter = applier.applied.wait_for_command_end(1, "run-n11");
         assert!(waiter.try_recv().is_err(), "it runs");

@@ -5,7 +5,7 @@
 //! snapshots.
 
 use std::collections::VecDeque;
-use tiebeam_replica::Entry;
+use tiebeam_replica::RaftLogEntry;
 use tiebeam_replica::membership::Membership;
 
 /// The number of applied entries retained in a one-node cluster, where no peer needs them.
@@ -25,7 +25,7 @@ pub fn is_sole_member(members: &Membership, own: u64) -> bool {
 
 /// Tracks the number and size of the committed entries in memory.
 #[derive(Debug)]
-pub struct EntryCache {
+pub struct RaftEntryCacheBudget {
     /// Batches by their last index, with the bytes of their payloads.
     batches: VecDeque<(u64, u64)>,
     bytes: u64,
@@ -33,12 +33,16 @@ pub struct EntryCache {
     keep: u64,
 }
 
-impl EntryCache {
+impl RaftEntryCacheBudget {
     /// Creates a cache that starts after the log index `floor`. `alone` is true if this node is the
     /// only member.
-    pub fn new(floor: u64, alone: bool) -> EntryCache {
-        let mut memory =
-            EntryCache { batches: VecDeque::new(), bytes: 0, floor, keep: RETAINED_ALONE };
+    pub fn new(floor: u64, alone: bool) -> RaftEntryCacheBudget {
+        let mut memory = RaftEntryCacheBudget {
+            batches: VecDeque::new(),
+            bytes: 0,
+            floor,
+            keep: RETAINED_ALONE,
+        };
         memory.set_sole_member(alone);
         memory
     }
@@ -49,7 +53,7 @@ impl EntryCache {
     }
 
     /// Adds a batch of committed entries to the accounting.
-    pub fn track_committed_entries(&mut self, entries: &[Entry]) {
+    pub fn track_committed_entries(&mut self, entries: &[RaftLogEntry]) {
         let Some(last) = entries.last() else { return };
         let bytes = entries.iter().map(|entry| entry.payload.len() as u64).sum();
         self.bytes += bytes;
@@ -59,13 +63,13 @@ impl EntryCache {
     /// Returns the index up to which entries can be evicted once a snapshot covers `index`. A
     /// snapshot evicts only entries that the cache does not track. Tracked entries are evicted by
     /// count and size, regardless of snapshots.
-    pub fn evictable_by_snapshot(&self, index: u64) -> u64 {
+    pub fn max_index_evictable_by_snapshot(&self, index: u64) -> u64 {
         index.min(self.floor)
     }
 
     /// Given the applied index, returns the index up to which entries can be evicted from memory.
     /// `awaited` is true if a member was recently offered a snapshot or is waiting for a snapshot.
-    pub fn evict_applied(&mut self, index: u64, awaited: bool) -> Option<u64> {
+    pub fn advance_eviction_floor(&mut self, index: u64, awaited: bool) -> Option<u64> {
         let times = if awaited { SNAPSHOT_FACTOR } else { 1 };
         let mut floor = self.floor;
         while let Some((last, bytes)) = self.batches.front().copied() {
@@ -97,9 +101,9 @@ mod tests {
     use tiebeam_replica::EntryKind;
     use tiebeam_replica::membership::RaftMemberChange;
 
-    fn entry(index: u64, bytes: usize) -> Entry {
+    fn entry(index: u64, bytes: usize) -> RaftLogEntry {
         let payload = Bytes::from(vec![0; bytes]);
-        Entry { index, term: 1, kind: EntryKind::Normal, payload }
+        RaftLogEntry { index, term: 1, kind: EntryKind::Normal, payload }
     }
 
     #[test]
@@ -112,28 +116,31 @@ mod tests {
 
     #[test]
     fn evicts_only_applied_entries_over_the_limits() {
-        let mut memory = EntryCache::new(0, false);
+        let mut memory = RaftEntryCacheBudget::new(0, false);
         for index in 1..=RETAINED_SHARED + 10 {
             memory.track_committed_entries(&[entry(index, 1)]);
         }
-        assert_eq!(memory.evict_applied(100, false), None);
+        assert_eq!(memory.advance_eviction_floor(100, false), None);
         assert_eq!(
-            memory.evict_applied(RETAINED_SHARED + 10, true),
+            memory.advance_eviction_floor(RETAINED_SHARED + 10, true),
             None,
             "somebody will need them"
         );
-        assert_eq!(memory.evict_applied(RETAINED_SHARED + 10, false), Some(9));
+        assert_eq!(memory.advance_eviction_floor(RETAINED_SHARED + 10, false), Some(9));
         memory.set_sole_member(true);
         assert_eq!(
-            memory.evict_applied(RETAINED_SHARED + 10, false),
+            memory.advance_eviction_floor(RETAINED_SHARED + 10, false),
             Some(RETAINED_SHARED + 9 - RETAINED_ALONE)
         );
         memory.track_committed_entries(&[entry(RETAINED_SHARED + 11, 20 << 20)]);
         assert_eq!(
-            memory.evict_applied(RETAINED_SHARED + 10, false),
+            memory.advance_eviction_floor(RETAINED_SHARED + 10, false),
             Some(RETAINED_SHARED + 10),
             "the big one is not applied"
         );
-        assert_eq!(memory.evict_applied(RETAINED_SHARED + 11, false), Some(RETAINED_SHARED + 11));
+        assert_eq!(
+            memory.advance_eviction_floor(RETAINED_SHARED + 11, false),
+            Some(RETAINED_SHARED + 11)
+        );
     }
 }

@@ -44,14 +44,14 @@ struct ProgressLog {
 }
 
 impl ProgressTracker {
-    fn progress_log(&self) -> MutexGuard<'_, ProgressLog> {
+    fn lock_progress_log(&self) -> MutexGuard<'_, ProgressLog> {
         self.progress_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a progress update.
     pub fn record_update(&self, update: ProgressUpdate) {
         let update = ProgressUpdate { percent: update.percent.min(100), ..update };
-        let mut progress_log = self.progress_log();
+        let mut progress_log = self.lock_progress_log();
         if progress_log.last.len() >= JOBS_MAX {
             progress_log.last.clear();
         }
@@ -66,11 +66,11 @@ impl ProgressTracker {
 
     /// A job's last reported progress.
     pub fn latest_for_job(&self, job: &str) -> Option<(u8, String)> {
-        self.progress_log().last.get(job).cloned()
+        self.lock_progress_log().last.get(job).cloned()
     }
 
     /// The number of updates so far.
-    pub fn update_count(&self) -> u64 {
+    pub fn updates_so_far(&self) -> u64 {
         *self.count.borrow()
     }
 
@@ -82,8 +82,8 @@ impl ProgressTracker {
     /// Returns the retained updates that a subscriber has not seen, given that it has seen
     /// `consumed` updates. Also returns the current total count.
     pub fn updates_after(&self, consumed: u64) -> (Vec<ProgressUpdate>, u64) {
-        let progress_log = self.progress_log();
-        let count = self.update_count();
+        let progress_log = self.lock_progress_log();
+        let count = self.updates_so_far();
         let new = usize::try_from(count.saturating_sub(consumed)).unwrap_or(usize::MAX);
         let known = progress_log.updates.len().saturating_sub(new);
         (progress_log.updates.iter().skip(known).cloned().collect(), count)

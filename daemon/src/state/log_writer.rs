@@ -10,13 +10,13 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 use tiebeam_proto::report;
-use tiebeam_replica::WriteBatch;
-use tiebeam_replica::raft_log::Log;
+use tiebeam_replica::RaftLogWriteBatch;
+use tiebeam_replica::raft_log::RaftLogWriter;
 
 /// A message to the log writer.
-pub enum ToLog {
+pub enum LogWriterMessage {
     /// Append this batch.
-    Append(WriteBatch),
+    Append(RaftLogWriteBatch),
     /// Delete the log segments that contain no entry above this index.
     Compact(u64),
 }
@@ -30,8 +30,8 @@ const MERGED_MAX: usize = 8_192;
 
 /// Processes the queue until the raft thread exits.
 pub fn run_writer_loop(
-    mut log: Log<DataDisk>,
-    queue: &Receiver<ToLog>,
+    mut log: RaftLogWriter<DataDisk>,
+    queue: &Receiver<LogWriterMessage>,
     raft: &Sender<ToRaft>,
     metrics: &Arc<Metrics>,
 ) {
@@ -70,25 +70,28 @@ pub fn run_writer_loop(
 
 /// Merges the batches that queued up during the last sync, so that they share one write and one
 /// sync. Also returns the first message that could not be merged.
-fn merge_queued_appends(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
-    let ToLog::Append(mut group) = first else { return (first, None) };
+fn merge_queued_appends(
+    first: LogWriterMessage,
+    queue: &Receiver<LogWriterMessage>,
+) -> (LogWriterMessage, Option<LogWriterMessage>) {
+    let LogWriterMessage::Append(mut group) = first else { return (first, None) };
     while group.entries.len() < MERGED_MAX {
         match queue.try_recv() {
-            Ok(ToLog::Append(next)) if is_contiguous(&group, &next) => {
+            Ok(LogWriterMessage::Append(next)) if is_contiguous(&group, &next) => {
                 group.number = next.number;
                 group.hard_state = next.hard_state.or(group.hard_state);
                 group.must_sync |= next.must_sync;
                 group.entries.extend(next.entries);
             }
-            Ok(other) => return (ToLog::Append(group), Some(other)),
+            Ok(other) => return (LogWriterMessage::Append(group), Some(other)),
             Err(_) => break,
         }
     }
-    (ToLog::Append(group), None)
+    (LogWriterMessage::Append(group), None)
 }
 
 /// Whether `next` continues `group` without a gap, overwrite or reset.
-fn is_contiguous(group: &WriteBatch, next: &WriteBatch) -> bool {
+fn is_contiguous(group: &RaftLogWriteBatch, next: &RaftLogWriteBatch) -> bool {
     let first = next.entries.first().map(|entry| entry.index);
     let last = group.entries.last().map(|entry| entry.index + 1);
     next.reset.is_none() && (first.is_none() || last.is_none() || first == last)
@@ -96,7 +99,7 @@ fn is_contiguous(group: &WriteBatch, next: &WriteBatch) -> bool {
 
 /// Does one step of preparing a spare segment, which makes the next rollover fast. Returns whether
 /// work remains.
-fn prepare_spare_segment(log: &mut Log<DataDisk>) -> bool {
+fn prepare_spare_segment(log: &mut RaftLogWriter<DataDisk>) -> bool {
     match log.preallocate_step() {
         Ok(more) => more,
         Err(error) => {
@@ -107,9 +110,13 @@ fn prepare_spare_segment(log: &mut Log<DataDisk>) -> bool {
 }
 
 /// Handles one message. Returns false if the writer must exit.
-fn handle_message(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -> bool {
+fn handle_message(
+    log: &mut RaftLogWriter<DataDisk>,
+    work: LogWriterMessage,
+    raft: &Sender<ToRaft>,
+) -> bool {
     match work {
-        ToLog::Append(group) => match log.append(&group) {
+        LogWriterMessage::Append(group) => match log.append(&group) {
             Ok(()) => raft.send(ToRaft::Persisted(group.number)).is_ok(),
             Err(error) => {
                 let why = report::chain(&error);
@@ -120,7 +127,7 @@ fn handle_message(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -
                 false
             }
         },
-        ToLog::Compact(index) => {
+        LogWriterMessage::Compact(index) => {
             if let Err(error) = log.compact_to(index) {
                 let why = report::chain(&error);
                 tracing::warn!(why, "the log cannot be compacted: its old entries are kept");

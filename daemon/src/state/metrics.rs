@@ -43,7 +43,7 @@ pub struct Metrics {
     /// Snapshots that could not be written.
     pub snapshots_failed: Counter,
     /// Tracks whether the last snapshot attempt failed.
-    pub snapshot_missing: RetryState,
+    pub snapshot_missing: LastRetryFailure,
     pub progress: ProgressTracker,
 }
 
@@ -93,9 +93,9 @@ impl ConditionTimer {
 
 /// The time of the last failure of an operation that is retried.
 #[derive(Default)]
-pub struct RetryState(Mutex<Option<Instant>>);
+pub struct LastRetryFailure(Mutex<Option<Instant>>);
 
-impl RetryState {
+impl LastRetryFailure {
     /// Records the result of an attempt.
     pub fn record_attempt(&self, has_failed: bool) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = has_failed.then(Instant::now);

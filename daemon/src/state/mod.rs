@@ -32,7 +32,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::raft_proposal::Proposal;
 use tiebeam_proto::report;
-use tiebeam_replica::Entry;
+use tiebeam_replica::RaftLogEntry;
 
 use crate::state::proposer::ProposalResult;
 use tokio::sync::oneshot;
@@ -51,12 +51,12 @@ pub struct ProposalWaiter {
 
 /// Committed entries to apply, and their waiters. Both are ordered by index.
 pub struct ApplyBatch {
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RaftLogEntry>,
     pub waiters: Vec<ProposalWaiter>,
 }
 
 /// A message to the apply thread.
-pub enum ToApply {
+pub enum ApplyThreadMessage {
     /// Apply these entries.
     Batch(ApplyBatch),
     /// Replace State with this snapshot.

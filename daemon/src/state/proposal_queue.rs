@@ -8,10 +8,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
-pub struct ProposalQueue(Mutex<QueueState>);
+pub struct ProposalQueue(Mutex<ProposalQueueState>);
 
 #[derive(Default)]
-struct QueueState {
+struct ProposalQueueState {
     list: Vec<PendingProposal>,
     bytes: usize,
     /// Whether the raft thread waits for the next proposal.
@@ -21,7 +21,7 @@ struct QueueState {
 }
 
 impl ProposalQueue {
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
+    fn lock(&self) -> MutexGuard<'_, ProposalQueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -70,12 +70,12 @@ mod tests {
     use super::*;
     use crate::state::proposer::ProposalResult;
     use std::sync::Arc;
-    use tiebeam_core::raft_proposal::{Body, Header, Proposal};
+    use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
     use tokio::sync::oneshot;
 
     fn proposed(bytes: usize) -> (PendingProposal, oneshot::Receiver<ProposalResult>) {
         let (reply, answer) = oneshot::channel();
-        let header = Header { wall: Default::default(), elapsed_us: 0, proposer: 11 };
+        let header = RaftProposalHeader { wall: Default::default(), elapsed_us: 0, proposer: 11 };
         let proposal = Arc::new(Proposal { header, body: Body::Audit(Vec::new()) });
         (PendingProposal { payload: vec![0; bytes], proposal, reply, change: None }, answer)
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::membership::{MemberChange, MemberRole};
-use tiebeam_core::raft_proposal::{Body, Header, Proposal};
+use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeam_replica::membership::RaftMemberChange;
@@ -87,7 +87,7 @@ pub fn to_conf_change(change: &MemberChange) -> RaftMemberChange {
 /// Each entry carries the time since its proposer's previous entry. Time that another master's
 /// entries have already added must not be added again.
 #[derive(Debug)]
-pub struct ElapsedCounter {
+pub struct ClusterTimeElapsedCounter {
     started: Instant,
     last_us: AtomicU64,
     /// The elapsed time that rejected proposals would have added to the cluster clock. The next
@@ -95,9 +95,9 @@ pub struct ElapsedCounter {
     refunded_us: AtomicU64,
 }
 
-impl Default for ElapsedCounter {
-    fn default() -> ElapsedCounter {
-        ElapsedCounter {
+impl Default for ClusterTimeElapsedCounter {
+    fn default() -> ClusterTimeElapsedCounter {
+        ClusterTimeElapsedCounter {
             started: Instant::now(),
             last_us: AtomicU64::new(0),
             refunded_us: AtomicU64::new(0),
@@ -105,7 +105,7 @@ impl Default for ElapsedCounter {
     }
 }
 
-impl ElapsedCounter {
+impl ClusterTimeElapsedCounter {
     /// Returns the microseconds that are not yet counted, and marks them as counted.
     pub fn take_elapsed_us(&self) -> u64 {
         let now_us = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -143,14 +143,14 @@ pub trait RaftRequestSink: Send + Sync {
 pub struct Proposer {
     inbox: Box<dyn RaftRequestSink>,
     node: u32,
-    stamp: Arc<ElapsedCounter>,
+    stamp: Arc<ClusterTimeElapsedCounter>,
     in_flight: Arc<AtomicU64>,
 }
 
 /// A guard that counts one proposal as in flight until it is dropped.
-struct InFlight<'a>(&'a AtomicU64);
+struct InFlightProposalGuard<'a>(&'a AtomicU64);
 
-impl Drop for InFlight<'_> {
+impl Drop for InFlightProposalGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -163,13 +163,13 @@ impl Proposer {
         inbox: Box<dyn RaftRequestSink>,
         node: u32,
         in_flight: Arc<AtomicU64>,
-        stamp: Arc<ElapsedCounter>,
+        stamp: Arc<ClusterTimeElapsedCounter>,
     ) -> Proposer {
         Proposer { inbox, node, stamp, in_flight }
     }
 
-    fn new_proposal_header(&self) -> Header {
-        Header {
+    fn new_proposal_header(&self) -> RaftProposalHeader {
+        RaftProposalHeader {
             wall: self.wall_now(),
             elapsed_us: self.stamp.take_elapsed_us(),
             proposer: self.node,
@@ -193,7 +193,7 @@ impl Proposer {
 
     async fn propose_entry(&self, body: Body, change: Option<RaftMemberChange>) -> ProposalResult {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        let _counted = InFlight(&self.in_flight);
+        let _counted = InFlightProposalGuard(&self.in_flight);
         let proposal = Arc::new(Proposal { header: self.new_proposal_header(), body });
         let elapsed_us = proposal.header.elapsed_us;
         let (reply, answer) = oneshot::channel();
@@ -260,7 +260,7 @@ mod tests {
 
     #[tokio::test]
     async fn elapsed_time_of_a_rejected_proposal_carries_over() {
-        let stamp = Arc::new(ElapsedCounter::default());
+        let stamp = Arc::new(ClusterTimeElapsedCounter::default());
         let proposer = Proposer::new(Box::new(FullInbox), 11, Arc::default(), stamp.clone());
         std::thread::sleep(Duration::from_millis(100));
         let refused = proposer.propose(Body::Audit(Vec::new())).await;

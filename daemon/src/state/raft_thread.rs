@@ -9,10 +9,10 @@ mod snapshot_offers;
 #[cfg(test)]
 mod tests;
 
-use super::entry_cache::{EntryCache, is_sole_member};
-use super::log_writer::ToLog;
+use super::entry_cache::{RaftEntryCacheBudget, is_sole_member};
+use super::log_writer::LogWriterMessage;
 use super::proposal_queue::ProposalQueue;
-use super::{ApplyBatch, ProposalWaiter, ToApply, exit_fatally};
+use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally};
 use crate::state::metrics::Metrics;
 use crate::state::proposer::{PendingProposal, ProposalResult, ProposeError, RaftRequest};
 use crate::state::raft_role::RaftRole;
@@ -27,9 +27,11 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_replica::LogPosition;
-use tiebeam_replica::compaction::{CompactionPlanner, DurableRange, SnapshotPosition};
+use tiebeam_replica::compaction::{CompactionPlanner, DurableHistoryRange, SnapshotPosition};
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_node::{self as replica, Input, Node, OutgoingRaftMessage, Output};
+use tiebeam_replica::raft_node::{
+    self as replica, OutgoingRaftMessage, RaftNode, RaftNodeInput, RaftNodeOutput,
+};
 use tokio::sync::{oneshot, watch};
 
 /// The maximum number of messages drained into one batch.
@@ -68,7 +70,7 @@ pub enum ToRaft {
         record: u64,
     },
     /// The range of history records that each member has on disk, by raft id.
-    DurableRanges(BTreeMap<u64, DurableRange>),
+    DurableRanges(BTreeMap<u64, DurableHistoryRange>),
     /// A raft message from a peer.
     Message {
         /// The sender's raft id.
@@ -92,18 +94,18 @@ pub enum ToRaft {
     /// This node's election priority, added to the base priority of all nodes.
     Priority(u32),
     /// Requests the raft node's status.
-    Status(oneshot::Sender<replica::Status>),
+    Status(oneshot::Sender<replica::RaftNodeStatus>),
     /// There are proposals in [`ProposalQueue`].
     ProposalsQueued,
 }
 
 /// The raft thread's interface to the peers.
-pub trait Outbox: Send + Sync {
+pub trait RaftPeerSender: Send + Sync {
     /// Queues a message without blocking. Returns false if the message was dropped.
     fn send(&self, to: u64, message: Vec<u8>) -> bool;
     /// Announces that a raft message to this member will follow soon, so that other frames for the
     /// member can be sent together with that message.
-    fn expect_message_to(&self, to: u64);
+    fn announce_upcoming_message(&self, to: u64);
     /// Starts fetching the snapshot at this position. [`ToRaft::Fetched`] or
     /// `ToRaft::SnapshotMissing` follows, unless another snapshot is requested first.
     fn fetch_snapshot(&self, mark: LogPosition);
@@ -140,7 +142,7 @@ impl PendingSnapshotOffer {
 }
 
 /// The result of draining the queue.
-enum DrainResult {
+enum RaftQueueDrainResult {
     /// The queue is empty.
     Emptied,
     /// The batch limit was reached, so messages may remain.
@@ -168,11 +170,11 @@ pub struct RaftThreadOptions {
 
 /// The state of the raft thread, which owns the raft node.
 pub struct RaftThread {
-    node: Node,
-    to_log: Sender<ToLog>,
-    to_apply: SyncSender<ToApply>,
+    node: RaftNode,
+    to_log: Sender<LogWriterMessage>,
+    to_apply: SyncSender<ApplyThreadMessage>,
     role: watch::Sender<RaftRole>,
-    outbox: Arc<dyn Outbox>,
+    outbox: Arc<dyn RaftPeerSender>,
     tickets: u64,
     proposed: HashMap<u64, PendingProposal>,
     reads: HashMap<u64, oneshot::Sender<Result<u64, ProposeError>>>,
@@ -190,7 +192,7 @@ pub struct RaftThread {
     /// The deadline for sending the commit index to the members, unless an append of new entries
     /// carries the index first.
     commit_send_at: Option<Instant>,
-    entry_cache: EntryCache,
+    entry_cache: RaftEntryCacheBudget,
     compaction: CompactionPlanner,
     metrics: Arc<Metrics>,
     /// The leader's snapshot message, withheld while its snapshot is being downloaded.
@@ -208,11 +210,11 @@ pub struct RaftThread {
 impl RaftThread {
     /// Creates the thread's state for `node`.
     pub fn new(
-        node: Node,
-        to_log: Sender<ToLog>,
-        to_apply: SyncSender<ToApply>,
+        node: RaftNode,
+        to_log: Sender<LogWriterMessage>,
+        to_apply: SyncSender<ApplyThreadMessage>,
         role: watch::Sender<RaftRole>,
-        outbox: Arc<dyn Outbox>,
+        outbox: Arc<dyn RaftPeerSender>,
         options: RaftThreadOptions,
     ) -> RaftThread {
         let own = node.status().id;
@@ -231,7 +233,7 @@ impl RaftThread {
             applied: options.applied,
             reported_applied: 0,
             commit_send_at: None,
-            entry_cache: EntryCache::new(options.snapshot.index, options.alone),
+            entry_cache: RaftEntryCacheBudget::new(options.snapshot.index, options.alone),
             compaction: CompactionPlanner::new(own, options.floor, options.snapshot),
             metrics: options.metrics,
             offer: None,
@@ -249,7 +251,7 @@ impl RaftThread {
             let next = self.commit_send_at.map_or(next_tick, |at| at.min(next_tick));
             let mut wait = next.saturating_duration_since(now);
             if now >= next_tick {
-                self.node.receive_input(Input::Tick);
+                self.node.receive_input(RaftNodeInput::Tick);
                 self.retry_snapshot_offers(now);
                 next_tick = now + tick;
                 // Do not block on the queue, so that the tick's heartbeats and vote requests are
@@ -261,33 +263,35 @@ impl RaftThread {
             let applied = self.applied.load(Ordering::Acquire);
             let drained = match inbox.recv_timeout(wait) {
                 Ok(first) => self.drain_inbox(first, inbox),
-                Err(RecvTimeoutError::Timeout) => DrainResult::Emptied,
-                Err(RecvTimeoutError::Disconnected) => DrainResult::Stop,
+                Err(RecvTimeoutError::Timeout) => RaftQueueDrainResult::Emptied,
+                Err(RecvTimeoutError::Disconnected) => RaftQueueDrainResult::Stop,
             };
             match drained {
-                DrainResult::Stop => return self.proposals.close(),
-                DrainResult::Emptied if applied > self.reported_applied => self.on_applied(applied),
-                DrainResult::Emptied | DrainResult::LimitReached => {}
+                RaftQueueDrainResult::Stop => return self.proposals.close(),
+                RaftQueueDrainResult::Emptied if applied > self.reported_applied => {
+                    self.on_applied(applied)
+                }
+                RaftQueueDrainResult::Emptied | RaftQueueDrainResult::LimitReached => {}
             }
             self.process_ready();
         }
     }
 
     /// Handles all queued messages, up to `DRAINED_MAX`, so that they share one write batch.
-    fn drain_inbox(&mut self, first: ToRaft, inbox: &Receiver<ToRaft>) -> DrainResult {
+    fn drain_inbox(&mut self, first: ToRaft, inbox: &Receiver<ToRaft>) -> RaftQueueDrainResult {
         let mut next = first;
         for _ in 0..DRAINED_MAX {
             if matches!(next, ToRaft::Request(RaftRequest::Stop)) {
-                return DrainResult::Stop;
+                return RaftQueueDrainResult::Stop;
             }
             self.handle_message(next);
             match inbox.try_recv() {
                 Ok(work) => next = work,
-                Err(_) => return DrainResult::Emptied,
+                Err(_) => return RaftQueueDrainResult::Emptied,
             }
         }
         self.handle_message(next);
-        DrainResult::LimitReached
+        RaftQueueDrainResult::LimitReached
     }
 
     /// Dispatches the raft node's outputs until it produces no more.
@@ -328,7 +332,7 @@ impl RaftThread {
         }
         self.commit_send_at = None;
         for to in self.node.peers_lacking_commit().collect::<Vec<_>>() {
-            self.node.receive_input(Input::SendCommit { to });
+            self.node.receive_input(RaftNodeInput::SendCommit { to });
         }
         true
     }
@@ -343,21 +347,23 @@ impl RaftThread {
             ToRaft::Request(RaftRequest::Read(reply)) => {
                 self.tickets += 1;
                 self.reads.insert(self.tickets, reply);
-                Input::Read { ticket: self.tickets }
+                RaftNodeInput::Read { ticket: self.tickets }
             }
-            ToRaft::Request(RaftRequest::Transfer(to)) => Input::Transfer { to },
+            ToRaft::Request(RaftRequest::Transfer(to)) => RaftNodeInput::Transfer { to },
             ToRaft::Request(RaftRequest::Snapshot) => {
-                let _ = self.to_apply.send(ToApply::Snapshot);
+                let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
                 return;
             }
             ToRaft::Request(RaftRequest::Stop) => return,
-            ToRaft::Persisted(group) => Input::Persisted { group },
-            ToRaft::PersistFailed => Input::PersistFailed,
+            ToRaft::Persisted(group) => RaftNodeInput::Persisted { group },
+            ToRaft::PersistFailed => RaftNodeInput::PersistFailed,
             ToRaft::Applied(index) => return self.on_applied(index),
-            ToRaft::ConfApplied { index, accepted } => Input::ConfApplied { index, accepted },
+            ToRaft::ConfApplied { index, accepted } => {
+                RaftNodeInput::ConfApplied { index, accepted }
+            }
             ToRaft::Snapshotted { position: mark, membership, record } => {
                 let manifest = Bytes::new();
-                self.node.receive_input(Input::SnapshotTaken {
+                self.node.receive_input(RaftNodeInput::SnapshotTaken {
                     position: mark,
                     membership,
                     manifest,
@@ -374,7 +380,7 @@ impl RaftThread {
                 if self.offered.contains_key(&peer) {
                     self.reoffer_snapshot(peer, Instant::now());
                 }
-                Input::Unreachable { peer }
+                RaftNodeInput::Unreachable { peer }
             }
             ToRaft::Fetched { position: mark, state } => {
                 return self.on_snapshot_fetched(mark, state);
@@ -383,8 +389,8 @@ impl RaftThread {
                 drop(self.offer.take_if(|offer| offer.position == mark));
                 return;
             }
-            ToRaft::Electable(electable) => Input::Electable(electable),
-            ToRaft::Priority(priority) => Input::Priority(priority),
+            ToRaft::Electable(electable) => RaftNodeInput::Electable(electable),
+            ToRaft::Priority(priority) => RaftNodeInput::Priority(priority),
             ToRaft::Status(reply) => {
                 // The requester may have stopped waiting.
                 let _ = reply.send(self.node.status());
@@ -394,23 +400,25 @@ impl RaftThread {
         self.node.receive_input(input);
     }
 
-    fn register_proposal(&mut self, mut proposed: PendingProposal) -> Input {
+    fn register_proposal(&mut self, mut proposed: PendingProposal) -> RaftNodeInput {
         self.tickets += 1;
         let ticket = self.tickets;
         let payload: Bytes = std::mem::take(&mut proposed.payload).into();
         let change = proposed.change;
         self.proposed.insert(ticket, proposed);
         match change {
-            Some(change) => Input::ProposeConf { ticket, change, context: payload },
-            None => Input::Propose { ticket, payload },
+            Some(change) => RaftNodeInput::ProposeConf { ticket, change, context: payload },
+            None => RaftNodeInput::Propose { ticket, payload },
         }
     }
 
     fn on_applied(&mut self, index: u64) {
         self.reported_applied = self.reported_applied.max(index);
-        self.node.receive_input(Input::Applied { index });
-        if let Some(index) = self.entry_cache.evict_applied(index, !self.offered.is_empty()) {
-            self.node.receive_input(Input::Compact { index });
+        self.node.receive_input(RaftNodeInput::Applied { index });
+        if let Some(index) =
+            self.entry_cache.advance_eviction_floor(index, !self.offered.is_empty())
+        {
+            self.node.receive_input(RaftNodeInput::Compact { index });
         }
     }
 
@@ -418,11 +426,11 @@ impl RaftThread {
     fn compact_log(&mut self) {
         let voters = self.node.status().membership.voters;
         if let Some(SnapshotPosition { index, .. }) = self.compaction.next_target(&voters) {
-            self.node.receive_input(Input::Compact {
-                index: self.entry_cache.evictable_by_snapshot(index),
+            self.node.receive_input(RaftNodeInput::Compact {
+                index: self.entry_cache.max_index_evictable_by_snapshot(index),
             });
             // The send fails only when the node is stopping.
-            let _ = self.to_log.send(ToLog::Compact(index));
+            let _ = self.to_log.send(LogWriterMessage::Compact(index));
         }
         self.metrics.log_held_back.set_blocked_entries(self.compaction.blocked_entry_count());
     }
@@ -433,10 +441,10 @@ impl RaftThread {
         if bytes.starts_with(&[OFFER_PREFIX[0], MessageType::MsgTimeoutNow as u8]) {
             self.transfer_term = Some(self.node.status().role.term + 1);
         }
-        let Some(offer) =
-            PendingSnapshotOffer::parse(from, &bytes).filter(|offer| self.needs_snapshot(offer))
+        let Some(offer) = PendingSnapshotOffer::parse(from, &bytes)
+            .filter(|offer| self.needs_offered_snapshot(offer))
         else {
-            return self.node.receive_input(Input::Message { from, bytes });
+            return self.node.receive_input(RaftNodeInput::Message { from, bytes });
         };
         // Ignore further snapshot offers of the same term. The leader repeats the offer because it
         // does not know that a download is in progress.
@@ -456,22 +464,22 @@ impl RaftThread {
         self.fail_stalled_waiters();
     }
 
-    fn needs_snapshot(&self, offer: &PendingSnapshotOffer) -> bool {
+    fn needs_offered_snapshot(&self, offer: &PendingSnapshotOffer) -> bool {
         let status = self.node.status();
         offer.term >= status.role.term && offer.position.index > status.commit
     }
 
-    fn handle_output(&mut self, output: Output) {
+    fn handle_output(&mut self, output: RaftNodeOutput) {
         match output {
-            Output::Persist(group) => {
+            RaftNodeOutput::Persist(group) => {
                 // The leader will get an acknowledgement once these entries are durable.
                 if let Some(leader) = self.remote_leader().filter(|_| !group.entries.is_empty()) {
-                    self.outbox.expect_message_to(leader);
+                    self.outbox.announce_upcoming_message(leader);
                 }
-                let _ = self.to_log.send(ToLog::Append(group));
+                let _ = self.to_log.send(LogWriterMessage::Append(group));
             }
-            Output::Send(messages) => self.send_to_peers(&messages),
-            Output::Proposed { ticket, position: mark } => {
+            RaftNodeOutput::Send(messages) => self.send_to_peers(&messages),
+            RaftNodeOutput::Proposed { ticket, position: mark } => {
                 if let Some(PendingProposal { proposal, reply, .. }) = self.proposed.remove(&ticket)
                 {
                     let waiter =
@@ -479,51 +487,52 @@ impl RaftThread {
                     self.waiters.insert((mark.index, ticket), waiter);
                 }
             }
-            Output::Refused { ticket, reason } => self.reject_request(ticket, reason),
-            Output::Committed(entries) => {
+            RaftNodeOutput::Refused { ticket, reason } => self.reject_request(ticket, reason),
+            RaftNodeOutput::Committed(entries) => {
                 let last = entries.last().map_or(0, |entry| entry.index);
                 self.entry_cache.track_committed_entries(&entries);
                 let later = self.waiters.split_off(&(last + 1, 0));
                 let waiters = std::mem::replace(&mut self.waiters, later);
                 let waiters = waiters.into_values().collect();
-                let _ = self.to_apply.send(ToApply::Batch(ApplyBatch { entries, waiters }));
+                let _ =
+                    self.to_apply.send(ApplyThreadMessage::Batch(ApplyBatch { entries, waiters }));
             }
-            Output::ReadReady { ticket, index } => {
+            RaftNodeOutput::ReadReady { ticket, index } => {
                 if let Some(reply) = self.reads.remove(&ticket) {
                     let _ = reply.send(Ok(index));
                 }
             }
-            Output::ReadFailed { ticket } => {
+            RaftNodeOutput::ReadFailed { ticket } => {
                 if let Some(reply) = self.reads.remove(&ticket) {
                     let _ = reply.send(Err(ProposeError::NotMaster));
                 }
             }
-            Output::Role(report) => self.publish_role(report),
-            Output::LogStalled(stalls) => {
+            RaftNodeOutput::Role(report) => self.publish_role(report),
+            RaftNodeOutput::LogStalled(stalls) => {
                 tracing::warn!(stalls, "whether the disk under the log does not answer");
                 self.metrics.log_stalls.set_active(stalls);
                 self.fail_stalled_waiters();
             }
-            Output::Halted(halt) => {
+            RaftNodeOutput::Halted(halt) => {
                 let why = std::io::Error::other(super::halt_reason::halt_message(halt));
                 exit_fatally("the replica halted", &why);
             }
-            Output::MembersChanged { membership, .. } => {
+            RaftNodeOutput::MembersChanged { membership, .. } => {
                 self.entry_cache
                     .set_sole_member(is_sole_member(&membership, self.node.status().id));
             }
-            Output::InstallSnapshot { position: mark, .. } => {
+            RaftNodeOutput::InstallSnapshot { position: mark, .. } => {
                 tracing::info!(index = mark.index, "this node is far behind: it gets a snapshot");
                 self.install_snapshot(mark);
             }
-            Output::SnapshotWanted { peer, .. } => {
+            RaftNodeOutput::SnapshotWanted { peer, .. } => {
                 // Retain the entries after the snapshot for as long as the member waits. Otherwise
                 // the snapshot would be outdated immediately under load.
                 self.offered.insert(peer, (Instant::now(), 0));
                 // A failed snapshot is already retried periodically. Retrying on every heartbeat
                 // would fill the disk.
                 if self.metrics.snapshot_missing.since_failure().is_none() {
-                    let _ = self.to_apply.send(ToApply::Snapshot);
+                    let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
                 }
             }
         }
@@ -554,7 +563,10 @@ impl RaftThread {
                 match sent {
                     true => drop(self.offered.insert(to, (Instant::now(), index))),
                     false => {
-                        self.node.receive_input(Input::SnapshotSent { peer: to, delivered: false });
+                        self.node.receive_input(RaftNodeInput::SnapshotSent {
+                            peer: to,
+                            delivered: false,
+                        });
                     }
                 }
             }

@@ -3,7 +3,7 @@
 use super::apply_thread::Applier;
 use super::entry_cache::is_sole_member;
 use super::proposal_queue::ProposalQueue;
-use super::raft_thread::{Outbox, RaftThread, RaftThreadOptions, ToRaft};
+use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadOptions, ToRaft};
 use super::snapshotter::Snapshotter;
 use super::{exit_on_panic, log_writer};
 use crate::local::node_identity::Identity;
@@ -11,7 +11,7 @@ use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::Settings;
 use crate::state::applied_state::AppliedState;
 use crate::state::metrics::Metrics;
-use crate::state::proposer::{ElapsedCounter, RaftRequest, RaftRequestSink};
+use crate::state::proposer::{ClusterTimeElapsedCounter, RaftRequest, RaftRequestSink};
 use crate::state::raft_role::RaftRole;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::state_snapshot::SnapshotError as StateError;
 use tiebeam_replica::compaction::SnapshotPosition;
 use tiebeam_replica::io_traits::Rng;
-use tiebeam_replica::raft_log::{Log, LogSettings};
-use tiebeam_replica::raft_node::{self as replica, Node, NodeSettings};
-use tiebeam_replica::recovery::{self, NodeStartState, RecoveryError};
-use tiebeam_replica::{Entry, EntryKind};
+use tiebeam_replica::raft_log::{RaftLogSettings, RaftLogWriter};
+use tiebeam_replica::raft_node::{self as replica, RaftNode, RaftNodeSettings};
+use tiebeam_replica::recovery::{self, RaftNodeStartState, RaftRecoveryError};
+use tiebeam_replica::{EntryKind, RaftLogEntry};
 use tiebeamd_store::history::HistoryHandle;
 use tokio::sync::watch;
 
@@ -38,10 +38,10 @@ use tokio::sync::watch;
 const BATCHES_MAX: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ReplicaError {
+pub enum RaftReplicaError {
     /// Snapshot or log are damaged or cannot be read.
     #[error("snapshot and log cannot be recovered")]
-    Recover(#[source] RecoveryError),
+    Recover(#[source] RaftRecoveryError),
     /// The snapshot does not decode to a State.
     #[error("the snapshot cannot be read")]
     State(#[source] StateError),
@@ -53,7 +53,7 @@ pub enum ReplicaError {
     Level(u32),
     /// The raft node cannot be created.
     #[error("the replica cannot start")]
-    Node(#[source] replica::NodeError),
+    Node(#[source] replica::RaftNodeError),
     /// A thread cannot be started.
     #[error("a thread cannot be started")]
     Thread(#[source] std::io::Error),
@@ -63,19 +63,19 @@ pub struct RecoveredReplica {
     data: PathBuf,
     raft_id: u64,
     state: State,
-    start: NodeStartState,
-    log: Log<DataDisk>,
+    start: RaftNodeStartState,
+    log: RaftLogWriter<DataDisk>,
 }
 
-pub struct ReplicaWiring {
+pub struct RaftReplicaDependencies {
     pub applied: Arc<AppliedState>,
     pub history: HistoryHandle,
     pub metrics: Arc<Metrics>,
     /// Tracks the real time that has passed but has not yet been added to the replicated cluster
     /// clock.
-    pub stamp: Arc<ElapsedCounter>,
+    pub stamp: Arc<ClusterTimeElapsedCounter>,
     /// Sends raft messages to the peers.
-    pub outbox: Arc<dyn Outbox>,
+    pub outbox: Arc<dyn RaftPeerSender>,
     /// The raft thread's queue, both ends.
     pub queue: (Sender<ToRaft>, Receiver<ToRaft>),
     /// Publishes this node's raft role.
@@ -87,15 +87,16 @@ impl RecoveredReplica {
     ///
     /// # Errors
     /// The files are corrupt, or an I/O error occurs.
-    pub fn load(data: &Path, identity: &Identity) -> Result<RecoveredReplica, ReplicaError> {
+    pub fn load(data: &Path, identity: &Identity) -> Result<RecoveredReplica, RaftReplicaError> {
         let disk = DataDisk::new(data);
-        let recovered = recovery::recover(disk, LogSettings::default(), Box::new(SystemRng))
-            .map_err(ReplicaError::Recover)?;
+        let recovered =
+            recovery::recover_data_folder(disk, RaftLogSettings::default(), Box::new(SystemRng))
+                .map_err(RaftReplicaError::Recover)?;
         for finding in &recovered.findings {
             tracing::warn!(path = finding.path, at = finding.offset, "{}", finding.description);
         }
-        let state =
-            tiebeam_core::state_snapshot::decode(&recovered.body).map_err(ReplicaError::State)?;
+        let state = tiebeam_core::state_snapshot::decode(&recovered.body)
+            .map_err(RaftReplicaError::State)?;
         check_feature_level(&recovered.start)?;
         tracing::info!(
             snapshot = state.applied,
@@ -126,7 +127,7 @@ impl RecoveredReplica {
     /// Whether this node is certainly the only voter: the snapshot lists no other voter, and the
     /// log after the snapshot has no membership change.
     pub fn is_only_voter(&self) -> bool {
-        let changes = |entry: &Entry| entry.kind == EntryKind::Conf;
+        let changes = |entry: &RaftLogEntry| entry.kind == EntryKind::Conf;
         self.start.snapshot.membership.is_only_voter(self.raft_id)
             && !self.start.entries.iter().any(changes)
     }
@@ -138,18 +139,18 @@ impl RecoveredReplica {
     pub fn spawn_threads(
         self,
         settings: &Settings,
-        wiring: ReplicaWiring,
-    ) -> Result<ReplicaThreads, ReplicaError> {
+        wiring: RaftReplicaDependencies,
+    ) -> Result<ReplicaThreads, RaftReplicaError> {
         let raft = &settings.raft;
-        let node_settings = NodeSettings {
+        let node_settings = RaftNodeSettings {
             election_tick: raft.election_ticks as usize,
             heartbeat_tick: raft.heartbeat_ticks as usize,
             stall_ticks: u64::from(raft.election_ticks),
-            ..NodeSettings::new(self.raft_id, SystemRng.next_u64())
+            ..RaftNodeSettings::new(self.raft_id, SystemRng.next_u64())
         };
         let alone = is_sole_member(&self.start.snapshot.membership, self.raft_id);
         let floor = self.start.floor.index;
-        let node = Node::new(node_settings, self.start).map_err(ReplicaError::Node)?;
+        let node = RaftNode::new(node_settings, self.start).map_err(RaftReplicaError::Node)?;
         let (to_raft, from_all) = wiring.queue;
         let (to_log, for_log) = channel();
         let (to_apply, for_apply) = sync_channel(BATCHES_MAX);
@@ -202,12 +203,12 @@ impl RecoveredReplica {
 
 /// Fails if a committed entry raises the feature level beyond this version's. Entries that may be
 /// uncommitted are checked when they are applied.
-fn check_feature_level(start: &NodeStartState) -> Result<(), ReplicaError> {
+fn check_feature_level(start: &RaftNodeStartState) -> Result<(), RaftReplicaError> {
     let commit = start.hard_state.commit;
     let committed = start.entries.iter().filter(|entry| entry.index <= commit);
     let highest = committed.filter_map(|entry| Proposal::peek_raised_level(&entry.payload)).max();
     match highest.filter(|level| *level > FEATURE_LEVEL) {
-        Some(level) => Err(ReplicaError::Level(level)),
+        Some(level) => Err(RaftReplicaError::Level(level)),
         None => Ok(()),
     }
 }
@@ -216,9 +217,9 @@ fn check_feature_level(start: &NodeStartState) -> Result<(), ReplicaError> {
 pub(super) fn spawn_critical_thread(
     name: &'static str,
     work: impl FnOnce() + Send + 'static,
-) -> Result<JoinHandle<()>, ReplicaError> {
+) -> Result<JoinHandle<()>, RaftReplicaError> {
     let work = move || exit_on_panic(|| format!("the thread `{name}` failed"), work);
-    std::thread::Builder::new().name(name.to_owned()).spawn(work).map_err(ReplicaError::Thread)
+    std::thread::Builder::new().name(name.to_owned()).spawn(work).map_err(RaftReplicaError::Thread)
 }
 
 /// Handles to the running raft, log writer and apply threads.
@@ -229,9 +230,9 @@ pub struct ReplicaThreads {
     threads: Vec<JoinHandle<()>>,
 }
 
-struct RaftInbox(Sender<ToRaft>, Arc<ProposalQueue>);
+struct RaftRequestSender(Sender<ToRaft>, Arc<ProposalQueue>);
 
-impl RaftRequestSink for RaftInbox {
+impl RaftRequestSink for RaftRequestSender {
     fn enqueue(&self, request: RaftRequest) -> bool {
         match request {
             RaftRequest::Propose(proposed) => {
@@ -245,11 +246,11 @@ impl RaftRequestSink for RaftInbox {
 impl ReplicaThreads {
     /// A handle for sending requests to the raft thread.
     pub fn request_sender(&self) -> impl RaftRequestSink + use<> {
-        RaftInbox(self.to_raft.clone(), self.proposals.clone())
+        RaftRequestSender(self.to_raft.clone(), self.proposals.clone())
     }
 
     /// Subscribes to this node's raft role.
-    pub fn watch_role(&self) -> watch::Receiver<RaftRole> {
+    pub fn subscribe_to_role(&self) -> watch::Receiver<RaftRole> {
         self.role.clone()
     }
 

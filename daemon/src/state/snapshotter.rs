@@ -41,16 +41,16 @@ const EVERY_BYTES: u64 = 64 << 20;
 
 /// A guard that allows only one snapshot at a time. It is released on drop, even if the snapshot
 /// thread fails to start.
-struct SnapshotGuard(Arc<AtomicBool>);
+struct SnapshotInProgressGuard(Arc<AtomicBool>);
 
-impl SnapshotGuard {
+impl SnapshotInProgressGuard {
     /// Returns `None` while another guard exists.
-    fn try_acquire(busy: &Arc<AtomicBool>) -> Option<SnapshotGuard> {
-        (!busy.swap(true, Ordering::AcqRel)).then(|| SnapshotGuard(busy.clone()))
+    fn try_acquire(busy: &Arc<AtomicBool>) -> Option<SnapshotInProgressGuard> {
+        (!busy.swap(true, Ordering::AcqRel)).then(|| SnapshotInProgressGuard(busy.clone()))
     }
 }
 
-impl Drop for SnapshotGuard {
+impl Drop for SnapshotInProgressGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -136,7 +136,7 @@ impl Snapshotter {
     /// installs would fill the disk.
     pub fn delete_old_snapshots(&self) {
         // A snapshot that is in progress deletes the old snapshots when it finishes.
-        let Some(_guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
+        let Some(_guard) = SnapshotInProgressGuard::try_acquire(&self.busy) else { return };
         let all = snapshot::list_indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
             // A leftover file only wastes space.
@@ -147,7 +147,7 @@ impl Snapshotter {
     /// Starts a snapshot on a background thread, unless a snapshot is already in progress.
     pub fn start_snapshot(&mut self, state: &State) {
         let HistoryChain { floor_index: floor, reads_below, .. } = state.chain;
-        let Some(guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
+        let Some(guard) = SnapshotInProgressGuard::try_acquire(&self.busy) else { return };
         (self.entries, self.bytes, self.floor) = (0, 0, floor);
         self.last = Some(Instant::now());
         let record = state.chain.index;
@@ -222,11 +222,11 @@ mod tests {
     #[test]
     fn guard_is_released_if_the_thread_fails_to_start() {
         let busy = Arc::default();
-        let guard = SnapshotGuard::try_acquire(&busy).expect("nobody has it");
-        assert!(SnapshotGuard::try_acquire(&busy).is_none());
+        let guard = SnapshotInProgressGuard::try_acquire(&busy).expect("nobody has it");
+        assert!(SnapshotInProgressGuard::try_acquire(&busy).is_none());
         // The stack exceeds any address space, so the spawn fails and drops the closure.
         let thread = std::thread::Builder::new().stack_size(usize::MAX / 4);
         assert!(thread.spawn(move || drop(guard)).is_err());
-        assert!(SnapshotGuard::try_acquire(&busy).is_some());
+        assert!(SnapshotInProgressGuard::try_acquire(&busy).is_some());
     }
 }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, thiserror::Error)]
 #[error("it ended although the node is running")]
-struct EndedEarly;
+struct TaskEndedEarlyError;
 
 fn exit_on_task_failure(name: &str, why: &dyn std::error::Error) -> ! {
     exit_fatally(&format!("the task `{name}` failed"), why)
@@ -30,7 +30,7 @@ pub async fn supervise_until_stopped(
 ) {
     stop_on_panic(name, task).await;
     if !stop.is_cancelled() {
-        exit_on_task_failure(name, &EndedEarly);
+        exit_on_task_failure(name, &TaskEndedEarlyError);
     }
 }
 

@@ -16,7 +16,7 @@ use std::{
 /// A small file or its folder could not be written durably.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {operation} {}", path.display())]
-pub struct DurableError {
+pub struct DurableFileWriteError {
     /// The failed operation, as a verb.
     pub operation: &'static str,
     /// The file or folder.
@@ -25,7 +25,7 @@ pub struct DurableError {
     pub source: io::Error,
 }
 
-impl DurableError {
+impl DurableFileWriteError {
     /// Whether the target was already there.
     pub fn already_exists(&self) -> bool {
         self.source.kind() == io::ErrorKind::AlreadyExists
@@ -35,15 +35,15 @@ impl DurableError {
 fn io_error<'a>(
     operation: &'static str,
     path: &'a Path,
-) -> impl FnOnce(io::Error) -> DurableError + 'a {
-    move |source| DurableError { operation, path: path.to_owned(), source }
+) -> impl FnOnce(io::Error) -> DurableFileWriteError + 'a {
+    move |source| DurableFileWriteError { operation, path: path.to_owned(), source }
 }
 
 /// Creates a directory with exactly `mode`. An existing directory is left unchanged.
 ///
 /// # Errors
 /// The directory cannot be created, or a file of that name exists.
-pub fn ensure_dir(path: &Path, mode: u32) -> Result<(), DurableError> {
+pub fn ensure_dir(path: &Path, mode: u32) -> Result<(), DurableFileWriteError> {
     match DirBuilder::new().mode(mode).create(path) {
         Ok(()) => {
             // Set the mode explicitly, because the umask may have cleared bits.
@@ -59,8 +59,8 @@ pub fn ensure_dir(path: &Path, mode: u32) -> Result<(), DurableError> {
 /// Writes a file that must not exist yet.
 ///
 /// # Errors
-/// The file exists (see `DurableError::already_exists`), or a step of the sequence failed.
-pub fn create_new_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
+/// The file exists (see `DurableFileWriteError::already_exists`), or a step of the sequence failed.
+pub fn create_new_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableFileWriteError> {
     if path.symlink_metadata().is_ok() {
         return Err(io_error("make", path)(io::ErrorKind::AlreadyExists.into()));
     }
@@ -71,7 +71,11 @@ pub fn create_new_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Durab
 ///
 /// # Errors
 /// A step of the sequence failed; the old file is then still there.
-pub fn replace_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
+pub fn replace_atomically(
+    path: &Path,
+    bytes: &[u8],
+    mode: u32,
+) -> Result<(), DurableFileWriteError> {
     let temporary = temporary_path(path);
     let written = write_temporary(&temporary, bytes, mode)
         .and_then(|()| fs::rename(&temporary, path).map_err(io_error("replace", path)));
@@ -83,7 +87,7 @@ pub fn replace_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Du
     sync_folder(path.parent().unwrap_or(Path::new(".")))
 }
 
-fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
+fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableFileWriteError> {
     // An existing file can only be the leftover of a crashed process with the same pid.
     let _ = fs::remove_file(temporary);
     let mut file = OpenOptions::new()
@@ -107,7 +111,7 @@ fn temporary_path(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// The folder cannot be opened or synced.
-pub fn sync_folder(path: &Path) -> Result<(), DurableError> {
+pub fn sync_folder(path: &Path) -> Result<(), DurableFileWriteError> {
     sync_folder_io(path).map_err(io_error("sync", path))
 }
 

@@ -45,9 +45,9 @@ pub struct ImageStore {
 
 /// A temporary directory for incoming files. Dropping it removes the directory and its contents.
 #[derive(Debug)]
-pub struct StagingDir(pub PathBuf);
+pub struct FirmwareStagingDir(pub PathBuf);
 
-impl Drop for StagingDir {
+impl Drop for FirmwareStagingDir {
     fn drop(&mut self) {
         // The periodic sweep removes any leftovers.
         let _ = fs::remove_dir_all(&self.0);
@@ -80,15 +80,15 @@ impl ImageStore {
     }
 
     /// Creates a staging directory.
-    pub fn create_staging_dir(&self, name: &str) -> io::Result<StagingDir> {
+    pub fn create_staging_dir(&self, name: &str) -> io::Result<FirmwareStagingDir> {
         let path = self.folder.join(format!("inbox-{name}"));
         fs::create_dir_all(&path)?;
-        self.folder.parent().map_or(Ok(()), sync_folder_io).and(Ok(StagingDir(path)))
+        self.folder.parent().map_or(Ok(()), sync_folder_io).and(Ok(FirmwareStagingDir(path)))
     }
 
     /// Durably moves the file named `digest` from a staging directory into the store, after
     /// verifying its SHA-256.
-    pub fn commit_staged(&self, staging: &StagingDir, digest: &str) -> io::Result<()> {
+    pub fn commit_staged(&self, staging: &FirmwareStagingDir, digest: &str) -> io::Result<()> {
         let (to, from) = (self.image_path(digest)?, staging.0.join(digest));
         if file_digest(&from)? != digest {
             return Err(io::Error::other("the file has another SHA-256"));

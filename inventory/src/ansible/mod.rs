@@ -9,7 +9,7 @@ pub use ini::is_section_header;
 pub use yaml::has_yaml_groups;
 
 use crate::builder::{InventoryBuilder, InventoryResult};
-use crate::column_mapping::DeviceField;
+use crate::column_mapping::ColumnTargetDeviceField;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Nesting deeper than this is treated as a cycle.
@@ -171,19 +171,20 @@ fn apply_variable(
     builder: &mut InventoryBuilder,
 ) -> InventoryResult {
     let field = match variable {
-        "ansible_host" => DeviceField::Text(&["address"]),
-        "ansible_port" => DeviceField::SshPort,
-        "ansible_user" => DeviceField::Text(&["ssh", "user"]),
-        other => {
-            DeviceField::from_bmc_name(other).unwrap_or_else(|| DeviceField::label_or_secret(other))
-        }
+        "ansible_host" => ColumnTargetDeviceField::Text(&["address"]),
+        "ansible_port" => ColumnTargetDeviceField::SshPort,
+        "ansible_user" => ColumnTargetDeviceField::Text(&["ssh", "user"]),
+        other => ColumnTargetDeviceField::from_bmc_name(other)
+            .unwrap_or_else(|| ColumnTargetDeviceField::label_or_secret(other)),
     };
     let reason = match value {
-        _ if matches!(field, DeviceField::Secret(_)) => {
+        _ if matches!(field, ColumnTargetDeviceField::Secret(_)) => {
             return field.set_on_device(device, "", builder);
         }
         // Ansible's other settings say nothing about the machine.
-        _ if variable.starts_with("ansible_") && matches!(field, DeviceField::Label(_)) => {
+        _ if variable.starts_with("ansible_")
+            && matches!(field, ColumnTargetDeviceField::Label(_)) =>
+        {
             return Ok(());
         }
         Some("") => return Ok(()),

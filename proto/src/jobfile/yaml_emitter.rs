@@ -5,7 +5,7 @@
 //! both YAML 1.1 and 1.2 read it as a string. Unprintable characters are escaped. [`super`] decides
 //! the order of keys. The emitter never fails or panics.
 
-use super::RecordSection;
+use super::JobFileSection;
 use serde_json::{Map, Number, Value};
 
 /// The maximum line width for an inline list or map in a job file. A wider container is written
@@ -32,13 +32,13 @@ impl JobYamlEmitter {
     pub(super) fn write_document(&mut self, value: &Value) {
         match value {
             Value::Array(items) if !items.is_empty() => {
-                self.write_items(0, items, RecordSection::Foreign, false)
+                self.write_items(0, items, JobFileSection::Foreign, false)
             }
             Value::Object(map) if !map.is_empty() => {
-                self.write_entries(0, map, RecordSection::Foreign, false)
+                self.write_entries(0, map, JobFileSection::Foreign, false)
             }
             _ => {
-                self.try_write_inline(2, value, RecordSection::Foreign, false);
+                self.try_write_inline(2, value, JobFileSection::Foreign, false);
                 // Drop the separator between a key and its value.
                 self.out.remove(0);
             }
@@ -52,7 +52,7 @@ impl JobYamlEmitter {
         indent: usize,
         key: &str,
         value: &Value,
-        (part, open): (RecordSection, bool),
+        (part, open): (JobFileSection, bool),
     ) {
         if key.len() > KEY_BYTES_MAX {
             self.write_long_pair(indent, key, value, part);
@@ -71,7 +71,7 @@ impl JobYamlEmitter {
         }
     }
 
-    fn write_long_pair(&mut self, indent: usize, key: &str, value: &Value, part: RecordSection) {
+    fn write_long_pair(&mut self, indent: usize, key: &str, value: &Value, part: JobFileSection) {
         self.out.push_str("? ");
         self.write_quoted(key);
         self.out.push('\n');
@@ -87,7 +87,7 @@ impl JobYamlEmitter {
         &mut self,
         indent: usize,
         value: &Value,
-        part: RecordSection,
+        part: JobFileSection,
         open: bool,
     ) -> bool {
         let start = self.out.len();
@@ -126,7 +126,7 @@ impl JobYamlEmitter {
         &mut self,
         indent: usize,
         map: &Map<String, Value>,
-        part: RecordSection,
+        part: JobFileSection,
         mut begun: bool,
     ) {
         for (key, value) in part.sorted_entries(map) {
@@ -134,7 +134,7 @@ impl JobYamlEmitter {
                 self.write_spaces(indent);
             }
             let inner = part.section_for_key(key);
-            self.write_pair(indent, key, value, (inner, inner == RecordSection::Commands));
+            self.write_pair(indent, key, value, (inner, inner == JobFileSection::Commands));
         }
     }
 
@@ -142,7 +142,7 @@ impl JobYamlEmitter {
         &mut self,
         indent: usize,
         items: &[Value],
-        part: RecordSection,
+        part: JobFileSection,
         mut begun: bool,
     ) {
         for item in items {
@@ -154,7 +154,7 @@ impl JobYamlEmitter {
                 indent + 2,
                 item,
                 part,
-                matches!(part, RecordSection::Commands | RecordSection::Addenda),
+                matches!(part, JobFileSection::Commands | JobFileSection::Addenda),
             ) {
                 continue;
             }
@@ -171,7 +171,7 @@ impl JobYamlEmitter {
     pub(super) fn write_flow_style(
         &mut self,
         value: &Value,
-        part: RecordSection,
+        part: JobFileSection,
         end: usize,
     ) -> bool {
         match value {
@@ -199,7 +199,7 @@ impl JobYamlEmitter {
     fn write_flow_map(
         &mut self,
         map: &Map<String, Value>,
-        part: RecordSection,
+        part: JobFileSection,
         end: usize,
     ) -> bool {
         for (at, (key, value)) in part.sorted_entries(map).into_iter().enumerate() {
@@ -233,12 +233,12 @@ impl JobYamlEmitter {
         }
     }
 
-    fn write_string(&mut self, text: &str, part: RecordSection, flow: bool) {
+    fn write_string(&mut self, text: &str, part: JobFileSection, flow: bool) {
         let bare = match flow {
             true => is_plain_scalar(text) && !text.contains(' '),
             false => is_plain_scalar(text) || (self.columns == 0 && is_plain_line(text)),
         };
-        if bare || (part != RecordSection::Foreign && is_timestamp(text)) {
+        if bare || (part != JobFileSection::Foreign && is_timestamp(text)) {
             self.out.push_str(text);
         } else {
             self.write_quoted(text);

@@ -135,7 +135,7 @@ pub struct SeenCommand {
     /// The end time, by that node's clock.
     pub ended: Option<Time>,
     /// The last line of the command's output.
-    #[serde(rename = "output", deserialize_with = "deserialize_last_line")]
+    #[serde(rename = "output", deserialize_with = "deserialize_last_output_line")]
     pub last_line: String,
 }
 
@@ -146,7 +146,7 @@ impl SeenCommand {
     }
 }
 
-fn deserialize_last_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+fn deserialize_last_output_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     let output = Option::<String>::deserialize(input)?.unwrap_or_default();
     let line = output.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty());
     Ok(line.unwrap_or_default().chars().filter(|c| !c.is_control()).take(LINE_CHARS).collect())

@@ -12,7 +12,7 @@ pub(super) fn guess_syntax_error_cause(text: &str, line: usize) -> Option<&'stat
 }
 
 /// Whether `//` or `/*` follows a comma, a bracket or a quoted string, as in JSON with comments.
-fn has_trailing_comment(line: &str) -> bool {
+fn has_json_style_comment(line: &str) -> bool {
     let comments = line.match_indices("//").chain(line.match_indices("/*"));
     comments.map(|(at, _)| &line[..at]).any(|before| {
         let is_outside_quotes = before.matches('"').count() % 2 == 0;
@@ -25,7 +25,7 @@ fn yaml_syntax_hint(line: &str) -> Option<&'static str> {
     let indentation = &line[..line.len() - words.len()];
     if words.starts_with("```") {
         Some("the fence of a code block (```) is no part of the file: take both of its lines out")
-    } else if words.starts_with("//") || words.starts_with("/*") || has_trailing_comment(words) {
+    } else if words.starts_with("//") || words.starts_with("/*") || has_json_style_comment(words) {
         Some(NO_COMMENT)
     } else if line.contains('\u{a0}') {
         Some("a no-break space stands here, as in text from a web page: type a plain space")

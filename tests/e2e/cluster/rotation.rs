@@ -3,14 +3,14 @@
 use super::{post, request};
 use serde_json::{Value, json};
 use std::path::Path;
-use tiebeam_core::Path as At;
+use tiebeam_core::ConfigPath as At;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Login, Options, TestNode, run};
 use tiebeamd::local::keys::NodeKeys;
-use tiebeamd::program::offline_state::OfflineState;
+use tiebeamd::program::offline_state::OfflineRaftStorage;
 
 fn newest_key(node: &TestNode) -> u32 {
     NodeKeys::load(&node.data).map_or(0, |keys| keys.cluster.newest_key_number())
@@ -24,7 +24,8 @@ fn set_secret(cluster: &TestCluster, name: &str) {
 
 /// Decrypts `app/s/NAME` from a stopped node's State. Returns the key number and the plaintext.
 fn decrypt_secret(data: &Path, name: &str) -> (u32, String) {
-    let state = OfflineState::read(data).expect("a folder").replay_all().expect("a State").state;
+    let state =
+        OfflineRaftStorage::read(data).expect("a folder").replay_all().expect("a State").state;
     let at = At::parse("app/s").expect("a path").child(name);
     let sealed = state.config.get(&at).expect("it is there").to_sealed_value();
     let sealed =

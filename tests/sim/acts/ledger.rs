@@ -7,9 +7,9 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::device_action::ActTarget;
+use tiebeam_core::device_action::ActionOnDevice;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::Plan;
+use tiebeam_core::raft_proposal::JobPlan;
 use tiebeam_devices::action_request::DRAIN_REASON_PREFIX;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
@@ -101,7 +101,7 @@ impl SimulatedSite {
     }
 
     /// Checks the job function's own error message, because a cancel replaces it in the record.
-    pub fn check_plan(&mut self, job: u64, plan: &Plan) {
+    pub fn check_plan(&mut self, job: u64, plan: &JobPlan) {
         let why = plan.error.as_deref().unwrap_or_default();
         let differs = why.contains("code changed") || why.contains("what is recorded as");
         self.require(!differs, format_args!("job {job} ran differently: {why}"));
@@ -145,7 +145,7 @@ impl SimulatedSite {
         }
     }
 
-    fn check_ok(&mut self, job: &Job, aim: &ActTarget, device_result: &Value) {
+    fn check_ok(&mut self, job: &Job, aim: &ActionOnDevice, device_result: &Value) {
         self.count(&format!("ok {}", job.record.name));
         if aim.member.is_some() && job.has_device_request_intent() {
             self.count("ok on a voter");

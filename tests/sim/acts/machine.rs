@@ -3,11 +3,11 @@
 use super::clock::SECOND;
 use super::site::{ActFault, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{Cell, CheckFailureKind};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{Cell, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::device_state::DeviceState;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind, SurveyResult};
 
 pub const VOTERS: [u32; 3] = [11, 12, 13];
 /// The voters' machines come first.
@@ -124,8 +124,8 @@ impl SimulatedSite {
 
     pub fn survey(&self, node: u32, survey: &DeviceSurvey) -> SurveyResult {
         self.current_boot(node)
-            .ok_or_else(|| CheckFailureKind::Failed.into_failure("the member is down"))?;
-        if survey.question == SurveyKind::Slurm {
+            .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the member is down"))?;
+        if survey.question == ProbeRequestKind::Slurm {
             return Ok(DEVICES.map(|name| (name.to_owned(), self.slurm_report(name))).into());
         }
         let targets = survey.targets.iter();
@@ -142,11 +142,14 @@ impl SimulatedSite {
             (false, true) => "drained",
             (false, false) => "idle",
         };
-        let cells = [(Check::Slurm, Ok(json!(word))), (Check::Reason, Ok(json!(machine.drain)))];
+        let cells = [
+            (DeviceCheck::Slurm, Ok(json!(word))),
+            (DeviceCheck::Reason, Ok(json!(machine.drain))),
+        ];
         DeviceReport { cells: cells.into(), ..DeviceReport::default() }
     }
 
-    fn probe_device(&self, target: &ProbeTarget, checks: &[Check]) -> DeviceReport {
+    fn probe_device(&self, target: &ProbeTarget, checks: &[DeviceCheck]) -> DeviceReport {
         let state = match self.machines[target.name.as_str()].phase {
             Phase::Up if target.has_liveness_check() => DeviceState::Up,
             Phase::Up => DeviceState::Partly,
@@ -158,20 +161,20 @@ impl SimulatedSite {
         DeviceReport { cells, state: Some(state), ..DeviceReport::default() }
     }
 
-    fn cell(&self, target: &ProbeTarget, check: &Check) -> Cell {
+    fn cell(&self, target: &ProbeTarget, check: &DeviceCheck) -> Cell {
         let machine = &self.machines[target.name.as_str()];
         let is_planted = self.plant == Some(ActFault::NewBootIds);
         let boot = if is_planted { self.now_us() } else { machine.boots };
         match (check, machine.phase) {
-            (Check::Power | Check::Bmc, Phase::Unpowered) => {
-                Err(CheckFailureKind::Silent.into_failure("no answer"))
+            (DeviceCheck::Power | DeviceCheck::Bmc, Phase::Unpowered) => {
+                Err(DeviceCheckFailureKind::Silent.into_failure("no answer"))
             }
-            (Check::Power, Phase::Off) => Ok(json!("off")),
-            (Check::Power, _) => Ok(json!("on")),
+            (DeviceCheck::Power, Phase::Off) => Ok(json!("off")),
+            (DeviceCheck::Power, _) => Ok(json!("on")),
             _ if target.ssh.is_none() => Ok(Value::Null),
-            (Check::Ssh | Check::Boot, Phase::Up) => Ok(json!(boot.to_string())),
-            (Check::Ssh | Check::Boot, _) => {
-                Err(CheckFailureKind::Silent.into_failure("no answer"))
+            (DeviceCheck::Ssh | DeviceCheck::Boot, Phase::Up) => Ok(json!(boot.to_string())),
+            (DeviceCheck::Ssh | DeviceCheck::Boot, _) => {
+                Err(DeviceCheckFailureKind::Silent.into_failure("no answer"))
             }
             _ => Ok(Value::Null),
         }

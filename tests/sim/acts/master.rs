@@ -11,15 +11,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
-use tiebeam_core::job_call_validation::Kwargs;
-use tiebeam_core::job_declaration::{Declaration, Params, Principal};
-use tiebeam_core::raft_proposal::{Body, Committed, Plan, Schedule};
-use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::job_admission::{
-    self, AdmissionError, CallContext, RedactedParams, SubmitOutcome,
+use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::job_declaration::{JobDeclaration, Params, Principal};
+use tiebeam_core::raft_proposal::{Body, CommitJobsProposal, JobPlan, ScheduleJobProposal};
+use tiebeam_executor::call_admission::{
+    self, AdmissionError, JobCallContext, RedactedParams, SubmitOutcome,
 };
+use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver::{
-    ClockReading, JobDriver, ProposalOutcome, RunAction, STOP_GRACE_US,
+    JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, ProposalOutcome, STOP_GRACE_US,
 };
 use tiebeam_jobs::JobError;
 use tiebeam_proto::record::{Mode, RequestFacts};
@@ -27,22 +27,30 @@ use tiebeam_proto::time::Time;
 
 impl SimulatedSite {
     /// Admits and submits a call, and returns the job's id. Only child jobs have request ids here.
-    pub fn start(&mut self, user: &str, job: &str, kwargs: Kwargs) -> Result<String, JobError> {
+    pub fn start(
+        &mut self,
+        user: &str,
+        job: &str,
+        kwargs: JobCallOptions,
+    ) -> Result<String, JobError> {
         let (state, declaration) =
             (&*self.state, &tiebeam_jobs::find_job(job).unwrap().declaration);
         let principal = Principal {
             user,
-            now: tiebeam_core::credential_expiry::Now::from_cluster_time(self.now_us()),
+            now: tiebeam_core::credential_expiry::ClusterAndWallTime::from_cluster_time(
+                self.now_us(),
+            ),
         };
         let protocol = if kwargs.request_id.is_some() { "internal" } else { "jsonrpc" }.to_owned();
         let request = Arc::new(RequestFacts { protocol, ..RequestFacts::default() });
         let caller =
-            CallContext { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
-        let needs = |declaration: &Declaration, params: &Params| {
+            JobCallContext { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
+        let needs = |declaration: &JobDeclaration, params: &Params| {
             tiebeam_jobs::rights_with_permit_scope(state, principal, declaration, params)
         };
         let others = (needs, Value::to_string, NoFaults);
-        let call = match job_admission::admit_job_call(state, declaration, caller, kwargs, others) {
+        let call = match call_admission::admit_job_call(state, declaration, caller, kwargs, others)
+        {
             Ok(call) => call,
             Err(AdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
             Err(AdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
@@ -55,7 +63,7 @@ impl SimulatedSite {
         let submission =
             call.build_submission(state, master, RedactedParams::default(), Some(inputs.clone()));
         let answer =
-            job_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
+            call_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
         let SubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };
         self.trace(format!("job {}: {user} calls {job} {inputs}", started.id));
         let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
@@ -75,11 +83,16 @@ pub fn run_scheduler(sim: &Sim) {
     }
     let (due, time) = (site.state.due_jobs(), Time(0));
     for job in due.schedule {
-        site.apply(Body::Schedule(Schedule { job, time }));
+        site.apply(Body::Schedule(ScheduleJobProposal { job, time }));
     }
     for (job, _) in due.commit {
         let (jobs, applied) = (vec![job], VOTERS.into());
-        site.apply(Body::Committed(Committed { jobs, time, applied, pending: Vec::new() }));
+        site.apply(Body::Committed(CommitJobsProposal {
+            jobs,
+            time,
+            applied,
+            pending: Vec::new(),
+        }));
     }
     for job in due.run {
         if site.running_jobs.insert(job) {
@@ -96,14 +109,16 @@ async fn while_leading(world: JobWorld, term: u64) {
     poll_fn(|context| if leads() { work.as_mut().poll(context) } else { Poll::Ready(()) }).await;
 }
 
-fn begin(site: &mut SimulatedSite, job: u64) -> Option<JobDriver> {
+fn begin(site: &mut SimulatedSite, job: u64) -> Option<JobFunctionDriver> {
     let job = site.state.jobs.get(&job)?.clone();
     if job.has_device_request_intent() {
         site.count("run again after a request");
     }
-    let began =
-        (site.leadership(), ClockReading { now_us: site.now_us(), clock_us: site.now_us() });
-    Some(JobDriver::begin(&site.state, &job, began, Time(0), (STOP_GRACE_US, NoFaults)))
+    let began = (
+        site.leadership(),
+        MonotonicAndClusterTime { now_us: site.now_us(), clock_us: site.now_us() },
+    );
+    Some(JobFunctionDriver::begin(&site.state, &job, began, Time(0), (STOP_GRACE_US, NoFaults)))
 }
 
 async fn run_to_end(world: &JobWorld) {
@@ -121,15 +136,15 @@ async fn run_to_end(world: &JobWorld) {
             ProposalOutcome::Applied(&answer),
             site.leadership(),
             &site.state,
-        ) != RunAction::Replan
+        ) != JobDriverAction::Replan
         {
             return;
         }
     }
 }
 
-async fn plan(world: &JobWorld, run: &mut JobDriver) -> Plan {
-    let (job, view) = (run.job().clone(), run.visible_state().clone());
+async fn plan(world: &JobWorld, run: &mut JobFunctionDriver) -> JobPlan {
+    let (job, view) = (run.job().clone(), run.state_seen_by_job().clone());
     let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();
     let user = job.record.user.to_string();
     let handle = tiebeam_jobs::Run::new(user, params, view, Arc::new(world.clone()));

@@ -4,10 +4,11 @@
 use super::clock::SECOND;
 use super::machine::Phase::{self, Booting, Hung, Off, Unpowered, Up};
 use super::site::{ActFault, Sim, SimulatedSite};
-use tiebeam_core::live_job::Command;
+use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::{Body, CommandEnded};
 use tiebeam_devices::action_request::{
-    DeviceAction, DeviceRequest, DrainRequest, INCOMPLETE, NOT_SENT, PowerRequest,
+    DeviceActionRequest, INCOMPLETE, NOT_SENT, PowerRequest, PreparedDeviceRequest,
+    SlurmDrainRequest,
 };
 use tiebeam_executor::device_request_expiry;
 use tiebeam_jobs::CommandRequest;
@@ -37,15 +38,15 @@ pub fn poll_commands(sim: &Sim) {
 struct Request {
     sim: Sim,
     job: u64,
-    command: Command,
-    act: Box<DeviceAction>,
+    command: JobNodeCommand,
+    act: Box<PreparedDeviceRequest>,
     /// The member's boot counter when the request started.
     boot: u64,
 }
 
 impl Request {
     async fn run(self) {
-        let Request { sim, job, command: Command { key, node, terms, .. }, .. } = &self;
+        let Request { sim, job, command: JobNodeCommand { key, node, terms, .. }, .. } = &self;
         self.lag().await;
         let status = self.execute().await;
         if terms.expires && sim.site().one_in(25) {
@@ -88,8 +89,8 @@ impl Request {
         );
         let has_bmc = site.machines[self.act.target.name.as_str()].phase != Unpowered;
         let is_reached = match &self.act.to {
-            DeviceRequest::Power(_) => has_bmc,
-            DeviceRequest::Cycle { feeds, .. } => has_bmc || !feeds.is_empty(),
+            DeviceActionRequest::Power(_) => has_bmc,
+            DeviceActionRequest::Cycle { feeds, .. } => has_bmc || !feeds.is_empty(),
             _ => true,
         };
         is_reached && !self.has_died(site) && left_us > 10 * SECOND
@@ -103,10 +104,12 @@ impl Request {
         self.sim.site().check_arrival(self.job, &self.command.key);
         let is_ignored = self.command.terms.counts && self.sim.site().one_in(4);
         match &self.act.to {
-            DeviceRequest::Cycle { .. } | DeviceRequest::Program { .. } if is_ignored => {
+            DeviceActionRequest::Cycle { .. } | DeviceActionRequest::Program { .. }
+                if is_ignored =>
+            {
                 return Some(INCOMPLETE);
             }
-            DeviceRequest::Cycle { feeds, .. } => return self.cycle(!feeds.is_empty()).await,
+            DeviceActionRequest::Cycle { feeds, .. } => return self.cycle(!feeds.is_empty()).await,
             _ if is_ignored => {}
             step => take_effect(&mut self.sim.site(), &self.act.target.name, step),
         }
@@ -124,47 +127,51 @@ impl Request {
             return None;
         }
         let on = if by_outlets {
-            DeviceRequest::Feed(Vec::new())
+            DeviceActionRequest::Feed(Vec::new())
         } else {
-            DeviceRequest::Power(PowerRequest::On)
+            DeviceActionRequest::Power(PowerRequest::On)
         };
         take_effect(&mut site, name, &on);
         Some(0)
     }
 }
 
-fn take_effect(site: &mut SimulatedSite, name: &str, step: &DeviceRequest) {
+fn take_effect(site: &mut SimulatedSite, name: &str, step: &DeviceActionRequest) {
     match step {
-        DeviceRequest::Update(_) | DeviceRequest::Maintenance { .. } => {
+        DeviceActionRequest::Update(_) | DeviceActionRequest::Maintenance { .. } => {
             unreachable!("no act updates firmware")
         }
-        DeviceRequest::Ssh => site.shut_down(name, Booting),
-        DeviceRequest::Power(PowerRequest::SoftOff) => site.shut_down(name, Off),
-        DeviceRequest::Power(PowerRequest::On) => site.set_phase_from(name, &[Off], Booting),
-        DeviceRequest::Power(PowerRequest::Off) => site.set_phase_from(name, POWERED, Off),
-        DeviceRequest::Power(PowerRequest::Reset) => site.set_phase_from(name, POWERED, Booting),
-        DeviceRequest::Program { program, .. } if program.argv[0] == KICK => {
+        DeviceActionRequest::Ssh => site.shut_down(name, Booting),
+        DeviceActionRequest::Power(PowerRequest::SoftOff) => site.shut_down(name, Off),
+        DeviceActionRequest::Power(PowerRequest::On) => site.set_phase_from(name, &[Off], Booting),
+        DeviceActionRequest::Power(PowerRequest::Off) => site.set_phase_from(name, POWERED, Off),
+        DeviceActionRequest::Power(PowerRequest::Reset) => {
+            site.set_phase_from(name, POWERED, Booting)
+        }
+        DeviceActionRequest::Program { program, .. } if program.argv[0] == KICK => {
             site.set_phase_from(name, POWERED, Booting);
         }
-        DeviceRequest::Feed(_) => {
+        DeviceActionRequest::Feed(_) => {
             let fed = site.pick(&[Booting, Off]);
             site.set_phase_from(name, &[Unpowered], fed);
         }
-        DeviceRequest::Slurm { change, reason, .. } => change_drain(site, name, *change, reason),
-        DeviceRequest::Program { .. } | DeviceRequest::Cycle { .. } => {}
+        DeviceActionRequest::Slurm { change, reason, .. } => {
+            change_drain(site, name, *change, reason)
+        }
+        DeviceActionRequest::Program { .. } | DeviceActionRequest::Cycle { .. } => {}
     }
 }
 
-fn change_drain(site: &mut SimulatedSite, name: &str, change: DrainRequest, reason: &str) {
+fn change_drain(site: &mut SimulatedSite, name: &str, change: SlurmDrainRequest, reason: &str) {
     let is_sound = site.plant != Some(ActFault::NoUndrain);
     let drain = &mut site.machine(name).drain;
     match change {
-        DrainRequest::Drain if drain.is_none() => *drain = Some(reason.to_owned()),
-        DrainRequest::Resume => *drain = None,
-        DrainRequest::Undrain if is_sound && drain.as_deref() == Some(reason) => {
+        SlurmDrainRequest::Drain if drain.is_none() => *drain = Some(reason.to_owned()),
+        SlurmDrainRequest::Resume => *drain = None,
+        SlurmDrainRequest::Undrain if is_sound && drain.as_deref() == Some(reason) => {
             *drain = None;
             site.count("drain taken back");
         }
-        DrainRequest::Drain | DrainRequest::Undrain => {}
+        SlurmDrainRequest::Drain | SlurmDrainRequest::Undrain => {}
     }
 }

@@ -7,7 +7,9 @@ use super::site::Sim;
 use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
 use tiebeam_core::membership::{MemberChange, MemberStep};
-use tiebeam_core::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Write};
+use tiebeam_core::raft_proposal::{
+    Body, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader, SingleEntryJobProposal,
+};
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Stages;
@@ -31,7 +33,7 @@ fn add_voter(state: &mut State, node: u32) {
     let raft_id = state.next_raft_id(node);
     let added = MemberChange::Add { node, raft_id, key_hash: node.to_string() };
     for change in [added, MemberChange::Promote { node, raft_id }] {
-        let header = Header { wall: Time(0), elapsed_us: 1, proposer: VOTERS[0] };
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: VOTERS[0] };
         let (role, body) = (change.raft_id_and_role(), Body::Member(MemberStep::Seated { change }));
         assert!(
             state.apply_conf_change(state.applied + 1, 1, role, Some(&Proposal { header, body })).2
@@ -40,9 +42,10 @@ fn add_voter(state: &mut State, node: u32) {
     let mut value = state.config.redacted_value(&State::node_path(VOTERS[0])).unwrap();
     (value["id"], value["name"]) = (json!(node), json!(format!("n{node}")));
     value["address"] = json!(format!("127.0.0.{node}:20003"));
-    let writes = vec![Write::Set { path: State::node_path(node).to_string(), value }];
-    let plan = Plan { writes, error: None, ..Plan::unsuccessful(state.revision, Outcome::Ok, "") };
-    let entry = RunOnce {
+    let writes = vec![PlannedStateWrite::Set { path: State::node_path(node).to_string(), value }];
+    let plan =
+        JobPlan { writes, error: None, ..JobPlan::unsuccessful(state.revision, Outcome::Ok, "") };
+    let entry = SingleEntryJobProposal {
         submission: fixture::config_set_submission(state),
         plan,
         times: Stages::default(),

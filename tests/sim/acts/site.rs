@@ -6,8 +6,8 @@ use super::machine::{DEVICES, Machine, VOTERS};
 use super::{master, member};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-use tiebeam_core::apply_effects::Effect;
-use tiebeam_core::raft_proposal::{Body, Cancel, Header, Proposal};
+use tiebeam_core::apply_effects::RaftApplyEffect;
+use tiebeam_core::raft_proposal::{Body, CancelJobProposal, Proposal, RaftProposalHeader};
 use tiebeam_core::{ApplyResult, State};
 use tiebeam_executor::Leadership;
 use tiebeam_executor::job_function_driver::should_stop_commands;
@@ -71,7 +71,7 @@ impl SimulatedSite {
             _ => None,
         };
         let elapsed_us = self.now_us() - self.state.clock_us;
-        let header = Header { wall: Time(0), elapsed_us, proposer: self.master };
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us, proposer: self.master };
         let state = Arc::make_mut(&mut self.state);
         let (answer, effects) =
             state.apply(state.applied + 1, state.term, Some(&Proposal { header, body }));
@@ -79,7 +79,7 @@ impl SimulatedSite {
             self.check_end(&job, record);
         }
         for effect in effects {
-            if let Effect::Archive(_, Some(record)) = effect {
+            if let RaftApplyEffect::Archive(_, Some(record)) = effect {
                 self.archive(record);
             }
         }
@@ -88,7 +88,12 @@ impl SimulatedSite {
 
     pub fn cancel(&mut self, job: u64, late: bool) {
         self.trace(format!("job {job} is cancelled"));
-        self.apply(Body::Cancel(Cancel { job, user: "admin".into(), time: Time(0), late }));
+        self.apply(Body::Cancel(CancelJobProposal {
+            job,
+            user: "admin".into(),
+            time: Time(0),
+            late,
+        }));
     }
 
     /// Elects another running voter, even one that is about to go down.

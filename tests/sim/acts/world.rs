@@ -7,20 +7,24 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::raft_proposal::{AcquireLock, Body, ExpireRequest, Intent, RecordedValue};
-use tiebeam_core::{Job, Path, State};
-use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::{
+    Body, CommandRunIntent, ExpireDeviceRequestProposal, LateJobLockProposal, RecordedJobInput,
+};
+use tiebeam_core::{ConfigPath, Job, State};
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::ProposalOutcome;
-use tiebeam_executor::node_command_steps::{self, CommandAction, IntentOutcome, NodePresence};
+use tiebeam_executor::node_command_steps::{
+    self, CommandNodeLiveness, IntentOutcome, NextCommandStep,
+};
 use tiebeam_jobs::world_traits::stub;
 use tiebeam_jobs::world_traits::{ChildJob, SealedSecret};
-use tiebeam_jobs::world_traits::{Clock, Cluster, Devices, Secrets};
+use tiebeam_jobs::world_traits::{Clock, ClusterAccess, DeviceAccess, SecretsAccess};
 use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -60,11 +64,19 @@ impl JobWorld {
         }
     }
 
-    fn next_action(&self, request: &CommandRequest, digest: &str, began_us: u64) -> CommandAction {
+    fn next_action(
+        &self,
+        request: &CommandRequest,
+        digest: &str,
+        began_us: u64,
+    ) -> NextCommandStep {
         let site = self.sim.site();
         let online = site.seems_online(request.node) || site.must_stop(self.job);
-        let node =
-            NodePresence::from_wait(online, site.now_us() - began_us, request.timeout_s * SECOND);
+        let node = CommandNodeLiveness::from_wait(
+            online,
+            site.now_us() - began_us,
+            request.timeout_s * SECOND,
+        );
         node_command_steps::next_command_action(
             &site.state,
             (self.job, &request.key),
@@ -83,28 +95,29 @@ impl JobWorld {
             );
             match due_us.ok_or_else(|| self.next_action(&request, &intent.digest, began_us)) {
                 Ok(due_us) if due_us <= self.cluster_time_us() => {
-                    let expire = ExpireRequest { job: self.job, key: request.key.clone() };
+                    let expire =
+                        ExpireDeviceRequestProposal { job: self.job, key: request.key.clone() };
                     self.clone().propose(Body::Expire(expire)).await?;
                     self.sim.site().count("request expired");
                 }
-                Ok(_) | Err(CommandAction::Await | CommandAction::AwaitNode) => {
+                Ok(_) | Err(NextCommandStep::Await | NextCommandStep::AwaitNode) => {
                     self.sim.clock.sleep(TICK).await
                 }
-                Err(CommandAction::Ended(record)) => return Ok(*record),
-                Err(CommandAction::Refused(refusal)) => return Err(refusal.into()),
-                Err(CommandAction::GiveUpNode(key)) => {
+                Err(NextCommandStep::Ended(record)) => return Ok(*record),
+                Err(NextCommandStep::Refused(refusal)) => return Err(refusal.into()),
+                Err(NextCommandStep::GiveUpNode(key)) => {
                     drop(self.record_value(&key, Value::Null).await?)
                 }
-                Err(CommandAction::ProposeIntent) => {
+                Err(NextCommandStep::ProposeIntent) => {
                     self.clone().propose(Body::Intent(intent.clone())).await?
                 }
             }
         }
     }
 
-    fn intent(&self, request: &CommandRequest) -> Intent {
+    fn intent(&self, request: &CommandRequest) -> CommandRunIntent {
         let spec = serde_json::to_string(request).unwrap();
-        Intent {
+        CommandRunIntent {
             job: self.job,
             key: request.key.clone(),
             node: request.node,
@@ -138,12 +151,12 @@ impl JobWorld {
             return Ok(begun.record.job.to_string());
         }
         JobError::if_job_stopped(&parent, site.now_us()).map_or(Ok(()), Err)?;
-        let kwargs = Kwargs {
+        let kwargs = JobCallOptions {
             params: part.params,
             request_id: Some(format!("{}/{}", parent.record.job, part.key)),
             reason: parent.record.reason.clone(),
             deadline_s: Some(part.deadline_s),
-            ..Kwargs::default()
+            ..JobCallOptions::default()
         };
         site.count("part");
         site.start(&parent.record.user, part.job, kwargs)
@@ -160,15 +173,15 @@ impl stub::StubWorld for JobWorld {
         self
     }
 
-    fn secrets(&self) -> &dyn Secrets {
+    fn secrets(&self) -> &dyn SecretsAccess {
         self
     }
 
-    fn cluster(&self) -> &dyn Cluster {
+    fn cluster(&self) -> &dyn ClusterAccess {
         self
     }
 
-    fn devices(&self) -> &dyn Devices {
+    fn devices(&self) -> &dyn DeviceAccess {
         self
     }
 
@@ -188,12 +201,12 @@ impl stub::StubWorld for JobWorld {
         Box::pin(self.clone().run_child_job(part))
     }
 
-    fn try_acquire_lock(&self, lock: Lock) -> Later<Result<(), JobError>> {
-        Box::pin(self.clone().propose(Body::Acquire(AcquireLock { job: self.job, lock })))
+    fn try_acquire_lock(&self, lock: JobPathLock) -> Later<Result<(), JobError>> {
+        Box::pin(self.clone().propose(Body::Acquire(LateJobLockProposal { job: self.job, lock })))
     }
 
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        node_command_steps::unrequested_recorded_command(
+        node_command_steps::find_unrequested_logged_command(
             &World::latest_state(self),
             self.job,
             asked,
@@ -208,7 +221,7 @@ impl stub::StubWorld for JobWorld {
         let (world, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
             if World::recorded_value(&world, &key).is_none() {
-                let recorded = RecordedValue { job: world.job, key: key.clone(), value };
+                let recorded = RecordedJobInput { job: world.job, key: key.clone(), value };
                 world.clone().propose(Body::Recorded(recorded)).await?;
             }
             Ok(World::recorded_value(&world, &key).unwrap())
@@ -238,7 +251,7 @@ impl stub::StubSecrets for JobWorld {
         Box::pin(async { Ok("$argon2id$of-a-test".to_owned()) })
     }
 
-    fn seal(&self, _: &Path, _: &Value) -> Result<SealedSecret, JobError> {
+    fn seal(&self, _: &ConfigPath, _: &Value) -> Result<SealedSecret, JobError> {
         Ok(SealedSecret { text: "sealed".to_owned(), digest: "sha256:00".to_owned() })
     }
 }
@@ -277,7 +290,7 @@ impl stub::StubDevices for JobWorld {
             let takes_us = world.sim.site().dice.below(2 * SECOND);
             let is_stopped = world.is_stopped_within(takes_us).await;
             if is_stopped {
-                Err(CheckFailureKind::Late.into_failure("the look was stopped"))
+                Err(DeviceCheckFailureKind::Late.into_failure("the look was stopped"))
             } else {
                 found
             }

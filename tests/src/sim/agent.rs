@@ -13,10 +13,14 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::raft_proposal::{Body, CommandEnded};
 pub(super) use tiebeam_executor::command_agent::CommandId;
-use tiebeam_executor::command_agent::{ActionResult, AgentAction, CommandAgent, CommandTracker};
-use tiebeam_executor::command_journal::{FailedStart, JournalLine, StartDecision};
+use tiebeam_executor::command_agent::{
+    AgentAction, CommandAgentActionResult, CommandTracker, TrackedNodeCommands,
+};
+use tiebeam_executor::command_journal::{
+    CommandStartDecision, FailedCommandStartOutcome, JournalLine,
+};
 use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState};
-use tiebeam_replica::Input;
+use tiebeam_replica::RaftNodeInput;
 
 /// How long a report waits for the master's answer, in microseconds.
 const ANSWER_US: u64 = 100_000;
@@ -33,7 +37,7 @@ pub(super) struct MachineCommands {
 /// The agent of a process.
 #[derive(Default)]
 struct Trackers {
-    agent: Option<CommandAgent<InjectedFaults>>,
+    agent: Option<TrackedNodeCommands<InjectedFaults>>,
     tracked: BTreeMap<CommandId, TrackedCommand>,
     /// Whether the journals have been scanned since the process started.
     opened: bool,
@@ -82,7 +86,7 @@ impl Simulation {
         let (applied_state, own) = (process.applied_state.clone(), process.identity.node);
         let trackers = &mut machine.programs.trackers;
         let caught_up = trackers.caught_up == CaughtUp::Yes;
-        let agent = trackers.agent.get_or_insert_with(|| CommandAgent::new(own, planted));
+        let agent = trackers.agent.get_or_insert_with(|| TrackedNodeCommands::new(own, planted));
         for tracker in agent.track_new_commands(&applied_state, caught_up, process.role.term) {
             let tracked = TrackedCommand { tracker, attempt: None, until_us: None };
             trackers.tracked.insert(tracked.tracker.command_id().clone(), tracked);
@@ -114,7 +118,7 @@ impl Simulation {
             CaughtUp::No => {
                 *caught_up = CaughtUp::Asked;
                 self.issue_ticket(at, TicketOwner::CatchUp, |process, ticket, _| {
-                    process.receive(Input::Read { ticket });
+                    process.receive(RaftNodeInput::Read { ticket });
                 });
                 self.schedule_local(at, 0, Event::Settle);
             }
@@ -171,19 +175,19 @@ impl Simulation {
                     return Ok(());
                 }
                 AgentAction::Query => Some(match self.command_state(at, name)? {
-                    Ok(state) => ActionResult::State(state),
-                    Err(why) => ActionResult::Failed(why),
+                    Ok(state) => CommandAgentActionResult::State(state),
+                    Err(why) => CommandAgentActionResult::Failed(why),
                 }),
                 AgentAction::Start => self.start_command(at, name)?,
                 AgentAction::Wait => self.wait_for_end(at, name, applied_state)?,
                 AgentAction::Fence(why) => Some(self.fence(at, name, why)?),
                 AgentAction::Stop => {
                     self.stop_program(at, name);
-                    Some(ActionResult::Done)
+                    Some(CommandAgentActionResult::Done)
                 }
                 AgentAction::Report(ended) => self.report_end(at, name, *ended, applied_state)?,
                 AgentAction::Sleep(us) => {
-                    self.has_waited(at, name, us).then_some(ActionResult::Done)
+                    self.has_waited(at, name, us).then_some(CommandAgentActionResult::Done)
                 }
             };
             let Some(result) = result else { return Ok(()) };
@@ -211,31 +215,35 @@ impl Simulation {
 
     /// Journals the intent, then launches the command's shim. Returns `None` until the shim
     /// reports.
-    fn start_command(&mut self, at: usize, name: &CommandId) -> Result<Option<ActionResult>, Halt> {
+    fn start_command(
+        &mut self,
+        at: usize,
+        name: &CommandId,
+    ) -> Result<Option<CommandAgentActionResult>, Halt> {
         let planted = self.injected_faults();
         let machine = &mut self.machines[at];
         let Some(tracked) = machine.programs.trackers.tracked.get_mut(name) else {
             return Ok(None);
         };
         let Some(command) = tracked.tracker.command().cloned() else {
-            return Ok(Some(ActionResult::Sealed));
+            return Ok(Some(CommandAgentActionResult::Sealed));
         };
         if let Some(attempt) = tracked.attempt.clone() {
             return self.poll_start_result(at, name, &attempt);
         }
         self.crash_point(at, "command.start.before")?;
         let summary = shims::read(&self.machines[at].disk, name);
-        match summary.decide_start(&command.digest, &planted) {
-            StartDecision::Begin => {}
-            StartDecision::OtherArguments => {
+        match summary.decide_command_start(&command.digest, &planted) {
+            CommandStartDecision::Begin => {}
+            CommandStartDecision::OtherArguments => {
                 let why = "it was started with other arguments".to_owned();
-                return Ok(Some(ActionResult::StartFailed(why)));
+                return Ok(Some(CommandAgentActionResult::StartFailed(why)));
             }
-            StartDecision::Known => {
+            CommandStartDecision::Known => {
                 return Ok(Some(match self.command_state(at, name)? {
-                    Ok(CommandState::Refused { why }) => ActionResult::StartFailed(why),
-                    Ok(_) => ActionResult::Started,
-                    Err(why) => ActionResult::StartFailed(why),
+                    Ok(CommandState::Refused { why }) => CommandAgentActionResult::StartFailed(why),
+                    Ok(_) => CommandAgentActionResult::Started,
+                    Err(why) => CommandAgentActionResult::StartFailed(why),
                 }));
             }
         }
@@ -243,7 +251,7 @@ impl Simulation {
         let (epoch, digest) = (command.epoch, command.digest.clone());
         let line = JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
-            return Ok(Some(ActionResult::StartFailed(why)));
+            return Ok(Some(CommandAgentActionResult::StartFailed(why)));
         }
         self.crash_point(at, "command.start.journaled")?;
         if let Some(tracked) = self.machines[at].programs.trackers.tracked.get_mut(name) {
@@ -259,7 +267,7 @@ impl Simulation {
         at: usize,
         name: &CommandId,
         nonce: &str,
-    ) -> Result<Option<ActionResult>, Halt> {
+    ) -> Result<Option<CommandAgentActionResult>, Halt> {
         let machine = &mut self.machines[at];
         if machine.programs.shims.is_starting(name) {
             return Ok(None);
@@ -269,14 +277,19 @@ impl Simulation {
         }
         let failed = || "the shim ended without a word".to_owned();
         let result = match shims::read(&machine.disk, name).classify_failed_start(nonce) {
-            FailedStart::Begun => ActionResult::Started,
-            FailedStart::Refused(why) => ActionResult::StartFailed(why.to_owned()),
-            FailedStart::AlreadyVoid => ActionResult::StartFailed(failed()),
-            FailedStart::Void => {
+            FailedCommandStartOutcome::Begun => CommandAgentActionResult::Started,
+            FailedCommandStartOutcome::Refused(why) => {
+                CommandAgentActionResult::StartFailed(why.to_owned())
+            }
+            FailedCommandStartOutcome::AlreadyVoid => {
+                CommandAgentActionResult::StartFailed(failed())
+            }
+            FailedCommandStartOutcome::Void => {
                 let line = JournalLine::Void { nonce: nonce.to_owned(), why: failed() };
-                self.append(at, name, &line)?.map_or_else(ActionResult::StartFailed, |()| {
-                    ActionResult::StartFailed(failed())
-                })
+                self.append(at, name, &line)?
+                    .map_or_else(CommandAgentActionResult::StartFailed, |()| {
+                        CommandAgentActionResult::StartFailed(failed())
+                    })
             }
         };
         self.crash_point(at, "command.start.after")?;
@@ -289,7 +302,7 @@ impl Simulation {
         at: usize,
         name: &CommandId,
         applied_state: &State,
-    ) -> Result<Option<ActionResult>, Halt> {
+    ) -> Result<Option<CommandAgentActionResult>, Halt> {
         let end = match self.command_state(at, name)? {
             Ok(CommandState::Ended(end)) => *end,
             Ok(CommandState::Refused { why }) => {
@@ -299,11 +312,11 @@ impl Simulation {
                 CommandEnd::without_run_details(CommandResult::Indeterminate, evidence)
             }
             Ok(CommandState::NotStarted) => {
-                return Ok(Some(ActionResult::Failed(
+                return Ok(Some(CommandAgentActionResult::Failed(
                     "it was not started on this node".to_owned(),
                 )));
             }
-            Err(why) => return Ok(Some(ActionResult::Failed(why))),
+            Err(why) => return Ok(Some(CommandAgentActionResult::Failed(why))),
             Ok(CommandState::Starting | CommandState::Running) => {
                 // Schedule a poll at the job's deadline, in case no other event triggers one.
                 let clock_us = self.read_clocks(at, applied_state).clock_us;
@@ -320,28 +333,33 @@ impl Simulation {
                 return Ok(None);
             }
         };
-        Ok(Some(ActionResult::Ended(Box::new(end))))
+        Ok(Some(CommandAgentActionResult::Ended(Box::new(end))))
     }
 
     /// Ensures that a command that has not started never starts.
-    fn fence(&mut self, at: usize, name: &CommandId, why: String) -> Result<ActionResult, Halt> {
+    fn fence(
+        &mut self,
+        at: usize,
+        name: &CommandId,
+        why: String,
+    ) -> Result<CommandAgentActionResult, Halt> {
         let machine = &self.machines[at];
         let tracked = machine.programs.trackers.tracked.get(name);
         let epoch = tracked.map_or(0, |tracked| tracked.tracker.epoch());
         let summary = shims::read(&machine.disk, name);
         if !summary.can_fence_command() {
-            return Ok(ActionResult::Fenced(summary.refused.is_some()));
+            return Ok(CommandAgentActionResult::Fenced(summary.refused.is_some()));
         }
         self.crash_point(at, "command.fence.before")?;
         let line = JournalLine::Refused { epoch, why, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
-            return Ok(ActionResult::Failed(why));
+            return Ok(CommandAgentActionResult::Failed(why));
         }
         let node = self.machines[at].identity.node;
         invariants::commands_are_fenced(&mut self.ledger, name, node)?;
         self.counts.fences += 1;
         self.crash_point(at, "command.fence.after")?;
-        Ok(ActionResult::Fenced(true))
+        Ok(CommandAgentActionResult::Fenced(true))
     }
 
     /// Reports a command's result to the master. The report counts as acknowledged once State does
@@ -352,14 +370,14 @@ impl Simulation {
         name: &CommandId,
         ended: CommandEnded,
         applied_state: &State,
-    ) -> Result<Option<ActionResult>, Halt> {
+    ) -> Result<Option<CommandAgentActionResult>, Halt> {
         if is_in_log(applied_state, name) {
-            return Ok(Some(ActionResult::Reported(true)));
+            return Ok(Some(CommandAgentActionResult::Reported(true)));
         }
         let tracked = self.machines[at].programs.trackers.tracked.get(name);
         let new = tracked.is_some_and(|tracked| tracked.until_us.is_none());
         if self.has_waited(at, name, ANSWER_US) {
-            return Ok(Some(ActionResult::Reported(false)));
+            return Ok(Some(CommandAgentActionResult::Reported(false)));
         }
         if new {
             self.crash_point(at, "command.report")?;

@@ -5,17 +5,17 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use tiebeam_core::State;
-use tiebeam_core::apply_effects::{ApplyResult, Effect};
+use tiebeam_core::apply_effects::{ApplyResult, RaftApplyEffect};
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::raft_proposal::Proposal;
 use tiebeam_replica::membership::{RaftMemberChange, decode_change};
-use tiebeam_replica::{Entry, EntryKind};
+use tiebeam_replica::{EntryKind, RaftLogEntry};
 
 /// The decoded content of an entry and the result of applying it.
 pub(super) struct AppliedOutcome {
     pub(super) proposal: Option<Rc<Proposal>>,
     pub(super) answer: ApplyResult,
-    pub(super) effects: Vec<Effect>,
+    pub(super) effects: Vec<RaftApplyEffect>,
     /// The conf change, and whether State accepted it.
     pub(super) change: Option<(RaftMemberChange, bool)>,
 }
@@ -24,14 +24,14 @@ pub(super) struct AppliedOutcome {
 const CACHE_MAX: usize = 4_096;
 
 /// Entries by index, with what they propose.
-type Proposals = BTreeMap<u64, (Entry, Rc<Proposal>)>;
+type Proposals = BTreeMap<u64, (RaftLogEntry, Rc<Proposal>)>;
 
 thread_local! {
     /// Cache of decoded proposals. All nodes decode the same entries, and again after each restart.
     static READ: RefCell<Proposals> = const { RefCell::new(BTreeMap::new()) };
 }
 
-fn decode_cached(entry: &Entry) -> Result<Rc<Proposal>, String> {
+fn decode_cached(entry: &RaftLogEntry) -> Result<Rc<Proposal>, String> {
     READ.with_borrow_mut(|known| {
         if let Some((_, proposal)) = known.get(&entry.index).filter(|(of, _)| of == entry) {
             return Ok(proposal.clone());
@@ -47,7 +47,10 @@ fn decode_cached(entry: &Entry) -> Result<Rc<Proposal>, String> {
 }
 
 /// Applies an entry.
-pub(super) fn apply_entry(state: &mut State, entry: &Entry) -> Result<AppliedOutcome, String> {
+pub(super) fn apply_entry(
+    state: &mut State,
+    entry: &RaftLogEntry,
+) -> Result<AppliedOutcome, String> {
     match entry.kind {
         EntryKind::Conf => {
             let read = decode_change(&entry.payload).map_err(|error| error.to_string())?;

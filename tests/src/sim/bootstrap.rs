@@ -4,13 +4,17 @@ use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_log::LogSettings;
+use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::bootstrap;
 use tiebeam_replica::snapshot::SnapshotMeta;
 
 /// Uses small segments, so that each process run rolls over several times.
-pub(super) fn log_settings() -> LogSettings {
-    LogSettings { segment_bytes: 48 << 10, first_segment_bytes: 16 << 10, syncs_per_watermark: 1 }
+pub(super) fn log_settings() -> RaftLogSettings {
+    RaftLogSettings {
+        segment_bytes: 48 << 10,
+        first_segment_bytes: 16 << 10,
+        syncs_per_watermark: 1,
+    }
 }
 
 /// Creates a member's initial files: a snapshot of `state` and a log that follows it.

@@ -6,7 +6,7 @@ use super::simulation::{FIRST_NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::MemberProgress;
-use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
+use tiebeam_executor::commit_wait::{self, CommitWait, MemberProgressSource};
 
 /// Entries that a member may be behind and count as caught up.
 const MAX_LAG: u64 = 64;
@@ -54,7 +54,7 @@ impl ProgressReports {
 
 impl Simulation {
     /// This node's view of member progress, by raft id.
-    pub(super) fn member_view(&self, at: usize) -> impl MemberView + use<> {
+    pub(super) fn member_view(&self, at: usize) -> impl MemberProgressSource + use<> {
         let online_us = 20 * self.settings.pace.tick_us;
         let reports = &self.machines[at].pipeline.reports;
         let known = |(place, machine): (usize, &super::machine::Machine)| {

@@ -7,8 +7,8 @@ use super::pipeline::TicketOwner;
 use super::process::{Halt, Process};
 use super::simulation::{Event, Simulation};
 use tiebeam_core::State;
-use tiebeam_core::raft_proposal::{Body, Cancel};
-use tiebeam_replica::Input;
+use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
+use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
 
@@ -171,7 +171,7 @@ impl Simulation {
                 let to = self.machines[at].identity.raft;
                 let to = (!self.rng.one_in(3)).then_some(to);
                 for other in 0..nodes {
-                    self.receive(other, Input::Transfer { to });
+                    self.receive(other, RaftNodeInput::Transfer { to });
                 }
             }
         }
@@ -251,8 +251,12 @@ impl Simulation {
             return;
         };
         self.counts.count_fault(CANCELLED_AT[stage]);
-        let cancel =
-            Cancel { job, user: "admin".to_owned(), time: self.wall_clock(master), late: false };
+        let cancel = CancelJobProposal {
+            job,
+            user: "admin".to_owned(),
+            time: self.wall_clock(master),
+            late: false,
+        };
         self.propose(master, TicketOwner::Agent, Body::Cancel(cancel));
         self.drive_replica(master);
     }
@@ -358,7 +362,7 @@ impl Simulation {
         for _ in 0..100 {
             process.drain_outputs();
             if let Some(group) = process.write()? {
-                process.receive(Input::Persisted { group });
+                process.receive(RaftNodeInput::Persisted { group });
             }
             process.drain_outputs();
             while process.has_entries() && process.applied_state.applied < last {

@@ -6,7 +6,7 @@
 use super::invariants::{self, Violation};
 use super::pipeline::TicketOwner;
 use super::simulation::{Event, Simulation};
-use tiebeam_core::raft_proposal::{Body, Cancel};
+use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 
 /// Number of successive entries for the commit check. With a single entry, a well-timed heartbeat
 /// could hide a bug.
@@ -55,8 +55,12 @@ impl Simulation {
         let applied =
             self.machines[master].applied_state().map_or(0, |applied_state| applied_state.applied);
         self.last = FinalCheck::Heard { index: applied + 1, since_us: None, left };
-        let nothing =
-            Cancel { job: 0, user: String::new(), time: self.wall_clock(master), late: false };
+        let nothing = CancelJobProposal {
+            job: 0,
+            user: String::new(),
+            time: self.wall_clock(master),
+            late: false,
+        };
         self.propose(master, TicketOwner::Agent, Body::Cancel(nothing));
         self.drive_replica(master);
     }

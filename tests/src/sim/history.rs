@@ -15,9 +15,9 @@ use tiebeam_core::config_tree::Hash;
 use tiebeam_core::{State, state_snapshot};
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, JobRecord};
-use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::compaction::DurableHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
-use tiebeam_replica::io_traits::{Disk, DiskError, FileId, OpenMode};
+use tiebeam_replica::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode};
 
 /// The folder of all extents.
 pub(super) const FOLDER: &str = "history";
@@ -157,7 +157,7 @@ pub(super) struct Archive {
     disk: MemDisk,
     /// In the order of the chain; the last one ends at the head.
     extents: Vec<Extent>,
-    file: FileId,
+    file: OpenFileHandle,
     unwritten: Vec<Archived>,
     /// Set after a failed write or sync. Like the log, the history then rejects further writes.
     failed: bool,
@@ -266,9 +266,9 @@ impl Archive {
     }
 
     /// The range of the newest extent. All records in an extent are durable.
-    pub(super) fn durable_range(&self) -> DurableRange {
+    pub(super) fn durable_range(&self) -> DurableHistoryRange {
         let newest = self.extents.last();
-        newest.map_or(DurableRange::default(), |newest| DurableRange {
+        newest.map_or(DurableHistoryRange::default(), |newest| DurableHistoryRange {
             from: newest.before.index + 1,
             to: newest.end.index,
         })
@@ -427,7 +427,7 @@ pub(super) fn begin_at(disk: &MemDisk, head: Head) -> Result<(), DiskError> {
 }
 
 /// Opens the file of the newest extent, whose last file may be a later one after a merge.
-fn reopen(disk: &mut MemDisk, newest: &Extent) -> Result<FileId, DiskError> {
+fn reopen(disk: &mut MemDisk, newest: &Extent) -> Result<OpenFileHandle, DiskError> {
     let last = files(disk).into_iter().rfind(|before| *before <= newest.end.index);
     let path = extent_path(Head { index: last.unwrap_or(newest.before.index), ..Head::EMPTY });
     let file = disk.open(&path, OpenMode::Write)?;

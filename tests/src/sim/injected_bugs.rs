@@ -7,8 +7,8 @@
 use super::clients::USERS;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_executor::fault_injection::{FaultInjector, SkippableStep};
-use tiebeam_executor::job_admission::AdmittedCall;
+use tiebeam_executor::call_admission::AdmittedCall;
+use tiebeam_executor::fault_injection::{FaultInjectionStep, FaultInjector};
 use tiebeam_replica::membership::RaftMemberChange;
 
 /// A deliberately injected bug.
@@ -76,7 +76,7 @@ pub enum InjectedBug {
 pub struct InjectedFaults(pub Option<InjectedBug>);
 
 impl FaultInjector for InjectedFaults {
-    fn should_skip_step(&self, step: SkippableStep) -> bool {
+    fn should_skip_step(&self, step: FaultInjectionStep) -> bool {
         self.0.and_then(InjectedBug::step) == Some(step)
     }
 }
@@ -152,15 +152,17 @@ impl InjectedBug {
     }
 
     /// The step of the executor that it leaves out.
-    fn step(self) -> Option<SkippableStep> {
+    fn step(self) -> Option<FaultInjectionStep> {
         Some(match self {
-            InjectedBug::SkipReadsCheck => SkippableStep::SendReads,
-            InjectedBug::ReuseRequestId | InjectedBug::ShareRequestIds => SkippableStep::DigestCall,
-            InjectedBug::DropRequestId => SkippableStep::SendRequestId,
-            InjectedBug::ForgetWaitingJobs => SkippableStep::ScheduleWaiting,
-            InjectedBug::ForgetJournal => SkippableStep::ReadJournal,
-            InjectedBug::GuessTheEnd => SkippableStep::AdmitDoubt,
-            InjectedBug::TellBeforeFence => SkippableStep::FenceFirst,
+            InjectedBug::SkipReadsCheck => FaultInjectionStep::SendReads,
+            InjectedBug::ReuseRequestId | InjectedBug::ShareRequestIds => {
+                FaultInjectionStep::DigestCall
+            }
+            InjectedBug::DropRequestId => FaultInjectionStep::SendRequestId,
+            InjectedBug::ForgetWaitingJobs => FaultInjectionStep::ScheduleWaiting,
+            InjectedBug::ForgetJournal => FaultInjectionStep::ReadJournal,
+            InjectedBug::GuessTheEnd => FaultInjectionStep::AdmitDoubt,
+            InjectedBug::TellBeforeFence => FaultInjectionStep::FenceFirst,
             _ => return None,
         })
     }

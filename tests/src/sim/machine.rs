@@ -16,12 +16,12 @@ use super::transfer::Transfers;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
-use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::compaction::DurableHistoryRange;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_node::HaltReason as Stopped;
-use tiebeam_replica::{Input, OutgoingRaftMessage, Role, RoleReport};
+use tiebeam_replica::raft_node::RaftHaltReason as Stopped;
+use tiebeam_replica::{OutgoingRaftMessage, RaftNodeInput, Role, RoleReport};
 
 /// Time between two syncs of the history, at least, in microseconds.
 const SYNC_EVERY_US: u64 = 10_000;
@@ -82,7 +82,7 @@ pub(super) struct Machine {
     /// Time at which each machine last rejected this one as a non-member.
     denied_us: BTreeMap<usize, u64>,
     /// The durable history range that each node reported.
-    held: BTreeMap<usize, DurableRange>,
+    held: BTreeMap<usize, DurableHistoryRange>,
 }
 
 impl Machine {
@@ -164,7 +164,7 @@ impl Simulation {
         (tick - tick * self.machines[at].drift_ppm / 1_000_000).max(1) as u64
     }
 
-    pub(super) fn receive(&mut self, at: usize, input: Input) {
+    pub(super) fn receive(&mut self, at: usize, input: RaftNodeInput) {
         if let Some(process) = &mut self.machines[at].process {
             process.receive(input);
         }
@@ -172,7 +172,7 @@ impl Simulation {
     }
 
     pub(super) fn tick(&mut self, at: usize) {
-        self.receive(at, Input::Tick);
+        self.receive(at, RaftNodeInput::Tick);
         self.transfers_tick(at);
         let next = self.tick_us(at);
         self.schedule_local(at, next, Event::Tick);
@@ -321,12 +321,12 @@ impl Simulation {
         match frame {
             Frame::Raft(bytes) => {
                 self.crash_point(at, "receive.before")?;
-                self.receive(at, Input::Message { from: peer, bytes: bytes.into() });
+                self.receive(at, RaftNodeInput::Message { from: peer, bytes: bytes.into() });
                 self.crash_point(at, "receive.after")?;
             }
             Frame::Offer(bytes, manifest) => self.on_offer(at, from, bytes, manifest)?,
             Frame::Delivered(delivered) => {
-                self.receive(at, Input::SnapshotSent { peer, delivered });
+                self.receive(at, RaftNodeInput::SnapshotSent { peer, delivered });
             }
             Frame::ChunkRequest(request) => self.send_chunk(at, from, &request)?,
             Frame::Chunk(chunk) => self.on_chunk(at, from, chunk)?,
@@ -402,7 +402,7 @@ impl Simulation {
         let older_member = elders.min();
         if let Some(to) = older_member {
             self.counts.count_fault("office left to an elder");
-            self.receive(at, Input::Transfer { to: Some(to) });
+            self.receive(at, RaftNodeInput::Transfer { to: Some(to) });
         }
     }
 

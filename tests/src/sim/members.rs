@@ -17,7 +17,7 @@ use super::simulation::{Event, Phase, Simulation};
 use tiebeam_core::State;
 use tiebeam_core::membership::{MemberChange, MemberStep};
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_replica::Input;
+use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
 use tiebeam_replica::membership::RaftMemberChange;
@@ -198,7 +198,7 @@ impl Simulation {
         };
         match step {
             Step::Nothing => {}
-            Step::HandOver => self.receive(master, Input::Transfer { to: None }),
+            Step::HandOver => self.receive(master, RaftNodeInput::Transfer { to: None }),
             Step::Propose(change, wanted) => {
                 self.trace_node(master, || format!("proposes {wanted:?}"));
                 let body = Body::Member(MemberStep::Seated { change: wanted });

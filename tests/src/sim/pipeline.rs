@@ -19,18 +19,18 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, Plan, Submission, Write};
-use tiebeam_executor::commit_wait::{CommitWait, uncommitted_change_index};
-use tiebeam_executor::job_admission::{
-    self, AdmissionError, AdmittedCall, CallContext, PlanAttempts, RetryDecision, StartedJob,
-    SubmitOutcome,
+use tiebeam_core::raft_proposal::{Body, JobPlan, PlannedStateWrite, Submission};
+use tiebeam_executor::call_admission::{
+    self, AdmissionError, AdmittedCall, JobCallContext, JobConflictRetryDecision, PlanAttempts,
+    StartedJob, SubmitOutcome,
 };
+use tiebeam_executor::commit_wait::{CommitWait, uncommitted_change_index};
 use tiebeam_jobs::Job;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
-use tiebeam_replica::Input;
+use tiebeam_replica::RaftNodeInput;
 
 /// The year 2027: no run without a jump of the wall clock comes this far.
 const FAR_AHEAD: Time = Time(1_798_761_600_000_000);
@@ -139,7 +139,7 @@ impl Simulation {
                 if request.volatile {
                     call.step = Step::Asked;
                     self.issue_ticket(at, TicketOwner::Call(number), |process, ticket, _| {
-                        process.receive(Input::Read { ticket });
+                        process.receive(RaftNodeInput::Read { ticket });
                     });
                 } else if let Some(id) = self.find_existing_job(&call) {
                     call.step = Step::Wait(id);
@@ -177,18 +177,18 @@ impl Simulation {
         let facts = RequestFacts { protocol: "json-rpc".to_owned(), ..RequestFacts::default() };
         let submitted = self.wall_clock(at);
         let caller =
-            CallContext { user: request.user.clone(), request: facts.into(), nonce, submitted };
-        let kwargs = Kwargs {
+            JobCallContext { user: request.user.clone(), request: facts.into(), nonce, submitted };
+        let kwargs = JobCallOptions {
             params: request.params.clone(),
             volatile: request.volatile,
             request_id: request.request_id.clone(),
             deadline_s: request.deadline_s,
-            ..Kwargs::default()
+            ..JobCallOptions::default()
         };
         let digest = |call: &Value| canonical::hex(&canonical::digest(call)[..16]);
         let others = (tiebeam_jobs::declared_rights, digest, self.injected_faults());
         let admitted =
-            job_admission::admit_job_call(&view, &job.declaration, caller, kwargs, others);
+            call_admission::admit_job_call(&view, &job.declaration, caller, kwargs, others);
         let admitted = admitted.map_err(|declined| match declined {
             AdmissionError::Malformed(error) => error,
             AdmissionError::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
@@ -328,12 +328,12 @@ impl Simulation {
     }
 
     /// Plans a job that is done in one entry.
-    fn plan_single_entry(&self, at: usize, call: &Call, view: Arc<State>) -> Plan {
+    fn plan_single_entry(&self, at: usize, call: &Call, view: Arc<State>) -> JobPlan {
         let revision = view.revision;
         let AdmittedCall { user, params, nonce, .. } = &call.admitted;
         match self.plan(at, call.job, user, params, (view, nonce), None) {
             PlanOutcome::Ended(plan) => *plan,
-            PlanOutcome::Waits(_) => Plan::unsuccessful(revision, Outcome::Failed, "it waits"),
+            PlanOutcome::Waits(_) => JobPlan::unsuccessful(revision, Outcome::Failed, "it waits"),
         }
     }
 
@@ -348,7 +348,7 @@ impl Simulation {
         live: Option<LiveJobContext>,
     ) -> PlanOutcome {
         let Some(process) = &self.machines[at].process else {
-            let plan = Plan::unsuccessful(view.revision, Outcome::Failed, "the node is down");
+            let plan = JobPlan::unsuccessful(view.revision, Outcome::Failed, "the node is down");
             return PlanOutcome::Ended(Box::new(plan));
         };
         let world = SimWorld {
@@ -431,13 +431,13 @@ impl Simulation {
             }
             TicketResult::Applied(index, answer) => (index, answer),
         };
-        match job_admission::to_submit_outcome(answer) {
+        match call_admission::to_submit_outcome(answer) {
             SubmitOutcome::Stale => {
                 let Some(process) = &self.machines[at].process else { return Ok(()) };
                 call.view = process.applied_state.clone();
                 match call.attempts.decide_retry_after_conflict(&call.view, &call.admitted.locks) {
-                    RetryDecision::Queue => self.queue(at, number, &mut call),
-                    RetryDecision::Replan => {
+                    JobConflictRetryDecision::Queue => self.queue(at, number, &mut call),
+                    JobConflictRetryDecision::Replan => {
                         call.step = Step::Plan;
                         self.step_soon(at, number);
                     }
@@ -562,9 +562,9 @@ fn no_master() -> RpcError {
     RpcError::new(ErrorCode::NoMaster, "there is no master to take this call")
 }
 
-fn bring_logins_back(plan: &mut Plan) {
+fn bring_logins_back(plan: &mut JobPlan) {
     for write in &mut plan.writes {
-        if let Write::Set { path, value } = write
+        if let PlannedStateWrite::Set { path, value } = write
             && path.starts_with("users/")
             && let Some(enabled) = value.get_mut("login_enabled")
         {

@@ -17,23 +17,24 @@ use super::manifest::Manifest;
 pub(super) use super::queues::{BatchOutput, Halt, Identity, RoundOutput, TicketResult};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use tiebeam_core::apply_effects::{ApplyResult, Effect};
+use tiebeam_core::apply_effects::{ApplyResult, RaftApplyEffect};
 use tiebeam_core::membership::RaftId;
-use tiebeam_core::raft_proposal::{Body, Header, Proposal};
+use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_executor::Leadership;
-use tiebeam_executor::job_admission::InflightLocks;
+use tiebeam_executor::call_admission::ProposedJobLocks;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::time::Time;
-use tiebeam_replica::compaction::{CompactionPlanner, DurableRange, SnapshotPosition};
+use tiebeam_replica::compaction::{CompactionPlanner, DurableHistoryRange, SnapshotPosition};
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 use tiebeam_replica::io_traits::{Disk, DiskError};
 use tiebeam_replica::membership::{Membership, RaftMemberChange};
-use tiebeam_replica::raft_log::{Log, LogError};
-use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover};
+use tiebeam_replica::raft_log::{LogError, RaftLogWriter};
+use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover_data_folder};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
-    Entry, EntryKind, Input, LogPosition, Node, NodeSettings, Output, Role, RoleReport, WriteBatch,
+    EntryKind, LogPosition, RaftLogEntry, RaftLogWriteBatch, RaftNode, RaftNodeInput,
+    RaftNodeOutput, RaftNodeSettings, Role, RoleReport,
 };
 
 /// Entries between snapshots. Small, so that every process run takes several.
@@ -41,7 +42,7 @@ const SNAPSHOT_EVERY: u64 = 40;
 
 /// A task for the log writer.
 enum WriterTask {
-    Append(WriteBatch),
+    Append(RaftLogWriteBatch),
     Compact(u64),
     /// A leader's snapshot, to be durable before the group that follows.
     Install(SnapshotMeta, Vec<u8>),
@@ -49,15 +50,15 @@ enum WriterTask {
 
 /// A task for the apply step.
 enum Batch {
-    Entries(Vec<Entry>),
+    Entries(Vec<RaftLogEntry>),
     Install(Box<State>, Membership),
 }
 
 /// A running node.
 pub(super) struct Process {
     pub(super) identity: Identity,
-    node: Node,
-    log: Log<MemDisk>,
+    node: RaftNode,
+    log: RaftLogWriter<MemDisk>,
     disk: MemDisk,
     state: State,
     /// The published State, visible to readers and planners.
@@ -65,12 +66,12 @@ pub(super) struct Process {
     pub(super) archive: Archive,
     membership: Membership,
     /// Proposals queued until the replica accepts more.
-    gathered: Vec<Input>,
+    gathered: Vec<RaftNodeInput>,
     writing: VecDeque<WriterTask>,
     applying: VecDeque<Batch>,
     waiters: BTreeMap<u64, (u64, u64)>,
     /// Locks of plans on their way into the log.
-    pub(super) inflight_locks: InflightLocks,
+    pub(super) inflight_locks: ProposedJobLocks,
     pub(super) role: RoleReport,
     stamped_us: u64,
     since_snapshot: u64,
@@ -108,7 +109,8 @@ impl Process {
         now_us: u64,
     ) -> Result<Process, String> {
         let rng = Box::new(SeededRng::new(nonce));
-        let found = recover(disk.clone(), log_settings(), rng).map_err(|e| format!("{e:?}"))?;
+        let found =
+            recover_data_folder(disk.clone(), log_settings(), rng).map_err(|e| format!("{e:?}"))?;
         let state = identity.library.state(&found.body)?;
         let opened = Archive::open(disk.clone(), chain_head(&state), identity.library.clone());
         let archive = opened.map_err(|error| match error {
@@ -122,11 +124,11 @@ impl Process {
         let mark = found.start.snapshot.position;
         let place = SnapshotPosition { index: mark.index, record: state.chain.index };
         let prefix = CompactionPlanner::new(identity.raft, found.start.floor.index, place);
-        let mut settings = NodeSettings::new(identity.raft, nonce);
+        let mut settings = RaftNodeSettings::new(identity.raft, nonce);
         if identity.plant == Some(InjectedBug::KeepHangingMaster) {
             settings.stall_ticks = u64::MAX;
         }
-        let node = Node::new(settings, found.start).map_err(|error| format!("{error:?}"))?;
+        let node = RaftNode::new(settings, found.start).map_err(|error| format!("{error:?}"))?;
         let mut process = Process {
             role: node.status().role,
             identity,
@@ -141,7 +143,7 @@ impl Process {
             writing: VecDeque::new(),
             applying: VecDeque::new(),
             waiters: BTreeMap::new(),
-            inflight_locks: InflightLocks::default(),
+            inflight_locks: ProposedJobLocks::default(),
             stamped_us: now_us,
             since_snapshot: 0,
             fetched: None,
@@ -190,7 +192,7 @@ impl Process {
     }
 
     /// Hands an input to the node; what follows comes with the next [`Process::drain_outputs`].
-    pub(super) fn receive(&mut self, input: Input) {
+    pub(super) fn receive(&mut self, input: RaftNodeInput) {
         self.node.receive_input(input);
     }
 
@@ -201,17 +203,20 @@ impl Process {
             return;
         }
         let complete = !self.archive.has_gap();
-        self.receive(Input::Electable(complete));
+        self.receive(RaftNodeInput::Electable(complete));
         if !complete && self.role.role == Role::Leader {
-            self.receive(Input::Transfer { to: None });
+            self.receive(RaftNodeInput::Transfer { to: None });
         }
     }
 
     /// Lets others fetch a snapshot.
     fn offer(&mut self, SnapshotMeta { position: mark, membership }: SnapshotMeta, body: Vec<u8>) {
         let manifest = Manifest::new(mark.index, &body);
-        let taken =
-            Input::SnapshotTaken { position: mark, membership, manifest: manifest.encode().into() };
+        let taken = RaftNodeInput::SnapshotTaken {
+            position: mark,
+            membership,
+            manifest: manifest.encode().into(),
+        };
         self.offered = Some((manifest, Arc::new(body)));
         self.receive(taken);
     }
@@ -225,14 +230,14 @@ impl Process {
     fn encode_proposal(&mut self, body: Body, (now_us, wall): (u64, Time)) -> Vec<u8> {
         let elapsed_us = now_us.saturating_sub(self.stamped_us);
         self.stamped_us = self.stamped_us.max(now_us);
-        let header = Header { wall, elapsed_us, proposer: self.identity.node };
+        let header = RaftProposalHeader { wall, elapsed_us, proposer: self.identity.node };
         Proposal { header, body }.encode()
     }
 
     /// Proposes a body under a ticket.
     pub(super) fn propose(&mut self, ticket: u64, body: Body, clock: (u64, Time)) {
         let payload = self.encode_proposal(body, clock).into();
-        self.gathered.push(Input::Propose { ticket, payload });
+        self.gathered.push(RaftNodeInput::Propose { ticket, payload });
     }
 
     /// Proposes a change of membership with its body: raft's change first.
@@ -243,7 +248,7 @@ impl Process {
         clock: (u64, Time),
     ) {
         let context = self.encode_proposal(body, clock).into();
-        self.receive(Input::ProposeConf { ticket, change, context });
+        self.receive(RaftNodeInput::ProposeConf { ticket, change, context });
     }
 
     /// Removes the waiter for this ticket.
@@ -272,7 +277,7 @@ impl Process {
     /// Sends the commit index to the members that lack it.
     pub(super) fn notify_commits(&mut self) {
         for to in self.unnotified_members() {
-            self.receive(Input::SendCommit { to });
+            self.receive(RaftNodeInput::SendCommit { to });
         }
     }
 
@@ -285,38 +290,42 @@ impl Process {
         members
     }
 
-    fn handle_outputs(&mut self, outputs: Vec<Output>, round: &mut RoundOutput) {
+    fn handle_outputs(&mut self, outputs: Vec<RaftNodeOutput>, round: &mut RoundOutput) {
         for output in outputs {
             match output {
-                Output::Persist(group) => {
+                RaftNodeOutput::Persist(group) => {
                     if self.identity.plant == Some(InjectedBug::AcknowledgeBeforeSync) {
                         round.believed.push(group.number);
                     }
                     self.writing.push_back(WriterTask::Append(group));
                 }
-                Output::Committed(entries) => self.applying.push_back(Batch::Entries(entries)),
-                Output::Proposed { ticket, position: mark } => {
+                RaftNodeOutput::Committed(entries) => {
+                    self.applying.push_back(Batch::Entries(entries))
+                }
+                RaftNodeOutput::Proposed { ticket, position: mark } => {
                     // An older proposal at this index is in no leader's log any more.
                     let old = self.waiters.insert(mark.index, (mark.term, ticket));
                     round.told.extend(old.map(|(_, ticket)| (ticket, TicketResult::Refused)));
                 }
-                Output::Refused { ticket, .. } | Output::ReadFailed { ticket } => {
+                RaftNodeOutput::Refused { ticket, .. } | RaftNodeOutput::ReadFailed { ticket } => {
                     round.told.push((ticket, TicketResult::Refused));
                 }
-                Output::ReadReady { ticket, index } => {
+                RaftNodeOutput::ReadReady { ticket, index } => {
                     round.told.push((ticket, TicketResult::Readable(index)));
                 }
-                Output::Role(role) => {
+                RaftNodeOutput::Role(role) => {
                     self.role = role;
                     round.role = Some(role);
                 }
-                Output::Halted(why) => round.halted = Some(why),
-                Output::Send(envelopes) => round.sent.extend(envelopes),
-                Output::InstallSnapshot { position: mark, membership, manifest, .. } => {
+                RaftNodeOutput::Halted(why) => round.halted = Some(why),
+                RaftNodeOutput::Send(envelopes) => round.sent.extend(envelopes),
+                RaftNodeOutput::InstallSnapshot {
+                    position: mark, membership, manifest, ..
+                } => {
                     self.prepare_install(mark, membership, &manifest, round);
                 }
-                Output::SnapshotWanted { .. } => round.wants_snapshot = true,
-                Output::MembersChanged { .. } | Output::LogStalled(_) => {}
+                RaftNodeOutput::SnapshotWanted { .. } => round.wants_snapshot = true,
+                RaftNodeOutput::MembersChanged { .. } | RaftNodeOutput::LogStalled(_) => {}
             }
         }
     }
@@ -398,7 +407,7 @@ impl Process {
                 answers.push((ticket, response));
             }
         }
-        self.receive(Input::Applied { index: self.state.applied });
+        self.receive(RaftNodeInput::Applied { index: self.state.applied });
         if self.identity.plant != Some(InjectedBug::AnswerBeforeApply) {
             self.publish_state();
         }
@@ -417,7 +426,7 @@ impl Process {
 
     fn apply_entry(
         &mut self,
-        entry: &Entry,
+        entry: &RaftLogEntry,
         ledger: &mut Ledger,
         shown: &mut BatchOutput,
     ) -> Result<ApplyResult, Halt> {
@@ -431,7 +440,7 @@ impl Process {
             apply_entry(&mut self.state, entry).map_err(Halt::Exits)?;
         if let Some((change, accepted)) = change {
             let reported = accepted && !injected_bugs::counts_removed(self.identity.plant, change);
-            self.receive(Input::ConfApplied { index: entry.index, accepted: reported });
+            self.receive(RaftNodeInput::ConfApplied { index: entry.index, accepted: reported });
             if accepted {
                 let next = self.membership.with_change(change).map_err(|e| e.to_string());
                 self.membership = next.map_err(Halt::Exits)?;
@@ -455,15 +464,15 @@ impl Process {
         self.since_snapshot += 1;
         for effect in effects {
             match effect {
-                Effect::Archive(archived, record) => {
+                RaftApplyEffect::Archive(archived, record) => {
                     self.records += 1;
                     let dropped = self.identity.plant == Some(InjectedBug::DropRecord);
                     if !dropped || !self.records.is_multiple_of(7) {
                         self.archive.push(archived, record);
                     }
                 }
-                Effect::Revision(_) | Effect::Due => shown.due = true,
-                Effect::Event(_) => {}
+                RaftApplyEffect::Revision(_) | RaftApplyEffect::Due => shown.due = true,
+                RaftApplyEffect::Event(_) => {}
             }
         }
         Ok(answer)
@@ -541,7 +550,7 @@ impl Process {
     /// Records the members' durable history ranges, by raft id, and compacts the log if possible.
     pub(super) fn update_durable_ranges(
         &mut self,
-        held: BTreeMap<u64, DurableRange>,
+        held: BTreeMap<u64, DurableHistoryRange>,
     ) -> Result<(), Halt> {
         self.prefix.on_durable_ranges(held);
         self.compact()
@@ -557,7 +566,7 @@ impl Process {
         if let Some(place) = self.prefix.next_target(voters) {
             self.crash_point("compact.before")?;
             self.dropped = self.dropped.max(Some(place.record));
-            self.receive(Input::Compact { index: place.index });
+            self.receive(RaftNodeInput::Compact { index: place.index });
             self.writing.push_back(WriterTask::Compact(place.index));
         }
         Ok(())

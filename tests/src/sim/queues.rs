@@ -4,7 +4,7 @@ use super::history::DecodeCache;
 use super::injected_bugs::InjectedBug;
 use super::invariants::Violation;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_replica::raft_node::HaltReason as Stopped;
+use tiebeam_replica::raft_node::RaftHaltReason as Stopped;
 use tiebeam_replica::{OutgoingRaftMessage, RoleReport};
 
 /// The reason why a process stops.

@@ -14,12 +14,14 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, Intent, Plan, RecordedValue};
+use tiebeam_core::raft_proposal::{Body, CommandRunIntent, JobPlan, RecordedJobInput};
 use tiebeam_core::{Job, State};
-use tiebeam_executor::job_function_driver::{self, ClockReading, JobDriver, RunAction};
-use tiebeam_executor::node_command_steps::{self, CommandRefusal, IntentOutcome};
+use tiebeam_executor::job_function_driver::{
+    self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime,
+};
+use tiebeam_executor::node_command_steps::{self, CommandGiveUpReason, IntentOutcome};
 use tiebeam_executor::scheduler::{
-    NextWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerInput,
+    NextWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerView,
 };
 use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
@@ -38,17 +40,17 @@ pub(super) struct SchedulerDriver {
 
 /// A job whose function runs on this node.
 pub(super) struct RunningJob {
-    run: JobDriver<InjectedFaults>,
+    run: JobFunctionDriver<InjectedFaults>,
     /// The function is suspended until a command makes progress.
     stands: bool,
     /// The proposed final plan, and the time at which the job ended.
-    end: Option<(Plan, Time)>,
+    end: Option<(JobPlan, Time)>,
     /// The final proposal is in flight.
     proposes: bool,
     /// Commands whose intent is on its way.
     intending: BTreeSet<String>,
     /// Refused commands, by key.
-    refused: BTreeMap<String, CommandRefusal>,
+    refused: BTreeMap<String, CommandGiveUpReason>,
     asked: RequestTimes,
 }
 
@@ -74,9 +76,9 @@ impl Simulation {
             self.crash_point(at, "conduct.before")?;
         }
         let heard = self.member_view(at);
-        let ClockReading { now_us, clock_us } = self.read_clocks(at, &applied_state);
+        let MonotonicAndClusterTime { now_us, clock_us } = self.read_clocks(at, &applied_state);
         let own = self.machines[at].identity.node;
-        let input = SchedulerInput { own, leadership, state: &applied_state, now_us, clock_us };
+        let input = SchedulerView { own, leadership, state: &applied_state, now_us, clock_us };
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.due = false;
         let scheduler = conducting.scheduler.get_or_insert_with(|| Scheduler::new(planted));
@@ -128,10 +130,10 @@ impl Simulation {
     }
 
     /// A machine's clocks now.
-    pub(super) fn read_clocks(&self, at: usize, applied_state: &State) -> ClockReading {
+    pub(super) fn read_clocks(&self, at: usize, applied_state: &State) -> MonotonicAndClusterTime {
         let now_us = self.clock_us(at);
         let passed_us = now_us.saturating_sub(self.machines[at].shown_us);
-        ClockReading { now_us, clock_us: applied_state.clock_us + passed_us }
+        MonotonicAndClusterTime { now_us, clock_us: applied_state.clock_us + passed_us }
     }
 
     fn start_job(&mut self, at: usize, sequence: u64) {
@@ -142,7 +144,7 @@ impl Simulation {
         };
         let began = (leadership, self.read_clocks(at, &applied_state));
         let limits = (self.settings.pace.grace_us, self.injected_faults());
-        let run = JobDriver::begin(&applied_state, job, began, self.wall_clock(at), limits);
+        let run = JobFunctionDriver::begin(&applied_state, job, began, self.wall_clock(at), limits);
         let running = RunningJob {
             run,
             stands: false,
@@ -226,7 +228,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn propose_end(&mut self, at: usize, sequence: u64, (plan, finished): (Plan, Time)) {
+    fn propose_end(&mut self, at: usize, sequence: u64, (plan, finished): (JobPlan, Time)) {
         let machine = &mut self.machines[at];
         let leadership = machine.process.as_ref().map(Process::leadership).unwrap_or_default();
         let Some(running) = machine.pipeline.running.get_mut(&sequence) else { return };
@@ -242,12 +244,17 @@ impl Simulation {
 
     fn plan_job(&self, at: usize, sequence: u64, given_up: bool) -> PlanOutcome {
         let ended = |revision, why: &str| {
-            PlanOutcome::Ended(Box::new(Plan::unsuccessful(revision, Outcome::Indeterminate, why)))
+            PlanOutcome::Ended(Box::new(JobPlan::unsuccessful(
+                revision,
+                Outcome::Indeterminate,
+                why,
+            )))
         };
         let Some(running) = self.machines[at].pipeline.running.get(&sequence) else {
             return ended(0, "it does not run");
         };
-        let (job, view): (&Arc<Job>, _) = (running.run.job(), running.run.visible_state().clone());
+        let (job, view): (&Arc<Job>, _) =
+            (running.run.job(), running.run.state_seen_by_job().clone());
         let inputs = job.inputs.as_deref().unwrap_or_default();
         let opened = world::open(inputs).unwrap_or_else(|| inputs.as_bytes().to_vec());
         let params = serde_json::from_slice::<Params>(&opened);
@@ -302,7 +309,7 @@ impl Simulation {
             match wanted {
                 RequiredEntry::Intent(request) => self.propose_intent(at, sequence, &request),
                 RequiredEntry::Absence(command, key) => {
-                    let recorded = RecordedValue { job: sequence, key, value: Value::Null };
+                    let recorded = RecordedJobInput { job: sequence, key, value: Value::Null };
                     self.propose(
                         at,
                         TicketOwner::Intent(sequence, command),
@@ -316,7 +323,7 @@ impl Simulation {
 
     fn propose_intent(&mut self, at: usize, job: u64, request: &CommandRequest) {
         let plain = serde_json::to_value(request).unwrap_or_default();
-        let intent = Intent {
+        let intent = CommandRunIntent {
             terms: Default::default(),
             job,
             key: request.key.clone(),
@@ -368,12 +375,12 @@ impl Simulation {
             process.leadership(),
             &process.applied_state,
         ) {
-            RunAction::Replan => {
+            JobDriverAction::Replan => {
                 (running.end, running.refused) = (None, BTreeMap::new());
                 self.schedule_local(at, 50, Event::Run(sequence));
             }
-            RunAction::ProposeIn(us) => self.schedule_local(at, us, Event::Run(sequence)),
-            RunAction::Done => self.remove_running_job(at, sequence),
+            JobDriverAction::ProposeIn(us) => self.schedule_local(at, us, Event::Run(sequence)),
+            JobDriverAction::Done => self.remove_running_job(at, sequence),
         }
     }
 

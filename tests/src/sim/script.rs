@@ -34,12 +34,12 @@ use super::simulation::Simulation;
 use super::{Pace, Settings};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::Path;
+use tiebeam_core::ConfigPath;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::{Body, Cancel};
+use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, Stage};
-use tiebeam_replica::Input;
+use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
 
 /// Timeout of a script's waits, in microseconds.
@@ -187,7 +187,8 @@ impl ScriptRunner {
             ("replace", []) => drop(simulation.lose_disk(at, "its disk is gone", MemDisk::new())),
             ("transfer", []) => {
                 let to = Some(simulation.machines[at].identity.raft);
-                (0..nodes).for_each(|other| simulation.receive(other, Input::Transfer { to }));
+                (0..nodes)
+                    .for_each(|other| simulation.receive(other, RaftNodeInput::Transfer { to }));
             }
             ("cut", []) => {
                 for other in (0..nodes).filter(|other| *other != at) {
@@ -356,7 +357,7 @@ impl ScriptRunner {
     fn cancel(&mut self, job: u64) -> Result<Vec<String>, String> {
         let at = self.master().ok_or("there is no master")?;
         let (user, time) = ("admin".to_owned(), self.simulation.wall_clock(at));
-        let body = Body::Cancel(Cancel { job, user, time, late: false });
+        let body = Body::Cancel(CancelJobProposal { job, user, time, late: false });
         self.simulation.propose(at, super::pipeline::TicketOwner::Agent, body);
         self.simulation.drive_replica(at);
         self.wait(|summary| summary.simulation.ledger.cancels.contains_key(&job))?;
@@ -365,7 +366,7 @@ impl ScriptRunner {
     }
 
     fn show(&self, path: &str) -> Result<Vec<String>, String> {
-        let path = Path::parse(path).map_err(|error| error.to_string())?;
+        let path = ConfigPath::parse(path).map_err(|error| error.to_string())?;
         let of = |machine: &super::machine::Machine| {
             let value = machine
                 .applied_state()

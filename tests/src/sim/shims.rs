@@ -9,8 +9,8 @@ use super::process::Halt;
 use super::simulation::{Event, Simulation};
 use super::world;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::live_job::Command;
-use tiebeam_executor::command_journal::{self, JournalStatus};
+use tiebeam_core::live_job::JobNodeCommand;
+use tiebeam_executor::command_journal::{self, CommandJournalStatus};
 use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState, JournalEndLine};
 use tiebeam_jobs::CommandRequest;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
@@ -21,7 +21,7 @@ const FOLDER: &str = "journal";
 
 /// A line of a journal; a shim is named by the boot that it lives in.
 pub(super) type Line = command_journal::JournalLine<u64>;
-type ParsedJournal = command_journal::JournalSummary<u64>;
+type ParsedJournal = command_journal::CommandJournalSummary<u64>;
 
 /// The shims of a machine.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(super) struct Shims {
 
 struct Shim {
     nonce: String,
-    command: Command,
+    command: JobNodeCommand,
     /// The daemon's applied index when it launched the shim.
     ordered_at: u64,
     /// When its program ends by itself; `None` before it has begun.
@@ -121,13 +121,13 @@ impl Simulation {
         let machine = &self.machines[at];
         let summary = read(&machine.disk, name);
         let state = match summary.status(|boot| machine.programs.shims.runs(name, *boot)) {
-            JournalStatus::NotStarted => CommandState::NotStarted,
-            JournalStatus::Starting => CommandState::Starting,
-            JournalStatus::Running => CommandState::Running,
-            JournalStatus::Ended(end) => CommandState::Ended(Box::new(command_end(end))),
-            JournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
-            JournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
-            JournalStatus::Vanished => {
+            CommandJournalStatus::NotStarted => CommandState::NotStarted,
+            CommandJournalStatus::Starting => CommandState::Starting,
+            CommandJournalStatus::Running => CommandState::Running,
+            CommandJournalStatus::Ended(end) => CommandState::Ended(Box::new(command_end(end))),
+            CommandJournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
+            CommandJournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
+            CommandJournalStatus::Vanished => {
                 let evidence = "the node was started again while the command ran".to_owned();
                 let line = Line::Lost { evidence: evidence.clone(), at_us: 0 };
                 let noted = self.append(at, name, &line)?;
@@ -143,7 +143,7 @@ impl Simulation {
         at: usize,
         name: &CommandId,
         nonce: String,
-        command: Command,
+        command: JobNodeCommand,
     ) {
         let ordered_at =
             self.machines[at].applied_state().map_or(0, |applied_state| applied_state.applied);
@@ -259,7 +259,7 @@ fn command_end(end: &JournalEndLine) -> CommandEnd {
 }
 
 /// How long a program runs: its argument, in milliseconds.
-fn duration_of(command: &Command) -> Option<u64> {
+fn duration_of(command: &JobNodeCommand) -> Option<u64> {
     let opened = world::open(&command.spec)?;
     let request: CommandRequest = serde_json::from_slice(&opened).ok()?;
     let ms: u64 = request.argv.get(1)?.parse().ok()?;

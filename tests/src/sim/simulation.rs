@@ -23,7 +23,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_executor::command_result::CommandResult;
 use tiebeam_proto::time::Time;
-use tiebeam_replica::Input;
+use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
 use tiebeam_replica::membership::Membership;
@@ -429,7 +429,7 @@ impl Simulation {
             Event::Settle => self.drive_replica(at),
             Event::Report => self.send_report(at),
             Event::ReportAgain => self.report_periodically(at),
-            Event::Unreachable(peer) => self.receive(at, Input::Unreachable { peer }),
+            Event::Unreachable(peer) => self.receive(at, RaftNodeInput::Unreachable { peer }),
             Event::Exit(why) => self.crash_process(at, &format!("ends itself: {why}"), None),
             _ => {}
         }

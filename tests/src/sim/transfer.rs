@@ -10,7 +10,7 @@ use super::net::Frame;
 use super::process::Halt;
 use super::simulation::Simulation;
 use std::collections::BTreeSet;
-use tiebeam_replica::Input;
+use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::memory_disk::SeededRng;
 
 /// Ticks after which a request is repeated.
@@ -151,7 +151,7 @@ impl Simulation {
             if let Some(process) = &mut self.machines[at].process {
                 process.store_fetched(fetch.manifest, body);
             }
-            self.receive(at, Input::Message { from: giver, bytes: fetch.message.into() });
+            self.receive(at, RaftNodeInput::Message { from: giver, bytes: fetch.message.into() });
         }
         self.send(at, fetch.from, Frame::Delivered(complete));
         Ok(())
@@ -178,7 +178,7 @@ impl Simulation {
         }
         for (to, _) in late_offers {
             let peer = self.machines[to].identity.raft;
-            self.receive(at, Input::SnapshotSent { peer, delivered: false });
+            self.receive(at, RaftNodeInput::SnapshotSent { peer, delivered: false });
         }
         self.request_range(at);
     }

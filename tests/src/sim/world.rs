@@ -11,11 +11,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::raft_proposal::Plan;
-use tiebeam_core::{Path, State, Tree, live_job, tree_diff};
-use tiebeam_executor::node_command_steps::{self, CommandAction, CommandRefusal, NodePresence};
+use tiebeam_core::raft_proposal::JobPlan;
+use tiebeam_core::{ConfigPath, ConfigTree, State, live_job, tree_diff};
+use tiebeam_executor::node_command_steps::{
+    self, CommandGiveUpReason, CommandNodeLiveness, NextCommandStep,
+};
 use tiebeam_jobs::world_traits::stub;
-use tiebeam_jobs::world_traits::{Clock, Cluster, History, Secrets};
+use tiebeam_jobs::world_traits::{Clock, ClusterAccess, HistoryAccess, SecretsAccess};
 use tiebeam_jobs::world_traits::{CommandRequest, DerivedSecret, SealedSecret};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
@@ -28,7 +30,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// The result of running a job function once.
 pub(super) enum PlanOutcome {
     /// It ended.
-    Ended(Box<Plan>),
+    Ended(Box<JobPlan>),
     /// It waits for commands, and needs these in the log.
     Waits(Vec<RequiredEntry>),
 }
@@ -49,7 +51,7 @@ pub(super) type RequestTimes = Arc<Mutex<BTreeMap<String, u64>>>;
 pub(super) struct LiveJobContext {
     pub(super) job: Arc<live_job::Job>,
     /// Refused commands, by key.
-    pub(super) refused: BTreeMap<String, CommandRefusal>,
+    pub(super) refused: BTreeMap<String, CommandGiveUpReason>,
     /// The master has stopped waiting for the job function.
     pub(super) given_up: bool,
     /// Members that do not answer; none for a job that is to stop.
@@ -61,11 +63,15 @@ pub(super) struct LiveJobContext {
 
 impl LiveJobContext {
     /// The online status of a command's node.
-    fn presence(&self, request: &CommandRequest) -> NodePresence {
+    fn presence(&self, request: &CommandRequest) -> CommandNodeLiveness {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
         let online = !self.offline.contains(&request.node);
-        NodePresence::from_wait(online, self.now_us - since_us, 1_000_000 * request.timeout_s)
+        CommandNodeLiveness::from_wait(
+            online,
+            self.now_us - since_us,
+            1_000_000 * request.timeout_s,
+        )
     }
 }
 
@@ -153,15 +159,15 @@ impl stub::StubWorld for SimWorld {
         self
     }
 
-    fn secrets(&self) -> &dyn Secrets {
+    fn secrets(&self) -> &dyn SecretsAccess {
         self
     }
 
-    fn history(&self) -> &dyn History {
+    fn history(&self) -> &dyn HistoryAccess {
         self
     }
 
-    fn cluster(&self) -> &dyn Cluster {
+    fn cluster(&self) -> &dyn ClusterAccess {
         self
     }
 
@@ -190,14 +196,14 @@ impl stub::StubWorld for SimWorld {
             live.given_up,
             node,
         ) {
-            CommandAction::Ended(record) => Box::pin(async { Ok(*record) }),
-            CommandAction::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
-            CommandAction::Await | CommandAction::AwaitNode => Box::pin(std::future::pending()),
-            CommandAction::GiveUpNode(key) => {
+            NextCommandStep::Ended(record) => Box::pin(async { Ok(*record) }),
+            NextCommandStep::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
+            NextCommandStep::Await | NextCommandStep::AwaitNode => Box::pin(std::future::pending()),
+            NextCommandStep::GiveUpNode(key) => {
                 wants(RequiredEntry::Absence(request.key.clone(), key));
                 Box::pin(std::future::pending())
             }
-            CommandAction::ProposeIntent => {
+            NextCommandStep::ProposeIntent => {
                 wants(RequiredEntry::Intent(request));
                 Box::pin(std::future::pending())
             }
@@ -213,7 +219,7 @@ impl stub::StubWorld for SimWorld {
     }
 
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        node_command_steps::unrequested_recorded_command(
+        node_command_steps::find_unrequested_logged_command(
             &self.newest,
             self.live.as_ref()?.job.sequence,
             asked,
@@ -250,7 +256,7 @@ impl stub::StubSecrets for SimWorld {
         Ok(())
     }
 
-    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+    fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         let plain = canonical::to_vec(value);
         let salted = format!("{} {place} {}", self.nonce, canonical::hex(&plain));
         Ok(SealedSecret { text: seal(&plain), digest: format!("sha256:{}", digest(&salted)) })
@@ -275,7 +281,7 @@ impl stub::StubHistory for SimWorld {
         Ok(self.record_of(revision))
     }
 
-    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         let mut tree = self.state.config.clone();
         for at in (revision + 1..=self.state.revision).rev() {
             let missing = || JobError::Failed(format!("revision {at} is not kept"));

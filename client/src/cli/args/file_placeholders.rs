@@ -6,7 +6,7 @@
 //! named several times.
 
 use super::job_params::{ParamValue, Parameters};
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use base64::Engine;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -15,22 +15,22 @@ use std::path::Path;
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 
 /// The source of file contents, which tests replace.
-pub trait FileSource {
+pub trait ArgumentFileReader {
     /// The bytes of a file; `-` is standard input.
     ///
     /// # Errors
     /// The file cannot be read, or exceeds the size limit of a request.
-    fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure>;
+    fn read(&mut self, name: &str) -> Result<Vec<u8>, CliError>;
 }
 
 /// Reads real files and standard input. Contents are cached, because a pipe can be read only once.
 #[derive(Debug, Default)]
-pub struct CachedFiles {
+pub struct CachingFileSource {
     cache: BTreeMap<String, Vec<u8>>,
 }
 
-impl FileSource for CachedFiles {
-    fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
+impl ArgumentFileReader for CachingFileSource {
+    fn read(&mut self, name: &str) -> Result<Vec<u8>, CliError> {
         if let Some(content) = self.cache.get(name) {
             return Ok(content.clone());
         }
@@ -45,7 +45,7 @@ impl FileSource for CachedFiles {
 ///
 /// # Errors
 /// The file cannot be read, or is too large.
-pub fn read_file_limited(name: &str, bytes_max: usize, limited: &str) -> Result<Vec<u8>, Failure> {
+pub fn read_file_limited(name: &str, bytes_max: usize, limited: &str) -> Result<Vec<u8>, CliError> {
     let read_all = || {
         let from: Box<dyn Read> = match name {
             "-" => Box::new(std::io::stdin().lock()),
@@ -59,7 +59,7 @@ pub fn read_file_limited(name: &str, bytes_max: usize, limited: &str) -> Result<
         }
         Ok(content)
     };
-    read_all().map_err(|source| Failure::File {
+    read_all().map_err(|source| CliError::File {
         what: "read",
         path: Path::new(name).into(),
         source,
@@ -72,8 +72,8 @@ pub fn read_file_limited(name: &str, bytes_max: usize, limited: &str) -> Result<
 /// A file cannot be read, or it is not UTF-8 and its placeholder is inside a longer string.
 pub fn expand_file_placeholders(
     into: &mut Parameters,
-    contents: &mut dyn FileSource,
-) -> Result<(), Failure> {
+    contents: &mut dyn ArgumentFileReader,
+) -> Result<(), CliError> {
     for given in into.values_mut() {
         if expand_value_placeholders(&mut given.value, contents)? {
             *given = ParamValue::from_json(std::mem::take(&mut given.value));
@@ -84,8 +84,8 @@ pub fn expand_file_placeholders(
 
 fn expand_value_placeholders(
     value: &mut Value,
-    contents: &mut dyn FileSource,
-) -> Result<bool, Failure> {
+    contents: &mut dyn ArgumentFileReader,
+) -> Result<bool, CliError> {
     match value {
         Value::String(text) => {
             let Some(filled) = expand_string_placeholders(text, contents)? else {
@@ -100,7 +100,7 @@ fn expand_value_placeholders(
         Value::Object(map) => {
             // YAML parses an unquoted `{< file}` as a mapping with the key `< file` and a null
             // value.
-            if let Some(name) = unquoted_file_name(map) {
+            if let Some(name) = unquoted_placeholder_file_name(map) {
                 *value = content_to_json(contents.read(&name)?);
                 return Ok(true);
             }
@@ -111,7 +111,7 @@ fn expand_value_placeholders(
     }
 }
 
-fn unquoted_file_name(map: &serde_json::Map<String, Value>) -> Option<String> {
+fn unquoted_placeholder_file_name(map: &serde_json::Map<String, Value>) -> Option<String> {
     let (key, value) = map.iter().next().filter(|_| map.len() == 1)?;
     let name = key.strip_prefix('<').filter(|_| value.is_null())?;
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
@@ -119,8 +119,8 @@ fn unquoted_file_name(map: &serde_json::Map<String, Value>) -> Option<String> {
 
 fn expand_string_placeholders(
     text: &str,
-    contents: &mut dyn FileSource,
-) -> Result<Option<Value>, Failure> {
+    contents: &mut dyn ArgumentFileReader,
+) -> Result<Option<Value>, CliError> {
     let mut filled = String::new();
     let mut rest = text;
     let mut any = false;
@@ -130,7 +130,9 @@ fn expand_string_placeholders(
             return Ok(Some(content_to_json(content)));
         }
         let content = String::from_utf8(content).map_err(|_| {
-            Failure::usage(format!("{name:?} is not UTF-8, so it cannot be inserted into a string"))
+            CliError::usage(format!(
+                "{name:?} is not UTF-8, so it cannot be inserted into a string"
+            ))
         })?;
         filled.push_str(before);
         filled.push_str(&content);
@@ -166,18 +168,18 @@ mod tests {
 
     struct FakeFiles;
 
-    impl FileSource for FakeFiles {
-        fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
+    impl ArgumentFileReader for FakeFiles {
+        fn read(&mut self, name: &str) -> Result<Vec<u8>, CliError> {
             match name {
                 "-" => Ok(b"from stdin\n".to_vec()),
                 "/a b" => Ok(b"content".to_vec()),
                 "/raw" => Ok(vec![0xff, 0]),
-                _ => Err(Failure::usage("no such file")),
+                _ => Err(CliError::usage("no such file")),
             }
         }
     }
 
-    fn expanded(yaml: &str) -> Result<Value, Failure> {
+    fn expanded(yaml: &str) -> Result<Value, CliError> {
         let mut parameters = parse_yaml(yaml)?;
         expand_file_placeholders(&mut parameters, &mut FakeFiles)?;
         Ok(parameters.into_iter().map(|(name, given)| (name, given.value)).collect())

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Options of every command, at any position.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Target and output (every command)")]
-pub struct Options {
+pub struct GlobalCliOptions {
     /// Address of a cluster node, https://HOST[:PORT] or HOST[:PORT]; may be repeated
     /// (default: TIEBEAM_URL, then the client file, then the local socket)
     #[arg(long, value_name = "URL", global = true)]
@@ -41,22 +41,22 @@ pub struct Options {
     pub json: bool,
     /// Format for lists that a job returns (default: a table on a terminal, YAML in a pipe)
     #[arg(short, long, value_name = "FORM", global = true, conflicts_with = "json")]
-    pub output: Option<crate::cli::output::list_formats::ListingFormat>,
+    pub output: Option<crate::cli::output::list_formats::CliOutputFormat>,
     /// Use or create the saved login with this name (default: TIEBEAM_CLUSTER)
     #[arg(long, value_name = "NAME", global = true)]
     pub cluster: Option<String>,
 }
 
-impl Options {
+impl GlobalCliOptions {
     /// Extracts the global options from clap's matches.
-    pub fn from_matches(matches: &clap::ArgMatches) -> Options {
+    pub fn from_matches(matches: &clap::ArgMatches) -> GlobalCliOptions {
         // The innermost subcommand's matches hold the global options, at whichever level they were
         // given.
         let mut innermost = matches;
         while let Some((_, sub)) = innermost.subcommand() {
             innermost = sub;
         }
-        Options::from_arg_matches(innermost).unwrap_or_default()
+        GlobalCliOptions::from_arg_matches(innermost).unwrap_or_default()
     }
 
     /// The time to keep retrying.

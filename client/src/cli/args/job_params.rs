@@ -17,7 +17,7 @@
 //! Parsing reads no files and does not contact the cluster. File placeholders are expanded and
 //! types are coerced afterwards.
 
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -72,9 +72,9 @@ impl ParamValue {
     ///
     /// # Errors
     /// The value cannot be represented as it was typed.
-    pub fn into_value(self, name: &str) -> Result<Value, Failure> {
+    pub fn into_value(self, name: &str) -> Result<Value, CliError> {
         match self.error {
-            Some(reason) => Err(Failure::usage(format!("`{name}`: {reason}"))),
+            Some(reason) => Err(CliError::usage(format!("`{name}`: {reason}"))),
             None => Ok(self.value),
         }
     }
@@ -87,7 +87,7 @@ pub type Parameters = BTreeMap<String, ParamValue>;
 ///
 /// # Errors
 /// The words do not follow the rules in the module documentation.
-pub fn parse_inline_params(words: &[String]) -> Result<Parameters, Failure> {
+pub fn parse_inline_params(words: &[String]) -> Result<Parameters, CliError> {
     match words.first() {
         None => Ok(Parameters::new()),
         Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
@@ -98,7 +98,7 @@ pub fn parse_inline_params(words: &[String]) -> Result<Parameters, Failure> {
     }
 }
 
-fn parse_pairs(words: &[String]) -> Result<Parameters, Failure> {
+fn parse_pairs(words: &[String]) -> Result<Parameters, CliError> {
     let mut pairs: Vec<(String, Vec<String>)> = Vec::new();
     for word in words {
         let open = pairs.last().is_some_and(|(_, value)| has_unclosed_delimiter(&value.join(" ")));
@@ -110,7 +110,7 @@ fn parse_pairs(words: &[String]) -> Result<Parameters, Failure> {
             }
             (None, Some((_, value))) => value.push(word.clone()),
             (None, None) => {
-                return Err(Failure::usage_with_hint(
+                return Err(CliError::usage_with_hint(
                     format!("{word:?} is no parameter"),
                     "parameters are written `name: value name: value`",
                 ));
@@ -190,13 +190,13 @@ fn has_unclosed_delimiter(value: &str) -> bool {
 ///
 /// # Errors
 /// The value starts like YAML but is not valid YAML.
-pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> {
+pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, CliError> {
     if words.is_empty() {
         return Ok(ParamValue::from_json(Value::Null));
     }
     let text = words.join(" ");
     let node = yaml::read_value(&text).map_err(|error| {
-        Failure::usage_with_hint(
+        CliError::usage_with_hint(
             format!("the value of `{name}` is no YAML: {error}"),
             "quote a string that begins with a bracket or quote: '\"[a\"'",
         )
@@ -216,9 +216,9 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> 
 ///
 /// # Errors
 /// The input is not valid YAML, is not a mapping, or names a parameter twice.
-pub fn parse_yaml(text: &str) -> Result<Parameters, Failure> {
+pub fn parse_yaml(text: &str) -> Result<Parameters, CliError> {
     let bad = |error: String| {
-        Failure::usage_with_hint(
+        CliError::usage_with_hint(
             format!("the parameters are no YAML mapping: {error}"),
             "write `name: value`, or {name: value, name: value}",
         )
@@ -244,8 +244,8 @@ fn mapping_to_params(node: Node, source: &str) -> Option<Parameters> {
 ///
 /// # Errors
 /// The input is not a JSON object.
-pub fn parse_json(text: &str) -> Result<Parameters, Failure> {
-    let bad = |error: &str| Failure::usage(format!("-A takes a JSON object: {error}"));
+pub fn parse_json_params(text: &str) -> Result<Parameters, CliError> {
+    let bad = |error: &str| CliError::usage(format!("-A takes a JSON object: {error}"));
     let node = yaml::read_json(text).map_err(|error| bad(&error.to_string()))?;
     mapping_to_params(node, text).ok_or_else(|| bad("this is something else"))
 }
@@ -254,7 +254,7 @@ pub fn parse_json(text: &str) -> Result<Parameters, Failure> {
 ///
 /// # Errors
 /// A parameter is given twice.
-pub fn merge_params(into: &mut Parameters, more: Parameters) -> Result<(), Failure> {
+pub fn merge_params(into: &mut Parameters, more: Parameters) -> Result<(), CliError> {
     more.into_iter().try_for_each(|(name, given)| insert_unique_param(into, name, given))
 }
 
@@ -262,9 +262,9 @@ fn insert_unique_param(
     into: &mut Parameters,
     name: String,
     given: ParamValue,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     if into.contains_key(&name) {
-        return Err(Failure::usage(format!("the parameter `{name}` is given twice")));
+        return Err(CliError::usage(format!("the parameter `{name}` is given twice")));
     }
     into.insert(name, given);
     Ok(())
@@ -275,7 +275,7 @@ fn split_assignment(word: &str) -> Option<(&str, &str)> {
 }
 
 /// Parses `name=value name=value`. Pairs of the form `name: value` may be mixed in.
-fn parse_assignments(words: &[String]) -> Result<Parameters, Failure> {
+fn parse_assignments(words: &[String]) -> Result<Parameters, CliError> {
     let mut pairs: Vec<String> = Vec::new();
     for word in words {
         let is_value =
@@ -396,7 +396,7 @@ mod tests {
             let error = read[name].clone().into_value(name).unwrap_err().to_string();
             assert!(error.contains(&format!("`{name}`")) && error.contains("64 bits"), "{error}");
         }
-        let json = parse_json(&format!(r#"{{"a": {{"b": {long}}}}}"#)).unwrap().remove("a");
+        let json = parse_json_params(&format!(r#"{{"a": {{"b": {long}}}}}"#)).unwrap().remove("a");
         assert!(json.unwrap().into_value("a").is_err());
     }
 
@@ -407,6 +407,6 @@ mod tests {
             assert!(parse_inline_params(&words).is_err(), "{line:?}");
         }
         assert!(parse_yaml("- a").is_err() && parse_yaml("{a: 1, a: 2}").is_err());
-        assert!(parse_json("[1]").is_err());
+        assert!(parse_json_params("[1]").is_err());
     }
 }

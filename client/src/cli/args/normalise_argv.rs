@@ -9,7 +9,7 @@
 //! word inside brackets or quotes that the value opened: `argv: [/bin/sh, -c, date]`.
 
 use super::job_params::{ends_in_unclosed_value, is_param_key};
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use std::ffi::OsString;
 use std::path::Path;
 use tiebeam_proto::nearest::nearest;
@@ -26,11 +26,11 @@ const CONFD_CLIENT: &str = "confd_client";
 pub fn normalise_arguments(
     arguments: impl IntoIterator<Item = OsString>,
     root: &clap::Command,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, CliError> {
     let mut words = Vec::new();
     for argument in arguments {
         let word = argument.into_string().map_err(|bad| {
-            Failure::usage(format!("the argument {:?} is no UTF-8", bad.to_string_lossy()))
+            CliError::usage(format!("the argument {:?} is no UTF-8", bad.to_string_lossy()))
         })?;
         words.push(word);
     }
@@ -133,7 +133,7 @@ fn split_options(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, V
         let is_json = word == "-j" || word == "--json";
         let is_value = ends_in_unclosed_value(&inline)
             || inline.last().is_some_and(|last| is_param_key(last)) && !is_json
-            || is_dash_o_value(&word, &inline);
+            || is_dash_o_inside_param_value(&word, &inline);
         if is_value || !word.starts_with('-') {
             inline.push(word);
             continue;
@@ -181,7 +181,7 @@ fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
 
 /// Whether `word` is a `-o` inside a parameter value. Scripts pass `-o` in values, so only
 /// `--output` counts as an option there.
-fn is_dash_o_value(word: &str, inline: &[String]) -> bool {
+fn is_dash_o_inside_param_value(word: &str, inline: &[String]) -> bool {
     word.starts_with("-o") && inline.iter().any(|word| is_param_key(word) || word.contains(": "))
 }
 

@@ -5,7 +5,7 @@
 //! type is sent unchanged, because the daemon's error names the field and the type more precisely.
 
 use super::job_params::{ParamValue, Parameters};
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use crate::job_description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
 
@@ -42,7 +42,7 @@ fn string_field_pointers(job: &JobDescription, name: &str, declared: &Parameter)
 ///
 /// # Errors
 /// A value cannot be represented as typed, and the job does not accept a string for it.
-pub fn coerce_params(given: Parameters, job: &JobDescription) -> Result<Value, Failure> {
+pub fn coerce_params(given: Parameters, job: &JobDescription) -> Result<Value, CliError> {
     let mut params = Map::new();
     for (name, given) in given {
         let value = match job.parameters.get(&name) {
@@ -54,7 +54,7 @@ pub fn coerce_params(given: Parameters, job: &JobDescription) -> Result<Value, F
     Ok(Value::Object(params))
 }
 
-fn coerce_value(given: ParamValue, declared: &Parameter, name: &str) -> Result<Value, Failure> {
+fn coerce_value(given: ParamValue, declared: &Parameter, name: &str) -> Result<Value, CliError> {
     let types = &declared.types;
     if given.error.is_some() {
         let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_string_type(wanted)));

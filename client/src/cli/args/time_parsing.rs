@@ -1,6 +1,6 @@
 //! Parses the times that people type for `--since` and `--until`.
 
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use jiff::civil::{Date, DateTime};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
@@ -11,10 +11,10 @@ const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)
 ///
 /// # Errors
 /// The input is not a recognised time.
-pub fn parse_time(text: &str) -> Result<String, Failure> {
+pub fn parse_time(text: &str) -> Result<String, CliError> {
     match resolve_time(text, &Zoned::now()) {
         Some(time) => Ok(time),
-        None => Err(Failure::usage_with_hint(
+        None => Err(CliError::usage_with_hint(
             format!("{text:?} is no time"),
             "for example 2h, yesterday, 2026-12-22, \"2026-12-22 14:30\", 2026-12-22T14:30:00Z",
         )),

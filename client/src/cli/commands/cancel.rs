@@ -1,11 +1,11 @@
 //! `tiebeam cancel`: cancels a job, and reports whether it had an effect.
 
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::Cancelled;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::Screen;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::OutputSettings;
+use crate::cli::session::CliSession;
 use serde_json::json;
 
 /// Cancel a job
@@ -14,14 +14,14 @@ use serde_json::json;
 /// stopped; its record will say after which step) or `too_late` (it took effect; exit status 1).
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "cancel", verbatim_doc_comment)]
-pub struct Cancel {
+pub struct CancelJobCommand {
     /// The job's id
     #[arg(value_name = "ID")]
     job: String,
 }
 
-impl Execute for Cancel {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for CancelJobCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let answer = session.client()?.cancel(&self.job)?;
         session.print(&render_cancel_result(answer, &session.screen))?;
         if answer == Cancelled::TooLate {
@@ -29,14 +29,14 @@ impl Execute for Cancel {
             session.print_note(&format!(
                 "job {job} had ended already; `tiebeam show {job}` reports its outcome"
             ));
-            return Ok(Exit::JobFailed);
+            return Ok(CliExitStatus::JobFailed);
         }
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders the result with the same string that the API uses.
-pub fn render_cancel_result(answer: Cancelled, screen: &Screen) -> String {
+pub fn render_cancel_result(answer: Cancelled, screen: &OutputSettings) -> String {
     screen.render_value(&json!(match answer {
         Cancelled::Cancelled => "cancelled",
         Cancelled::Stopping => "stopping",

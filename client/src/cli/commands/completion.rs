@@ -3,14 +3,14 @@
 //! `__complete`.
 
 use super::exec;
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::JobDescription;
 use crate::cli::args::global_options;
 use crate::cli::args::job_params::is_param_key;
 use crate::cli::commands;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use clap::{ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
 
@@ -26,7 +26,7 @@ const RETRY_SECS: u64 = 1;
 /// Job and parameter names are completed too, using the cluster's list.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "completion", verbatim_doc_comment)]
-pub struct Completion {
+pub struct CompletionScriptCommand {
     /// bash, zsh or fish
     #[arg(value_name = "SHELL", value_enum)]
     shell: ShellName,
@@ -39,14 +39,14 @@ enum ShellName {
     Fish,
 }
 
-impl Execute for Completion {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for CompletionScriptCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         session.print(&match self.shell {
             ShellName::Bash => completion_script(Shell::Bash),
             ShellName::Zsh => completion_script(Shell::Zsh),
             ShellName::Fish => completion_script(Shell::Fish),
         })?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
@@ -149,16 +149,18 @@ complete -c confd_client -f -a "(__fish_tiebeam_words)"
 /// Called by the completion script. Prints the possible completions of the last word.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "__complete", hide = true)]
-pub struct Complete {
+pub struct CompleteWordsCommand {
     /// The words so far; the last one is being typed
     #[arg(value_name = "WORD", allow_hyphen_values = true)]
     words: Vec<String>,
 }
 
-impl Execute for Complete {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for CompleteWordsCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         session.options.retry_for = session.options.retry_for.min(RETRY_SECS);
-        let Some(words) = without_options(rejoin_colons(&self.words)) else { return Ok(Exit::Ok) };
+        let Some(words) = without_options(rejoin_colons(&self.words)) else {
+            return Ok(CliExitStatus::Ok);
+        };
         let client = session.client()?;
         let found = match words.as_slice() {
             [] => complete_job_names(&client.job_list()?, ""),
@@ -168,7 +170,7 @@ impl Execute for Complete {
             }
         };
         session.print(&found.iter().map(|word| format!("{word}\n")).collect::<String>())?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
@@ -187,7 +189,7 @@ fn rejoin_colons(words: &[String]) -> Vec<String> {
 /// Removes options, and returns the job, its parameters and the word being typed. Returns `None` if
 /// that word is an option's value.
 fn without_options(words: Vec<String>) -> Option<Vec<String>> {
-    let known = global_options::Options::augment_args(exec::Exec::command());
+    let known = global_options::GlobalCliOptions::augment_args(exec::ExecJobCommand::command());
     let takes_value = |flag: &str| {
         known.get_arguments().any(|argument| {
             let long =

@@ -1,9 +1,9 @@
 //! `tiebeam console`: opens the browser, logged in.
 
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::json;
 use std::process::{Command, Stdio};
 
@@ -13,14 +13,14 @@ use std::process::{Command, Stdio};
 /// code, other users of this machine can see it among the arguments; --print avoids that.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "console", verbatim_doc_comment)]
-pub struct Console {
+pub struct OpenConsoleCommand {
     /// Only print the URL
     #[arg(long)]
     print: bool,
 }
 
-impl Execute for Console {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for OpenConsoleCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let answer = session.client()?.call("console_code", json!([]), true)?;
         let [url, fingerprint] =
             ["url", "fingerprint"].map(|key| answer[key].as_str().unwrap_or_default());
@@ -29,7 +29,7 @@ impl Execute for Console {
             "If the browser warns, compare the certificate with {fingerprint}"
         ));
         if self.print || !url.starts_with("https://") {
-            return Ok(Exit::Ok);
+            return Ok(CliExitStatus::Ok);
         }
         let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
         let mut browser = Command::new(std::env::var_os("BROWSER").unwrap_or(opener.into()));
@@ -43,6 +43,6 @@ impl Execute for Console {
         {
             session.print_note("No browser starts here. Open the address within two minutes.");
         }
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }

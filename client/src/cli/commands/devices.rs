@@ -1,12 +1,12 @@
 //! `tiebeam devices`: prints the status table of devices, the worst first.
 
-use super::devices_import::Import;
-use super::subcommand_trait::Execute;
+use super::devices_import::DeviceImportArgs;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::{Screen, Tone};
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use tiebeam_proto::rows::{self, Concern};
 
@@ -30,7 +30,7 @@ const NAMED_MAX: usize = 4;
 ///   tiebeam devices import racks.csv --profile r750 --dry-run
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "devices", verbatim_doc_comment)]
-pub struct Devices {
+pub struct DevicesCommand {
     /// Names, ranges, group:G, LABEL=VALUE, group:sinfo (default: all)
     #[arg(value_name = "DEVICES")]
     devices: Vec<String>,
@@ -47,7 +47,7 @@ pub struct Devices {
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u32>,
     #[command(flatten)]
-    import: Import,
+    import: DeviceImportArgs,
 }
 
 fn parse_where_condition(text: &str) -> Result<(String, Value), &'static str> {
@@ -56,16 +56,16 @@ fn parse_where_condition(text: &str) -> Result<(String, Value), &'static str> {
     Ok((check.to_owned(), wanted.strip_prefix('=').unwrap_or(wanted).split(',').collect()))
 }
 
-impl Execute for Devices {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let Devices { devices, checks, conditions, all, max_age, import } = self;
+impl RunnableSubcommand for DevicesCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let DevicesCommand { devices, checks, conditions, all, max_age, import } = self;
         if let Some(file) = import.file_argument(&devices, session)? {
             return import.run(file, session);
         }
         let is_overview = !all && devices.is_empty() && checks.is_empty() && conditions.is_empty();
         let filter = serde_json::Map::from_iter(conditions.iter().cloned());
         if filter.len() < conditions.len() {
-            return Err(Failure::usage("--where takes each check once; write state=hung,off"));
+            return Err(CliError::usage("--where takes each check once; write state=hung,off"));
         }
         let devices = (!devices.is_empty()).then_some(devices);
         let params =
@@ -73,12 +73,12 @@ impl Execute for Devices {
         let result = session.client()?.run("device_status", params, &StartOptions::volatile())?;
         let table = result.result_output.unwrap_or_default();
         session.print(&render_device_table(&table, is_overview, &session.screen))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders the device table. On a terminal, the explanations follow below it.
-pub fn render_device_table(table: &Value, is_overview: bool, screen: &Screen) -> String {
+pub fn render_device_table(table: &Value, is_overview: bool, screen: &OutputSettings) -> String {
     if screen.json {
         return screen.render_value(&table["rows"]);
     }
@@ -100,18 +100,18 @@ pub fn render_device_table(table: &Value, is_overview: bool, screen: &Screen) ->
     }
 }
 
-fn styled_cell(value: &Value) -> (String, Tone) {
+fn styled_cell(value: &Value) -> (String, TextColour) {
     let text = rows::cell(value);
     let tone = match rows::concern(&text) {
-        Some(Concern::Bad) => Tone::Bad,
-        Some(Concern::Doubtful) => Tone::Warning,
-        None => Tone::Plain,
+        Some(Concern::Bad) => TextColour::Bad,
+        Some(Concern::Doubtful) => TextColour::Warning,
+        None => TextColour::Plain,
     };
     (text, tone)
 }
 
 /// Renders one line per distinct explanation, with the devices that it applies to.
-fn render_status_reasons(rows: &[Value], screen: &Screen) -> String {
+fn render_status_reasons(rows: &[Value], screen: &OutputSettings) -> String {
     let mut lines: Vec<(&str, Vec<&str>)> = Vec::new();
     for (why, name) in rows.iter().filter_map(|r| r["why"].as_str().zip(r["device"].as_str())) {
         match lines.iter_mut().find(|(known, _)| *known == why) {

@@ -6,13 +6,13 @@
 
 use super::result_printer;
 use crate::cli::args::file_placeholders;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use crate::{Error, StartOptions};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_inventory::{Inventory, hostlist};
+use tiebeam_inventory::{ParsedDeviceInventory, hostlist};
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 
 /// Size limit of an inventory file. The configuration would be full long before a file reaches it.
@@ -24,7 +24,7 @@ const CHUNK_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
 /// The options of an import.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[command(next_help_heading = "Options of `import`")]
-pub struct Import {
+pub struct DeviceImportArgs {
     /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: detected)
     #[arg(long, value_name = "FORMAT")]
     format: Option<String>,
@@ -45,7 +45,7 @@ pub struct Import {
 /// Device names from all chunks, grouped by result: `added`, `changed` or `kept`.
 type ImportResults = BTreeMap<&'static str, BTreeSet<String>>;
 
-impl Import {
+impl DeviceImportArgs {
     /// Returns the file name if the arguments are `import FILE`. Returns `None` if that file does
     /// not exist and a device is named `import`, because the arguments then select devices.
     ///
@@ -54,9 +54,9 @@ impl Import {
     pub fn file_argument<'a>(
         &self,
         words: &'a [String],
-        session: &mut Session,
-    ) -> Result<Option<&'a str>, Failure> {
-        let has_options = *self != Import::default();
+        session: &mut CliSession,
+    ) -> Result<Option<&'a str>, CliError> {
+        let has_options = *self != DeviceImportArgs::default();
         if let [import, file] = words
             && import == "import"
         {
@@ -64,7 +64,7 @@ impl Import {
             return Ok((is_file || !is_registered_device("import", session)).then_some(file));
         }
         if has_options || words == ["import"] && !is_registered_device("import", session) {
-            return Err(Failure::usage("write `tiebeam devices import FILE`, with one file"));
+            return Err(CliError::usage("write `tiebeam devices import FILE`, with one file"));
         }
         Ok(None)
     }
@@ -73,10 +73,10 @@ impl Import {
     ///
     /// # Errors
     /// The file cannot be read, or the cluster refuses it.
-    pub fn run(&self, file: &str, session: &mut Session) -> Result<Exit, Failure> {
+    pub fn run(&self, file: &str, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let bytes = file_placeholders::read_file_limited(file, FILE_BYTES_MAX, "an inventory")?;
         let text = tiebeam_inventory::decode_inventory_text(&bytes);
-        let text = text.map_err(|why| Failure::usage(format!("{file}: {why}")))?;
+        let text = text.map_err(|why| CliError::usage(format!("{file}: {why}")))?;
         if json!(text).to_string().len() <= CHUNK_BYTES_MAX {
             let params = self.job_params(&text, self.format.as_deref());
             let result =
@@ -85,7 +85,7 @@ impl Import {
         }
         let inventory =
             tiebeam_inventory::parse_inventory(self.format.as_deref(), &text).map_err(|error| {
-                Failure::Usage { message: format!("{file}: {}", error.message), hint: error.hint }
+                CliError::Usage { message: format!("{file}: {}", error.message), hint: error.hint }
             })?;
         self.import_chunks(inventory, session)
     }
@@ -100,8 +100,12 @@ impl Import {
         StartOptions { reason: self.reason.clone(), dry_run, ..StartOptions::default() }
     }
 
-    fn import_chunks(&self, inventory: Inventory, session: &mut Session) -> Result<Exit, Failure> {
-        let Inventory { devices, lines, warnings, .. } = inventory;
+    fn import_chunks(
+        &self,
+        inventory: ParsedDeviceInventory,
+        session: &mut CliSession,
+    ) -> Result<CliExitStatus, CliError> {
+        let ParsedDeviceInventory { devices, lines, warnings, .. } = inventory;
         session.print_warnings(warnings);
         let count = devices.len();
         let pieces = split_into_chunks(devices);
@@ -111,9 +115,9 @@ impl Import {
             client.run("device_import", params, &self.start_options(is_check)).map_err(
                 |mut error| {
                     if let Error::Rpc(refusal) = &mut error {
-                        refusal.message = lines.add_line_number(&refusal.message);
+                        refusal.message = lines.prefix_with_device_line(&refusal.message);
                     }
-                    Failure::from(error)
+                    CliError::from(error)
                 },
             )
         };
@@ -123,7 +127,7 @@ impl Import {
         if self.dry_run {
             let summary = format!("{count} devices can be imported, in {} jobs", pieces.len());
             session.print_result(&session.screen.render_value(&json!({"summary": summary})))?;
-            return Ok(Exit::Ok);
+            return Ok(CliExitStatus::Ok);
         }
         let mut results = ImportResults::new();
         for piece in &pieces {
@@ -132,12 +136,12 @@ impl Import {
             add_chunk_result(&mut results, &result.result_output.unwrap_or_default());
         }
         session.print_result(&session.screen.render_value(&merged_output(&results)))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 
     /// Removes the devices that earlier chunks added. A chunk can fail despite its dry run, because
     /// chunks may collide or be too large in total.
-    fn roll_back(&self, results: &ImportResults, session: &mut Session) {
+    fn roll_back(&self, results: &ImportResults, session: &mut CliSession) {
         let folded = |key| {
             results.get(key).map(|all| hostlist::compress_names(all.iter().map(String::as_str)))
         };
@@ -157,7 +161,7 @@ impl Import {
     }
 }
 
-fn is_registered_device(name: &str, session: &mut Session) -> bool {
+fn is_registered_device(name: &str, session: &mut CliSession) -> bool {
     let params = json!({"devices": name});
     let list = |client: crate::blocking::Client| {
         client.run("device_list", params, &StartOptions::volatile()).is_ok()

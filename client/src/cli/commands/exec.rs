@@ -1,13 +1,13 @@
 //! `tiebeam exec`: runs a job, waits for it and prints its output. `confd_client` does the same.
 
 use super::job_invocation::JobInvocation;
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use super::{help, result_printer};
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use crate::cli::output::ctrl_c_handler::CtrlCHandler;
-use crate::cli::output::exit_status::Exit;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::progress_bar;
-use crate::cli::session::Session;
+use crate::cli::session::CliSession;
 use crate::{Error, blocking};
 use std::time::Duration;
 use tiebeam_proto::ResultObject;
@@ -38,13 +38,13 @@ const INITIAL_WAIT: Duration = Duration::from_secs(1);
 /// goes on.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "exec", verbatim_doc_comment)]
-pub struct Exec {
+pub struct ExecJobCommand {
     #[command(flatten)]
     invocation: JobInvocation,
 }
 
-impl Execute for Exec {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for ExecJobCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let (name, words) = self.invocation.split_job_name()?;
         // `confd_client` accepts `list` and `help` in place of a job name.
         match name {

@@ -1,10 +1,10 @@
 //! `tiebeam file`: prints a job's file, or the full output of one of its commands.
 
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::Screen;
-use crate::cli::session::Session;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::OutputSettings;
+use crate::cli::session::CliSession;
 use serde_json::json;
 use tiebeam_proto::ErrorCode;
 
@@ -15,7 +15,7 @@ use tiebeam_proto::ErrorCode;
 /// the exit status is 1. With -j the text is one JSON string.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "file", verbatim_doc_comment)]
-pub struct File {
+pub struct JobFileCommand {
     /// The job (default: your newest job that is not a read)
     #[arg(value_name = "ID")]
     job: Option<String>,
@@ -24,14 +24,14 @@ pub struct File {
     command: Option<String>,
 }
 
-impl Execute for File {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for JobFileCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let job = session.job_id_or_newest(self.job)?;
         match &self.command {
             None => {
                 let file = session.client()?.file(&job)?;
                 session.print(&render_job_file(&file, &session.screen))?;
-                Ok(Exit::Ok)
+                Ok(CliExitStatus::Ok)
             }
             Some(name) => print_command_output(&job, name, session),
         }
@@ -39,7 +39,11 @@ impl Execute for File {
 }
 
 /// Prints a command's output. A pipe receives it in chunks, because it may not fit into memory.
-fn print_command_output(job: &str, command: &str, session: &mut Session) -> Result<Exit, Failure> {
+fn print_command_output(
+    job: &str,
+    command: &str,
+    session: &mut CliSession,
+) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;
     let is_raw = !session.screen.json && !session.screen.terminal;
     let (mut from, mut bytes, mut buffered) = (Some(0), 0, Vec::new());
@@ -51,7 +55,7 @@ fn print_command_output(job: &str, command: &str, session: &mut Session) -> Resu
             Err(error) if at == 0 && error.code() == Some(ErrorCode::UnknownMethod) => {
                 let text = client.command_output(job, command)?;
                 session.print(&render_command_output(&text, &session.screen))?;
-                return Ok(Exit::Ok);
+                return Ok(CliExitStatus::Ok);
             }
             Err(error) => return Err(error.into()),
         };
@@ -68,21 +72,21 @@ fn print_command_output(job: &str, command: &str, session: &mut Session) -> Resu
             .print(&render_command_output(&String::from_utf8_lossy(&buffered), &session.screen))?;
     }
     if bytes == printed {
-        return Ok(Exit::Ok);
+        return Ok(CliExitStatus::Ok);
     }
     session.print_note(&format!(
         "the first {bytes} of {printed} bytes were kept (output_bytes_max, exec.output_bytes_max)"
     ));
-    Ok(Exit::JobFailed)
+    Ok(CliExitStatus::JobFailed)
 }
 
 /// Renders a job file, with control characters escaped on a terminal.
-pub fn render_job_file(text: &str, screen: &Screen) -> String {
+pub fn render_job_file(text: &str, screen: &OutputSettings) -> String {
     screen.render_value(&json!(text))
 }
 
 /// Renders a command's output. A pipe gets exactly its bytes, with no newline added.
-pub fn render_command_output(printed: &str, screen: &Screen) -> String {
+pub fn render_command_output(printed: &str, screen: &OutputSettings) -> String {
     match screen.json || screen.terminal {
         true => screen.render_value(&json!(printed)),
         false => printed.to_owned(),

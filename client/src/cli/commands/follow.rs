@@ -1,14 +1,14 @@
 //! `tiebeam follow`: streams the progress of one job, or the events of the cluster.
 
 use super::result_printer;
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::output::child_jobs::ChildJobLines;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
 use crate::cli::output::progress_bar::{self, JobProgressBar, POLL_INTERVAL};
-use crate::cli::output::screen::{Screen, Tone, status_tone};
-use crate::cli::session::Session;
+use crate::cli::output::screen::{OutputSettings, TextColour, status_tone};
+use crate::cli::session::CliSession;
 use crate::error::Error;
 use crate::{EventFilter, JobsFilter};
 use serde_json::Value;
@@ -22,7 +22,7 @@ use std::time::Duration;
 /// what came after that cursor. With -j: one JSON object per line.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "follow", verbatim_doc_comment)]
-pub struct Follow {
+pub struct FollowCommand {
     /// The job's id
     #[arg(value_name = "ID")]
     job: Option<String>,
@@ -44,8 +44,8 @@ pub struct Follow {
     since: Option<String>,
 }
 
-impl Execute for Follow {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for FollowCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         if self.job.is_none() && !self.last {
             return self.follow_events(session);
         }
@@ -58,8 +58,8 @@ impl Execute for Follow {
 fn follow_job(
     job: &str,
     mut parts: Option<ChildJobLines>,
-    session: &mut Session,
-) -> Result<Exit, Failure> {
+    session: &mut CliSession,
+) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;
     let bar = progress_bar::is_stderr_interactive().then(JobProgressBar::new);
     let mut previous = Value::Null;
@@ -94,13 +94,13 @@ fn follow_job(
     if session.screen.json {
         let line = format!("{}\n", serde_json::json!(result));
         session.print_result(&session.screen.escape_text(&line))?;
-        return Ok(Exit::from_result_code(result.result_code));
+        return Ok(CliExitStatus::from_result_code(result.result_code));
     }
     result_printer::print_job_result(&result, session)
 }
 
-impl Follow {
-    fn follow_events(self, session: &mut Session) -> Result<Exit, Failure> {
+impl FollowCommand {
+    fn follow_events(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let jobs = if self.all { JobsFilter::All } else { JobsFilter::Mine };
         let filter = EventFilter { jobs, kinds: self.kinds, since: self.since };
         for event in session.client()?.events(filter) {
@@ -112,12 +112,12 @@ impl Follow {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders one event as a line.
-pub fn render_event(event: &Value, screen: &Screen) -> String {
+pub fn render_event(event: &Value, screen: &OutputSettings) -> String {
     if screen.json {
         return screen.escape_text(&format!("{event}\n")).into_owned();
     }
@@ -134,8 +134,10 @@ pub fn render_event(event: &Value, screen: &Screen) -> String {
             let (job, command, result) = (text("job"), text("command"), text("result"));
             (format!("{job} {command} on node {}: {result}", event["node"]), status_tone(result))
         }
-        "config" => (format!("revision {} by {}", event["revision"], text("job")), Tone::Plain),
-        _ => (format_other_event(event), Tone::Plain),
+        "config" => {
+            (format!("revision {} by {}", event["revision"], text("job")), TextColour::Plain)
+        }
+        _ => (format_other_event(event), TextColour::Plain),
     };
     let what = screen.escape_line(&what);
     if screen.terminal {

@@ -1,12 +1,12 @@
 //! `tiebeam help JOB`: prints a job's help from its declaration.
 
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::args::example_command_line;
 use crate::cli::commands;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::Screen;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::OutputSettings;
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
 /// The positions of the examples and of the description in the list that `job_desc` returns.
@@ -30,8 +30,8 @@ pub struct Help {
     below: Option<String>,
 }
 
-impl Execute for Help {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for Help {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match &self.job {
             None => session.print(&commands::root_command().render_long_help().to_string())?,
             Some(name) => {
@@ -42,7 +42,7 @@ impl Execute for Help {
                         let command = match &self.below {
                             None => command,
                             Some(below) => command.find_subcommand_mut(below).ok_or_else(|| {
-                                Failure::usage(format!("{name} has no command {below:?}"))
+                                CliError::usage(format!("{name} has no command {below:?}"))
                             })?,
                         };
                         session.print(&command.render_long_help().to_string())?;
@@ -52,13 +52,13 @@ impl Execute for Help {
                 }
             }
         }
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Prints a job's help in the format of `confd_client`, followed by the job's description and its
 /// examples as command lines.
-fn print_extended_job_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
+fn print_extended_job_help(job: &str, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;
     let details = Value::from(client.job_desc(job)?.details);
     let screen = session.screen;
@@ -78,7 +78,7 @@ fn print_extended_job_help(job: &str, session: &mut Session) -> Result<Exit, Fai
         text.push_str(&format!("  {}\n", example_command_line::format_exec_command(job, params)));
     }
     session.print(&render_job_help(&text, &screen))?;
-    Ok(Exit::Ok)
+    Ok(CliExitStatus::Ok)
 }
 
 fn wrap_indented(text: &str, width: usize) -> String {
@@ -98,7 +98,7 @@ fn wrap_indented(text: &str, width: usize) -> String {
 ///
 /// # Errors
 /// There is no such job, or the call failed.
-pub fn print_job_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
+pub fn print_job_help(job: &str, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;
     if session.screen.json {
         session.print_value(&json!(client.job_desc(job)?.details))?;
@@ -108,21 +108,21 @@ pub fn print_job_help(job: &str, session: &mut Session) -> Result<Exit, Failure>
         client.job_desc(job)?;
         session.print(&render_job_help(&client.job_help(job)?, &session.screen))?;
     }
-    Ok(Exit::Ok)
+    Ok(CliExitStatus::Ok)
 }
 
 /// Prints the names of all jobs, as `confd_client -c list` does.
 ///
 /// # Errors
 /// The call failed.
-pub fn print_job_names(session: &mut Session) -> Result<Exit, Failure> {
+pub fn print_job_names(session: &mut CliSession) -> Result<CliExitStatus, CliError> {
     let names = session.client()?.job_list()?;
     session.print_value(&Value::from(names))?;
-    Ok(Exit::Ok)
+    Ok(CliExitStatus::Ok)
 }
 
 /// Renders the help text, with bold headings on a terminal.
-pub fn render_job_help(text: &str, screen: &Screen) -> String {
+pub fn render_job_help(text: &str, screen: &OutputSettings) -> String {
     if screen.json || !screen.colour {
         return screen.render_value(&json!(text));
     }

@@ -1,13 +1,13 @@
 //! `tiebeam history`: lists past jobs. `tiebeam history verify DIR` checks job files offline.
 
-use super::subcommand_trait::Execute;
-use super::verify::Verify;
+use super::subcommand_trait::RunnableSubcommand;
+use super::verify::VerifyJobFilesCommand;
 use crate::Error;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
-use crate::cli::output::screen::{Screen, Tone, status_tone};
-use crate::cli::session::Session;
+use crate::cli::output::screen::{OutputSettings, TextColour, status_tone};
+use crate::cli::session::CliSession;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
 
@@ -24,20 +24,20 @@ const PAGE_SIZE: u64 = 200;
 ///   tiebeam history verify /var/lib/tiebeam/jobs
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "history", verbatim_doc_comment, args_conflicts_with_subcommands = true)]
-pub struct History {
+pub struct HistoryCommand {
     #[command(subcommand)]
     below: Option<HistorySubcommand>,
     #[command(flatten)]
-    filter: Filter,
+    filter: HistoryFilterArgs,
 }
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum HistorySubcommand {
-    Verify(Verify),
+    Verify(VerifyJobFilesCommand),
 }
 
 #[derive(clap::Args, Clone, Debug)]
-struct Filter {
+struct HistoryFilterArgs {
     /// Only this job, e.g. user_create
     #[arg(long, value_name = "JOB")]
     name: Option<String>,
@@ -79,8 +79,8 @@ struct Filter {
     reads: bool,
 }
 
-impl Execute for History {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for HistoryCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         if let Some(HistorySubcommand::Verify(verify)) = self.below {
             return verify.run(session);
         }
@@ -101,27 +101,27 @@ impl Execute for History {
         }
         records.truncate(wanted);
         session.print(&render_history_table(&records, &session.screen))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
-impl Filter {
+impl HistoryFilterArgs {
     /// Adds a hint to a login error if `--user` was probably meant as a filter. `--user` selects
     /// the user to log in as, while `--by` filters.
-    fn add_login_hint(&self, error: Error, session: &Session) -> Failure {
+    fn add_login_hint(&self, error: Error, session: &CliSession) -> CliError {
         let user = session.options.user.as_deref();
         match (user, &error) {
             (Some(user), Error::Login { address }) if self.by.is_none() => {
                 let text = format!("{address} does not accept the login as {user}");
                 let hint = format!("`--by {user}` lists the jobs of {user}; --user logs in");
                 let error = RpcError::new(ErrorCode::LoginRequired, text).hint(hint);
-                Failure::Call(Error::Rpc(error))
+                CliError::Call(Error::Rpc(error))
             }
             _ => error.into(),
         }
     }
 
-    fn to_rpc_params(&self) -> Result<Map<String, Value>, Failure> {
+    fn to_rpc_params(&self) -> Result<Map<String, Value>, CliError> {
         let time = |text: &Option<String>| {
             text.as_deref().map(crate::cli::args::time_parsing::parse_time).transpose()
         };
@@ -145,7 +145,7 @@ impl Filter {
 }
 
 /// Renders the records as a table, or as JSON.
-pub fn render_history_table(records: &[Value], screen: &Screen) -> String {
+pub fn render_history_table(records: &[Value], screen: &OutputSettings) -> String {
     if screen.json {
         return screen.render_value(&json!(records));
     }
@@ -156,7 +156,7 @@ pub fn render_history_table(records: &[Value], screen: &Screen) -> String {
 
 /// Builds the table row for a summary or a full record. Audit records and addenda (late additions
 /// to a finished job's record) have no outcome, so the name column shows their type.
-fn history_row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn history_row(record: &Value, screen: &OutputSettings) -> Vec<(String, TextColour)> {
     let first = |keys: &[&str]| {
         let found = keys.iter().find_map(|key| record[*key].as_str());
         found.unwrap_or_default().to_owned()
@@ -181,12 +181,12 @@ fn history_row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     };
     let revision = record["revision"].as_u64().or(record["result"]["result_revision"].as_u64());
     vec![
-        (first(&["job"]), Tone::Plain),
-        (screen.format_time(&time), Tone::Plain),
-        (name, Tone::Plain),
-        (first(&["user"]), Tone::Plain),
+        (first(&["job"]), TextColour::Plain),
+        (screen.format_time(&time), TextColour::Plain),
+        (name, TextColour::Plain),
+        (first(&["user"]), TextColour::Plain),
         (outcome, tone),
-        (revision.map_or_else(String::new, |number| number.to_string()), Tone::Plain),
-        (first(&["reason", "object", "note"]), Tone::Plain),
+        (revision.map_or_else(String::new, |number| number.to_string()), TextColour::Plain),
+        (first(&["reason", "object", "note"]), TextColour::Plain),
     ]
 }

@@ -1,11 +1,11 @@
 //! The arguments that `exec` and `start` share: the job, its parameters and its options.
 
 use crate::StartOptions;
-use crate::cli::args::file_placeholders::{self, CachedFiles};
+use crate::cli::args::file_placeholders::{self, CachingFileSource};
 use crate::cli::args::job_params::{self, Parameters};
 use crate::cli::args::param_coercion;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::session::CliSession;
 use clap::Args;
 use serde_json::Value;
 use std::time::Duration;
@@ -59,11 +59,11 @@ impl JobInvocation {
     ///
     /// # Errors
     /// No job is named.
-    pub fn split_job_name(&self) -> Result<(&str, &[String]), Failure> {
+    pub fn split_job_name(&self) -> Result<(&str, &[String]), CliError> {
         match (&self.job, self.words.split_first()) {
             (Some(job), _) => Ok((job, &self.words)),
             (None, Some((job, rest))) => Ok((job, rest)),
-            (None, None) => Err(Failure::usage_with_hint(
+            (None, None) => Err(CliError::usage_with_hint(
                 "no job is named",
                 "`tiebeam jobs` lists them, `tiebeam help JOB` explains one",
             )),
@@ -91,14 +91,14 @@ impl JobInvocation {
     ///
     /// # Errors
     /// The parameters cannot be parsed, or one is given twice.
-    pub fn parameters(&self) -> Result<Parameters, Failure> {
+    pub fn parameters(&self) -> Result<Parameters, CliError> {
         let (_, inline) = self.split_job_name()?;
         let mut parameters = job_params::parse_inline_params(inline)?;
         if let Some(yaml) = &self.yaml {
             job_params::merge_params(&mut parameters, job_params::parse_yaml(yaml)?)?;
         }
         if let Some(json) = &self.json_args {
-            job_params::merge_params(&mut parameters, job_params::parse_json(json)?)?;
+            job_params::merge_params(&mut parameters, job_params::parse_json_params(json)?)?;
         }
         Ok(parameters)
     }
@@ -110,14 +110,14 @@ impl JobInvocation {
     /// As [`parameters`](Self::parameters); a file cannot be read; the job does not exist.
     pub fn resolve_name_and_params(
         &self,
-        session: &mut Session,
-    ) -> Result<(String, Value), Failure> {
+        session: &mut CliSession,
+    ) -> Result<(String, Value), CliError> {
         let (name, _) = self.split_job_name()?;
         let mut parameters = self.parameters()?;
         if parameters.is_empty() {
             return Ok((name.to_owned(), Value::Null));
         }
-        let mut contents = CachedFiles::default();
+        let mut contents = CachingFileSource::default();
         // Read the files first, so that an unreadable one is reported before the cluster is
         // contacted.
         file_placeholders::expand_file_placeholders(&mut parameters.clone(), &mut contents)?;

@@ -1,11 +1,11 @@
 //! `tiebeam jobs`: lists the jobs that the cluster offers.
 
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::JobDescription;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::{Screen, Tone};
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
 /// List the jobs of the cluster
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// Prints each job's name, group, kind (read, modify, act) and summary, tab-separated in a pipe.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "jobs", verbatim_doc_comment)]
-pub struct Jobs {
+pub struct ListJobsCommand {
     /// Only this group, e.g. users
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
@@ -22,17 +22,17 @@ pub struct Jobs {
     text: Option<String>,
 }
 
-impl Execute for Jobs {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for ListJobsCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let client = session.client()?;
         let mut jobs = client.job_descs(&client.job_list()?)?;
         jobs.retain(|job| self.matches_filter(job));
         session.print(&render_job_table(&jobs, &session.screen))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
-impl Jobs {
+impl ListJobsCommand {
     fn matches_filter(&self, job: &JobDescription) -> bool {
         let group = self.group.as_ref().is_none_or(|group| *group == job.group);
         let text = self.text.as_ref().is_none_or(|text| {
@@ -44,7 +44,7 @@ impl Jobs {
 }
 
 /// Renders the jobs, sorted by group and name.
-pub fn render_job_table(jobs: &[JobDescription], screen: &Screen) -> String {
+pub fn render_job_table(jobs: &[JobDescription], screen: &OutputSettings) -> String {
     let mut jobs: Vec<_> = jobs.iter().collect();
     jobs.sort_by_key(|job| (job.group.as_str(), job.name.as_str()));
     if screen.json {
@@ -58,15 +58,15 @@ pub fn render_job_table(jobs: &[JobDescription], screen: &Screen) -> String {
         .iter()
         .map(|job| {
             let tone = match job.kind.as_str() {
-                "read" => Tone::Good,
-                "act" => Tone::Warning,
-                _ => Tone::Plain,
+                "read" => TextColour::Good,
+                "act" => TextColour::Warning,
+                _ => TextColour::Plain,
             };
             vec![
-                (job.name.clone(), Tone::Plain),
-                (job.group.clone(), Tone::Plain),
+                (job.name.clone(), TextColour::Plain),
+                (job.group.clone(), TextColour::Plain),
                 (job.kind.clone(), tone),
-                (job.summary.clone(), Tone::Plain),
+                (job.summary.clone(), TextColour::Plain),
             ]
         })
         .collect();

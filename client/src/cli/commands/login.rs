@@ -1,13 +1,15 @@
 //! `tiebeam login` and `logout`: store and revoke a token, so that calls need no password.
 
-use super::subcommand_trait::Execute;
-use crate::cli::args::global_options::Options;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::args::global_options::GlobalCliOptions;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::prompt;
-use crate::cli::output::screen::Screen;
-use crate::cli::session::Session;
-use crate::cli::session::connection_target::{self, ClientFile, Environment, Target};
+use crate::cli::output::screen::OutputSettings;
+use crate::cli::session::CliSession;
+use crate::cli::session::connection_target::{
+    self, ClientConfigFile, ClusterConnectionTarget, ConnectionEnvironment,
+};
 use crate::cli::session::node_address_cache;
 use crate::{Error, Secret, StartOptions, blocking};
 use serde_json::{Value, json};
@@ -26,7 +28,7 @@ use tiebeam_proto::jobfile;
 ///   tiebeam login admin --url n11 --url n12 --ca ca.pem
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "login", verbatim_doc_comment)]
-pub struct Login {
+pub struct LoginCommand {
     /// The user (default: --user, then TIEBEAM_USER, then the client file)
     #[arg(value_name = "NAME")]
     name: Option<String>,
@@ -40,26 +42,28 @@ pub struct Login {
 /// The token is refused from then on, on every node; its file is removed.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "logout", verbatim_doc_comment)]
-pub struct Logout {}
+pub struct LogoutCommand {}
 
-impl Execute for Login {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for LoginCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let mut options = session.options.clone();
         options.user = self.name.or(options.user);
-        let mut target =
-            connection_target::resolve_target(&options, &Environment::from_process(&options)?)?;
+        let mut target = connection_target::resolve_target(
+            &options,
+            &ConnectionEnvironment::from_process(&options)?,
+        )?;
         let user = target
             .user
             .take()
-            .ok_or_else(|| Failure::usage_with_hint("no user is named", "`tiebeam login NAME`"))?;
+            .ok_or_else(|| CliError::usage_with_hint("no user is named", "`tiebeam login NAME`"))?;
         if target.urls.is_empty() {
-            return Err(Failure::usage_with_hint(
+            return Err(CliError::usage_with_hint(
                 "a login needs an address; the local socket needs no login",
                 "--url https://HOST:20003 --ca FILE",
             ));
         }
         let password = match target.password_file.take() {
-            Some(path) => Secret::read(&path).map_err(|source| Failure::File {
+            Some(path) => Secret::read(&path).map_err(|source| CliError::File {
                 what: "read",
                 path,
                 source,
@@ -76,29 +80,30 @@ impl Execute for Login {
             save_login(&options, &target, fetch_node_addresses(&client), &user, &login.token)?;
         let reply = json!({"user": user, "expires": login.expires, "file": file});
         session.print(&render_login_message(&reply, &session.screen))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
-impl Execute for Logout {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for LogoutCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         // Logout is about the token, so any other user, password or certificate is ignored.
-        let mut options = Options { user: None, password_file: None, ..session.options.clone() };
+        let mut options =
+            GlobalCliOptions { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
-        let mut environment = Environment::from_process(&options)?;
+        let mut environment = ConnectionEnvironment::from_process(&options)?;
         environment.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
         let mut target = connection_target::resolve_target(&options, &environment)?;
         target.certificate = certificate.or(target.certificate);
         let Some(path) = target.token_file.clone() else {
             return Err(match target.login_cluster {
-                Some(login_cluster) => Failure::usage_with_hint(
+                Some(login_cluster) => CliError::usage_with_hint(
                     format!("the kept login is for {login_cluster}"),
                     "name that cluster by --url and --ca",
                 ),
-                None => Failure::usage("there is no token: nobody is logged in"),
+                None => CliError::usage("there is no token: nobody is logged in"),
             });
         };
-        let token = Secret::read(&path).map_err(|source| Failure::File {
+        let token = Secret::read(&path).map_err(|source| CliError::File {
             what: "read",
             path: path.clone(),
             source,
@@ -108,13 +113,13 @@ impl Execute for Logout {
             Ok(()) | Err(Error::Login { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        std::fs::remove_file(&path).map_err(|source| Failure::File {
+        std::fs::remove_file(&path).map_err(|source| CliError::File {
             what: "remove",
             path,
             source,
         })?;
         session.print_value(&json!("logged out"))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
@@ -128,14 +133,14 @@ fn fetch_node_addresses(client: &blocking::Client) -> Vec<String> {
 
 /// Writes the client configuration file (`client.yaml`), and the token file in the same directory.
 fn save_login(
-    options: &Options,
-    target: &Target,
+    options: &GlobalCliOptions,
+    target: &ClusterConnectionTarget,
     members: Vec<String>,
     user: &str,
     token: &Secret,
-) -> Result<PathBuf, Failure> {
+) -> Result<PathBuf, CliError> {
     let file = connection_target::client_file_path(options)?.ok_or_else(|| {
-        Failure::usage_with_hint(
+        CliError::usage_with_hint(
             "there is no home directory to keep the login in",
             "set HOME, or XDG_CONFIG_HOME to a full path",
         )
@@ -143,7 +148,7 @@ fn save_login(
     let folder = file.parent().unwrap_or(Path::new(".")).to_owned();
     let failed = |path: &Path| {
         let path = path.to_owned();
-        move |source| Failure::File { what: "write", path, source }
+        move |source| CliError::File { what: "write", path, source }
     };
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -152,7 +157,7 @@ fn save_login(
         .map_err(failed(&folder))?;
     let token_file = folder.join("token");
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-    let content = ClientFile {
+    let content = ClientConfigFile {
         url: target.urls.clone(),
         members,
         ca: target.ca.as_ref().map(absolute),
@@ -162,9 +167,9 @@ fn save_login(
         // token.
         cert: target.certificate.as_ref().map(|(cert, _)| absolute(cert)),
         key: target.certificate.as_ref().map(|(_, key)| absolute(key)),
-        ..ClientFile::default()
+        ..ClientConfigFile::default()
     };
-    let content = serde_json::to_value(&content).map_err(|e| Failure::usage(e.to_string()))?;
+    let content = serde_json::to_value(&content).map_err(|e| CliError::usage(e.to_string()))?;
     let text = jobfile::yaml(&content);
     if std::fs::read_to_string(&file).ok().as_deref() != Some(text.as_str()) {
         // Delete the old token first. If a later step fails, the old token must not remain next to
@@ -194,7 +199,7 @@ fn write_private_file(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 /// Renders `{user, expires, file}` as a sentence.
-pub fn render_login_message(reply: &Value, screen: &Screen) -> String {
+pub fn render_login_message(reply: &Value, screen: &OutputSettings) -> String {
     if screen.json {
         return screen.render_value(reply);
     }

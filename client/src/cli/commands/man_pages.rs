@@ -1,10 +1,10 @@
 //! `tiebeam man-pages`: the help texts as manual pages, for packages.
 
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::commands;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use std::path::PathBuf;
 
 /// Write a manual page for each command
@@ -16,11 +16,11 @@ pub struct ManPages {
     path: PathBuf,
 }
 
-impl Execute for ManPages {
-    fn run(self, _: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for ManPages {
+    fn run(self, _: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let written = clap_mangen::generate_to(commands::visible_root_command(), &self.path);
         written
-            .map_err(|source| Failure::File { what: "write", path: self.path, source })
-            .and(Ok(Exit::Ok))
+            .map_err(|source| CliError::File { what: "write", path: self.path, source })
+            .and(Ok(CliExitStatus::Ok))
     }
 }

@@ -26,52 +26,55 @@ pub mod wait;
 pub mod what_happened;
 pub mod whoami;
 
-use super::args::global_options::Options;
-use super::output::cli_error::Failure;
-use super::output::exit_status::Exit;
-use super::session::Session;
+use super::args::global_options::GlobalCliOptions;
+use super::output::cli_error::CliError;
+use super::output::exit_status::CliExitStatus;
+use super::session::CliSession;
 use clap::{ArgMatches, Args};
-use subcommand_trait::Execute;
+use subcommand_trait::RunnableSubcommand;
 
 /// An entry of [`COMMANDS`]: a subcommand's clap definition and its handler.
 pub struct SubcommandEntry {
     clap: fn() -> clap::Command,
-    run: fn(&ArgMatches, &mut Session) -> Result<Exit, Failure>,
+    run: fn(&ArgMatches, &mut CliSession) -> Result<CliExitStatus, CliError>,
 }
 
-const fn subcommand_entry<C: Execute>() -> SubcommandEntry {
+const fn subcommand_entry<C: RunnableSubcommand>() -> SubcommandEntry {
     SubcommandEntry { clap: C::command, run: parse_and_run::<C> }
 }
 
-fn parse_and_run<C: Execute>(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
-    let command = C::from_arg_matches(matches).map_err(|e| Failure::usage(e.to_string()))?;
+fn parse_and_run<C: RunnableSubcommand>(
+    matches: &ArgMatches,
+    session: &mut CliSession,
+) -> Result<CliExitStatus, CliError> {
+    let command = C::from_arg_matches(matches).map_err(|e| CliError::usage(e.to_string()))?;
     command.run(session)
 }
 
 /// Every command, in the order of the help text.
 pub static COMMANDS: [SubcommandEntry; 23] = [
-    subcommand_entry::<exec::Exec>(),
-    subcommand_entry::<start::Start>(),
-    subcommand_entry::<wait::Wait>(),
+    subcommand_entry::<exec::ExecJobCommand>(),
+    subcommand_entry::<start::StartJobCommand>(),
+    subcommand_entry::<wait::WaitCommand>(),
     subcommand_entry::<result::ResultCommand>(),
-    subcommand_entry::<follow::Follow>(),
-    subcommand_entry::<cancel::Cancel>(),
-    subcommand_entry::<history::History>(),
-    subcommand_entry::<what_happened::WhatHappened>(),
-    subcommand_entry::<show::Show>(),
-    subcommand_entry::<file::File>(),
-    subcommand_entry::<jobs::Jobs>(),
+    subcommand_entry::<follow::FollowCommand>(),
+    subcommand_entry::<cancel::CancelJobCommand>(),
+    subcommand_entry::<history::HistoryCommand>(),
+    subcommand_entry::<what_happened::WhatHappenedCommand>(),
+    subcommand_entry::<show::ShowJobCommand>(),
+    subcommand_entry::<file::JobFileCommand>(),
+    subcommand_entry::<jobs::ListJobsCommand>(),
     subcommand_entry::<help::Help>(),
-    subcommand_entry::<config::Config>(),
-    subcommand_entry::<status::Status>(),
-    subcommand_entry::<devices::Devices>(),
-    subcommand_entry::<console::Console>(),
-    subcommand_entry::<login::Login>(),
-    subcommand_entry::<login::Logout>(),
+    subcommand_entry::<config::ConfigCommand>(),
+    subcommand_entry::<status::ClusterStatusCommand>(),
+    subcommand_entry::<devices::DevicesCommand>(),
+    subcommand_entry::<console::OpenConsoleCommand>(),
+    subcommand_entry::<login::LoginCommand>(),
+    subcommand_entry::<login::LogoutCommand>(),
     subcommand_entry::<whoami::Whoami>(),
-    subcommand_entry::<verify::Verify>(),
-    subcommand_entry::<completion::Completion>(),
-    subcommand_entry::<completion::Complete>(),
+    subcommand_entry::<verify::VerifyJobFilesCommand>(),
+    subcommand_entry::<completion::CompletionScriptCommand>(),
+    subcommand_entry::<completion::CompleteWordsCommand>(),
     subcommand_entry::<man_pages::ManPages>(),
 ];
 
@@ -95,7 +98,7 @@ pub fn visible_root_command() -> clap::Command {
 }
 
 fn build_root_command(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
-    let root = Options::augment_args(clap::Command::new("tiebeam"))
+    let root = GlobalCliOptions::augment_args(clap::Command::new("tiebeam"))
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
         .after_help(AFTER_HELP)
@@ -110,13 +113,16 @@ fn build_root_command(commands: impl Iterator<Item = clap::Command>) -> clap::Co
 ///
 /// # Errors
 /// Returns the subcommand's error.
-pub fn dispatch_subcommand(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
+pub fn dispatch_subcommand(
+    matches: &ArgMatches,
+    session: &mut CliSession,
+) -> Result<CliExitStatus, CliError> {
     let (name, sub_matches) =
-        matches.subcommand().ok_or_else(|| Failure::usage("no command is named"))?;
+        matches.subcommand().ok_or_else(|| CliError::usage("no command is named"))?;
     let command = COMMANDS
         .iter()
         .find(|command| (command.clap)().get_name() == name)
-        .ok_or_else(|| Failure::usage(format!("there is no command {name:?}")))?;
+        .ok_or_else(|| CliError::usage(format!("there is no command {name:?}")))?;
     (command.run)(sub_matches, session)
 }
 

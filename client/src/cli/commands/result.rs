@@ -1,10 +1,10 @@
 //! `tiebeam result`: prints a job's result.
 
 use super::result_printer;
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 
 /// Print a job's output, as `exec` would have
 ///
@@ -20,13 +20,13 @@ pub struct ResultCommand {
     whole: bool,
 }
 
-impl Execute for ResultCommand {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for ResultCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let result = session.client()?.result(&self.job)?;
         if !self.whole {
             return result_printer::print_job_result(&result, session);
         }
-        let exit = Exit::from_result_code(result.result_code);
+        let exit = CliExitStatus::from_result_code(result.result_code);
         session.print_value(&serde_json::json!(result))?;
         Ok(exit)
     }

@@ -3,19 +3,19 @@
 //! Standard output gets `result_output` (or a dry run's plan) and nothing else, so that it can be
 //! read by programs; warnings, lagging nodes and a job's error go to standard error.
 
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
-use crate::cli::output::exit_status::Exit;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::screen::print_stderr;
-use crate::cli::output::screen::{Screen, Tone, status_tone, warning_line};
-use crate::cli::session::Session;
+use crate::cli::output::screen::{OutputSettings, TextColour, status_tone, warning_line};
+use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::fmt::Write as _;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
 /// Renders the job's output, or the plan of a dry run, for standard output.
-pub fn render_job_output(result: &ResultObject, screen: &Screen) -> String {
+pub fn render_job_output(result: &ResultObject, screen: &OutputSettings) -> String {
     match (&result.result_output, &result.result_plan) {
         (Some(output), _) => screen.render_value(output),
         (None, Some(plan)) => render_dry_run_plan(plan, screen),
@@ -25,7 +25,7 @@ pub fn render_job_output(result: &ResultObject, screen: &Screen) -> String {
 }
 
 /// Renders the warnings, the pending nodes and the job's error for standard error.
-pub fn render_warnings_and_error(result: &ResultObject, screen: &Screen) -> String {
+pub fn render_warnings_and_error(result: &ResultObject, screen: &OutputSettings) -> String {
     let mut text = String::new();
     for warning in &result.result_warnings {
         text.push_str(&warning_line(warning, screen));
@@ -36,7 +36,7 @@ pub fn render_warnings_and_error(result: &ResultObject, screen: &Screen) -> Stri
         let _ = writeln!(
             text,
             "{} not yet applied on: {nodes}",
-            screen.colourize("pending:", Tone::Warning)
+            screen.colourize("pending:", TextColour::Warning)
         );
     }
     let job = screen.escape_line(&result.result_jobid);
@@ -55,7 +55,10 @@ pub fn render_warnings_and_error(result: &ResultObject, screen: &Screen) -> Stri
 ///
 /// # Errors
 /// Standard output cannot be written.
-pub fn print_job_result(result: &ResultObject, session: &mut Session) -> Result<Exit, Failure> {
+pub fn print_job_result(
+    result: &ResultObject,
+    session: &mut CliSession,
+) -> Result<CliExitStatus, CliError> {
     let listed = result.result_output.as_ref().and_then(|all| {
         crate::cli::output::list_formats::render_job_listing(
             all,
@@ -65,17 +68,21 @@ pub fn print_job_result(result: &ResultObject, session: &mut Session) -> Result<
     });
     let shown = listed.unwrap_or_else(|| render_job_output(result, &session.screen));
     session.print_result(&shown)?;
-    let screen = Screen::for_stderr(false);
+    let screen = OutputSettings::for_stderr(false);
     print_stderr(&render_warnings_and_error(result, &screen));
     if screen.terminal && !session.screen.json {
         print_stderr(&render_terminal_notes(result, shown.is_empty(), session));
     }
-    Ok(Exit::from_result_code(result.result_code))
+    Ok(CliExitStatus::from_result_code(result.result_code))
 }
 
 /// Extra notes for a terminal: a confirmation if a job succeeded without output, or the commands
 /// that fetch a truncated output in full.
-fn render_terminal_notes(result: &ResultObject, is_silent: bool, session: &mut Session) -> String {
+fn render_terminal_notes(
+    result: &ResultObject,
+    is_silent: bool,
+    session: &mut CliSession,
+) -> String {
     let job = &result.result_jobid;
     if result.result_code == 0 && is_silent {
         let revision = result.result_revision.map(|revision| format!(", revision {revision}"));
@@ -102,7 +109,7 @@ fn is_truncated(output: &Value) -> bool {
     }
 }
 
-fn render_dry_run_plan(plan: &Value, screen: &Screen) -> String {
+fn render_dry_run_plan(plan: &Value, screen: &OutputSettings) -> String {
     if screen.json {
         return screen.render_value(plan);
     }

@@ -1,12 +1,12 @@
 //! `tiebeam show`: prints a job's record in readable form.
 
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
-use crate::cli::output::exit_status::Exit;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
-use crate::cli::output::screen::{Screen, status_tone};
-use crate::cli::session::Session;
+use crate::cli::output::screen::{OutputSettings, status_tone};
+use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::fmt::Write as _;
 use tiebeam_proto::Stage;
@@ -20,7 +20,7 @@ const OUTPUT_LINES: usize = 20;
 /// Prints text on a terminal, YAML in a pipe, and JSON with -j. Works while the job runs.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "show", verbatim_doc_comment)]
-pub struct Show {
+pub struct ShowJobCommand {
     /// The job (default: your newest job that is not a read)
     #[arg(value_name = "ID")]
     job: Option<String>,
@@ -29,8 +29,8 @@ pub struct Show {
     parts: bool,
 }
 
-impl Execute for Show {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for ShowJobCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let job = session.job_id_or_newest(self.job)?;
         let info = session.client()?.info(&job)?;
         session.print(&render_job_record(&info, &session.screen))?;
@@ -51,12 +51,12 @@ impl Execute for Show {
                 session.print(&format!("{title}\n{parts}"))?;
             }
         }
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders a job's record: formatted on a terminal, and otherwise as YAML or JSON.
-pub fn render_job_record(info: &Value, screen: &Screen) -> String {
+pub fn render_job_record(info: &Value, screen: &OutputSettings) -> String {
     if screen.json || !screen.terminal {
         return screen.render_value(info);
     }
@@ -84,7 +84,7 @@ pub fn render_job_record(info: &Value, screen: &Screen) -> String {
     text
 }
 
-fn render_header(info: &Value, screen: &Screen) -> String {
+fn render_header(info: &Value, screen: &OutputSettings) -> String {
     let text = |key: &str| screen.escape_line(info[key].as_str().unwrap_or_default()).into_owned();
     let word = match info["outcome"].as_str() {
         Some(outcome) => screen.colourize(&screen.escape_line(outcome), status_tone(outcome)),
@@ -121,7 +121,7 @@ fn render_header(info: &Value, screen: &Screen) -> String {
     head
 }
 
-fn write_stages(text: &mut String, info: &Value, screen: &Screen) {
+fn write_stages(text: &mut String, info: &Value, screen: &OutputSettings) {
     let _ = writeln!(text, "{}", screen.bold(&format!("stages ({})", screen.time_zone_name())));
     let mut before: Option<Time> = None;
     for stage in Stage::ALL {
@@ -154,7 +154,7 @@ fn format_micros(micros: i64) -> String {
     }
 }
 
-fn write_command_section(text: &mut String, command: &Value, screen: &Screen) {
+fn write_command_section(text: &mut String, command: &Value, screen: &OutputSettings) {
     let field =
         |key: &str| screen.escape_line(command[key].as_str().unwrap_or_default()).into_owned();
     let result = field("result");
@@ -187,7 +187,7 @@ fn write_command_section(text: &mut String, command: &Value, screen: &Screen) {
 }
 
 /// Appends a section with a title and a value, unless the value is empty.
-fn write_section(text: &mut String, title: &str, value: &Value, screen: &Screen) {
+fn write_section(text: &mut String, title: &str, value: &Value, screen: &OutputSettings) {
     let empty = match value {
         Value::Null => true,
         Value::Object(map) => map.is_empty(),

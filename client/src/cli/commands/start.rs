@@ -1,11 +1,11 @@
 //! `tiebeam start`: start a job and print its id.
 
 use super::job_invocation::JobInvocation;
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::Screen;
-use crate::cli::session::Session;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::OutputSettings;
+use crate::cli::session::CliSession;
 use serde_json::json;
 
 /// Start a job and print its id, without waiting
@@ -16,21 +16,21 @@ use serde_json::json;
 ///   tiebeam start node_remove nid: 13 --reason 'ticket 4711'
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "start", verbatim_doc_comment)]
-pub struct Start {
+pub struct StartJobCommand {
     #[command(flatten)]
     invocation: JobInvocation,
 }
 
-impl Execute for Start {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for StartJobCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let (name, params) = self.invocation.resolve_name_and_params(session)?;
         let job = session.client()?.start(&name, params, &self.invocation.start_options())?;
         session.print(&render_job_id(&job, &session.screen))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders the job id, bare or as a JSON string.
-pub fn render_job_id(job: &str, screen: &Screen) -> String {
+pub fn render_job_id(job: &str, screen: &OutputSettings) -> String {
     screen.render_value(&json!(job))
 }

@@ -1,12 +1,12 @@
 //! `tiebeam status`: prints the cluster's nodes and problems.
 
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::list_formats::ListingFormat;
-use crate::cli::output::screen::{Screen, Tone, status_tone};
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::list_formats::CliOutputFormat;
+use crate::cli::output::screen::{OutputSettings, TextColour, status_tone};
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
@@ -21,14 +21,14 @@ const COLUMNS: [&str; 6] = ["id", "name", "address", "role", "state", "version"]
 /// as root, it needs no flags: it uses the local socket. Exit status 4 if there is no master.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "status", verbatim_doc_comment)]
-pub struct Status {}
+pub struct ClusterStatusCommand {}
 
-fn is_node_list_format(screen: &Screen) -> bool {
-    matches!(screen.format, Some(ListingFormat::Csv | ListingFormat::Name))
+fn is_node_list_format(screen: &OutputSettings) -> bool {
+    matches!(screen.format, Some(CliOutputFormat::Csv | CliOutputFormat::Name))
 }
 
-impl Execute for Status {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for ClusterStatusCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         session.options.retry_for = session.options.retry_for.min(RETRY_SECS);
         let client = session.client()?;
         let health = client.health().into_iter().map(|(address, answer)| match answer {
@@ -54,7 +54,7 @@ impl Execute for Status {
         session.print(&render_cluster_status(&cluster, &members, &health, &session.screen))?;
         match failed {
             Some(error) => Err(error.into()),
-            None => Ok(Exit::Ok),
+            None => Ok(CliExitStatus::Ok),
         }
     }
 }
@@ -89,7 +89,7 @@ pub fn render_cluster_status(
     cluster: &Value,
     members: &[Value],
     health: &[Value],
-    screen: &Screen,
+    screen: &OutputSettings,
 ) -> String {
     if is_node_list_format(screen) {
         return screen.render_value(&json!(members));
@@ -105,16 +105,16 @@ pub fn render_cluster_status(
     for member in health {
         let address = screen.escape_line(member["address"].as_str().unwrap_or_default());
         let word = match (member["ready"].as_bool(), member["error"].as_str()) {
-            (Some(true), _) => screen.colourize("ready", Tone::Good),
-            (_, Some(error)) => screen.colourize(&screen.escape_line(error), Tone::Bad),
-            _ => screen.colourize("not ready", Tone::Warning),
+            (Some(true), _) => screen.colourize("ready", TextColour::Good),
+            (_, Some(error)) => screen.colourize(&screen.escape_line(error), TextColour::Bad),
+            _ => screen.colourize("not ready", TextColour::Warning),
         };
         let _ = writeln!(text, "  {address}  {word}");
     }
     text
 }
 
-fn render_cluster_section(cluster: &Value, members: &[Value], screen: &Screen) -> String {
+fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSettings) -> String {
     let mut text = String::new();
     let name = screen.escape_line(cluster["name"].as_str().unwrap_or_default());
     let _ = writeln!(text, "{} {name}", screen.bold("cluster"));
@@ -124,7 +124,7 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &Screen) -
         }
     }
     let is_healthy = cluster["health"]["ok"] == true;
-    let tone = if is_healthy { Tone::Good } else { Tone::Bad };
+    let tone = if is_healthy { TextColour::Good } else { TextColour::Bad };
     let word = screen.colourize(if is_healthy { "ok" } else { "not ok" }, tone);
     let _ = writeln!(text, "  {:<9} {word}", "health");
     for problem in cluster["health"]["problems"].as_array().into_iter().flatten() {
@@ -132,9 +132,9 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &Screen) -
     }
     if !members.is_empty() {
         let (word, tone) = match tolerable_voter_failures(members) {
-            0 => ("no other failure".to_owned(), Tone::Warning),
-            1 => ("the loss of 1 voter".to_owned(), Tone::Good),
-            spare => (format!("the loss of {spare} voters"), Tone::Good),
+            0 => ("no other failure".to_owned(), TextColour::Warning),
+            1 => ("the loss of 1 voter".to_owned(), TextColour::Good),
+            spare => (format!("the loss of {spare} voters"), TextColour::Good),
         };
         let _ = writeln!(text, "  {:<9} {}", "survives", screen.colourize(&word, tone));
     }
@@ -155,7 +155,7 @@ fn tolerable_voter_failures(members: &[Value]) -> usize {
     voters().filter(votes).count().saturating_sub(voters().count() / 2 + 1)
 }
 
-fn node_table_cell(value: &Value, screen: &Screen) -> (String, Tone) {
+fn node_table_cell(value: &Value, screen: &OutputSettings) -> (String, TextColour) {
     let text = if value.is_null() { String::new() } else { screen.render_inline(value) };
     let tone = status_tone(&text);
     (text, tone)

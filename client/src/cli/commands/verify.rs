@@ -1,10 +1,10 @@
 //! `tiebeam verify`: checks the history against its hash chains.
 
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::{Screen, Tone};
-use crate::cli::session::Session;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::session::CliSession;
 use crate::verify::{FolderReport, verify_folder};
 use serde_json::json;
 use std::fmt::Write as _;
@@ -19,15 +19,15 @@ use std::path::PathBuf;
 /// 1 if any check fails.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "verify", verbatim_doc_comment)]
-pub struct Verify {
+pub struct VerifyJobFilesCommand {
     /// The directory, e.g. /var/lib/tiebeam/jobs or a copy of it
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }
 
-impl Execute for Verify {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let report = verify_folder(&self.folder).map_err(|source| Failure::File {
+impl RunnableSubcommand for VerifyJobFilesCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let report = verify_folder(&self.folder).map_err(|source| CliError::File {
             what: "read",
             path: self.folder.clone(),
             source,
@@ -55,12 +55,12 @@ impl Execute for Verify {
             let more = if report.pruned > report.missing.len() as u64 { ", …" } else { "" };
             session.print_note(&format!("pruned or deleted: {}{more}", report.missing.join(", ")));
         }
-        Ok(if report.problem_count == 0 { Exit::Ok } else { Exit::JobFailed })
+        Ok(if report.problem_count == 0 { CliExitStatus::Ok } else { CliExitStatus::JobFailed })
     }
 }
 
 /// Renders the problems, then the totals.
-pub fn render_verification_report(report: &FolderReport, screen: &Screen) -> String {
+pub fn render_verification_report(report: &FolderReport, screen: &OutputSettings) -> String {
     if screen.json {
         let problems = report.problems.iter().map(|problem| {
             json!({"record": problem.index, "file": problem.path, "line": problem.line,
@@ -78,7 +78,7 @@ pub fn render_verification_report(report: &FolderReport, screen: &Screen) -> Str
     let mut text = String::new();
     for problem in &report.problems {
         let line = problem.to_string();
-        let _ = writeln!(text, "{}", screen.colourize(&screen.escape_line(&line), Tone::Bad));
+        let _ = writeln!(text, "{}", screen.colourize(&screen.escape_line(&line), TextColour::Bad));
     }
     let left = report.problem_count.saturating_sub(report.problems.len() as u64);
     if left > 0 {
@@ -91,9 +91,9 @@ pub fn render_verification_report(report: &FolderReport, screen: &Screen) -> Str
     );
     let _ = writeln!(text, "head {}", screen.escape_line(&report.head));
     let verdict = match report.problem_count {
-        0 => screen.colourize("verified", Tone::Good),
-        1 => screen.colourize("1 problem", Tone::Bad),
-        n => screen.colourize(&format!("{n} problems"), Tone::Bad),
+        0 => screen.colourize("verified", TextColour::Good),
+        1 => screen.colourize("1 problem", TextColour::Bad),
+        n => screen.colourize(&format!("{n} problems"), TextColour::Bad),
     };
     let _ = writeln!(text, "{verdict}");
     text

@@ -1,10 +1,10 @@
 //! `tiebeam wait`: wait for a job's last stage.
 
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::Screen;
-use crate::cli::session::Session;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::OutputSettings;
+use crate::cli::session::CliSession;
 use serde_json::json;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// timeout expires first, prints `false` and exits 5.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "wait", verbatim_doc_comment)]
-pub struct Wait {
+pub struct WaitCommand {
     /// The job's id
     #[arg(value_name = "ID")]
     job: String,
@@ -23,15 +23,15 @@ pub struct Wait {
     timeout: Option<u64>,
 }
 
-impl Execute for Wait {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for WaitCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let done = session.client()?.wait(&self.job, self.timeout.map(Duration::from_secs))?;
         session.print(&render_finished_flag(done, &session.screen))?;
-        Ok(if done { Exit::Ok } else { Exit::Unfinished })
+        Ok(if done { CliExitStatus::Ok } else { CliExitStatus::Unfinished })
     }
 }
 
 /// Renders whether the job has finished, as `true` or `false`.
-pub fn render_finished_flag(done: bool, screen: &Screen) -> String {
+pub fn render_finished_flag(done: bool, screen: &OutputSettings) -> String {
     screen.render_value(&json!(done))
 }

@@ -1,13 +1,13 @@
 //! `tiebeam what-happened`: prints a summary of a period, and then its timeline.
 
 use super::result_printer;
-use super::subcommand_trait::Execute;
+use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::screen::print_stderr;
-use crate::cli::output::screen::{Screen, Tone};
-use crate::cli::session::Session;
+use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
 /// Show what happened: a summary first, then every event in order
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 ///   tiebeam what-happened 11.951
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "what-happened", verbatim_doc_comment)]
-pub struct WhatHappened {
+pub struct WhatHappenedCommand {
     /// What it is about, e.g. app/web, n12, alice or 11.951
     #[arg(value_name = "ABOUT")]
     about: Option<String>,
@@ -37,8 +37,8 @@ pub struct WhatHappened {
     limit: u64,
 }
 
-impl Execute for WhatHappened {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for WhatHappenedCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let time = |text: &Option<String>| {
             text.as_deref().map(crate::cli::args::time_parsing::parse_time).transpose()
         };
@@ -54,18 +54,18 @@ impl Execute for WhatHappened {
         let result = session.client()?.run("what_happened", Value::Object(params), &options)?;
         print_stderr(&result_printer::render_warnings_and_error(
             &result,
-            &Screen::for_stderr(false),
+            &OutputSettings::for_stderr(false),
         ));
         session.print(&render_timeline_report(
             &result.result_output.unwrap_or_default(),
             &session.screen,
         ))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders the summary lines, then the timeline.
-pub fn render_timeline_report(report: &Value, screen: &Screen) -> String {
+pub fn render_timeline_report(report: &Value, screen: &OutputSettings) -> String {
     if screen.json {
         return screen.render_value(report);
     }
@@ -88,15 +88,15 @@ pub fn render_timeline_report(report: &Value, screen: &Screen) -> String {
     text
 }
 
-fn timeline_row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn timeline_row(row: &Value, screen: &OutputSettings) -> Vec<(String, TextColour)> {
     let cell = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
     let mark = if row["off_s"].is_null() { "" } else { "~" };
     let count = row["count"].as_u64().map(|count| format!(" ({count} times)")).unwrap_or_default();
-    let tone = if row["kind"] == "failed" { Tone::Bad } else { Tone::Plain };
+    let tone = if row["kind"] == "failed" { TextColour::Bad } else { TextColour::Plain };
     let mut cells = vec![
-        (format!("{mark}{}", screen.format_time(&cell("time"))), Tone::Plain),
-        (cell("who"), Tone::Plain),
-        (cell("what"), Tone::Plain),
+        (format!("{mark}{}", screen.format_time(&cell("time"))), TextColour::Plain),
+        (cell("who"), TextColour::Plain),
+        (cell("what"), TextColour::Plain),
         (format!("{}{count}", localize_times(&cell("text"), screen)), tone),
     ];
     let more = [cell("job"), cell("reason")];
@@ -107,13 +107,13 @@ fn timeline_row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
             text.push_str(if text.is_empty() { "" } else { "  " });
             text.push_str(part);
         }),
-        None => cells.extend(more.map(|part| (part, Tone::Plain))),
+        None => cells.extend(more.map(|part| (part, TextColour::Plain))),
     }
     cells
 }
 
 /// Reformats every timestamp in `text` for the screen.
-fn localize_times(text: &str, screen: &Screen) -> String {
+fn localize_times(text: &str, screen: &OutputSettings) -> String {
     let word = |word: &str| {
         let time = word.trim_end_matches(['.', ',', ':', ';', ')']);
         match tiebeam_proto::time::Time::parse(time) {

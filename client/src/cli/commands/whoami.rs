@@ -1,18 +1,18 @@
 //! `tiebeam whoami`: prints the user as whom the cluster authenticates the caller.
 
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 
 /// Show who you are logged in as, by which method, and until when
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "whoami", verbatim_doc_comment)]
 pub struct Whoami {}
 
-impl Execute for Whoami {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for Whoami {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let state = session.client()?.state()?;
-        session.print_value(&state).and(Ok(Exit::Ok))
+        session.print_value(&state).and(Ok(CliExitStatus::Ok))
     }
 }

@@ -1,6 +1,6 @@
 //! Prints child jobs as a tree below their parent job.
 
-use super::screen::{Screen, status_tone};
+use super::screen::{OutputSettings, status_tone};
 use crate::blocking::Client;
 use crate::error::Error;
 use serde_json::{Map, Value, json};
@@ -13,7 +13,7 @@ const LISTED_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub struct ChildJobLines(BTreeMap<String, (usize, String)>);
 
-fn render_child(child: &Value, depth: usize, screen: &Screen) -> String {
+fn render_child_job(child: &Value, depth: usize, screen: &OutputSettings) -> String {
     if screen.json {
         let keys = ["job", "name", "whole", "key", "outcome", "percent", "text"];
         return screen
@@ -62,27 +62,27 @@ impl ChildJobLines {
         &mut self,
         info: &Value,
         client: &Client,
-        screen: &Screen,
+        screen: &OutputSettings,
     ) -> Result<String, Error> {
         let (mut before, mut moved, mut ended) =
             (std::mem::take(&mut self.0), String::new(), String::new());
         for (depth, child) in running_descendant_jobs(info, 1) {
             let (id, now) =
-                (child["job"].as_str().unwrap_or_default(), render_child(child, depth, screen));
+                (child["job"].as_str().unwrap_or_default(), render_child_job(child, depth, screen));
             if before.remove(id).is_none_or(|(_, printed)| printed != now) {
                 moved += &now;
             }
             self.0.insert(id.to_owned(), (depth, now));
         }
         for (id, (depth, _)) in before.iter().rev() {
-            ended += &render_child(&client.info(id)?, *depth, screen);
+            ended += &render_child_job(&client.info(id)?, *depth, screen);
         }
         Ok(ended + &moved)
     }
 }
 
 /// Renders the child jobs for `show`: the newest finished ones, then the running ones.
-pub fn render_child_jobs(info: &Value, client: &Client, screen: &Screen) -> String {
+pub fn render_child_jobs(info: &Value, client: &Client, screen: &OutputSettings) -> String {
     let mut filter = Map::from_iter([("whole".to_owned(), info["job"].clone())]);
     filter.insert("limit".to_owned(), json!(1000));
     if !["firmware_", "device_", "node_remove"]
@@ -98,5 +98,6 @@ pub fn render_child_jobs(info: &Value, client: &Client, screen: &Screen) -> Stri
     let more = if ended.len() > LISTED_MAX { "  …\n" } else { "" };
     ended.truncate(LISTED_MAX);
     let all = ended.iter().rev().map(|part| (1, part)).chain(running_descendant_jobs(info, 1));
-    more.to_owned() + &String::from_iter(all.map(|(depth, part)| render_child(part, depth, screen)))
+    more.to_owned()
+        + &String::from_iter(all.map(|(depth, part)| render_child_job(part, depth, screen)))
 }

@@ -2,8 +2,8 @@
 //!
 //! Only this module prints an error's chain of sources.
 
-use super::exit_status::Exit;
-use super::screen::Screen;
+use super::exit_status::CliExitStatus;
+use super::screen::OutputSettings;
 use crate::error::Error;
 use serde_json::json;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use tiebeam_proto::ErrorCode;
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Failure {
+pub enum CliError {
     /// A call failed.
     #[error("{0}")]
     Call(#[from] Error),
@@ -46,52 +46,52 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl CliError {
     /// A usage failure.
-    pub fn usage(message: impl Into<String>) -> Failure {
-        Failure::Usage { message: message.into(), hint: None }
+    pub fn usage(message: impl Into<String>) -> CliError {
+        CliError::Usage { message: message.into(), hint: None }
     }
 
     /// A usage error with a hint for fixing it.
-    pub fn usage_with_hint(message: impl Into<String>, hint: impl Into<String>) -> Failure {
-        Failure::Usage { message: message.into(), hint: Some(hint.into()) }
+    pub fn usage_with_hint(message: impl Into<String>, hint: impl Into<String>) -> CliError {
+        CliError::Usage { message: message.into(), hint: Some(hint.into()) }
     }
 
     /// The exit status.
-    pub fn exit_status(&self) -> Exit {
+    pub fn exit_status(&self) -> CliExitStatus {
         match self {
-            Failure::Call(error) => Exit::from_error(error),
-            Failure::Usage { .. } | Failure::File { .. } => Exit::Usage,
-            Failure::Terminal { .. } => Exit::JobFailed,
+            CliError::Call(error) => CliExitStatus::from_error(error),
+            CliError::Usage { .. } | CliError::File { .. } => CliExitStatus::Usage,
+            CliError::Terminal { .. } => CliExitStatus::JobFailed,
         }
     }
 
     /// Whether the reader of the output has closed the pipe, which needs no message.
     pub fn is_broken_pipe(&self) -> bool {
-        matches!(self, Failure::Terminal { source, .. }
+        matches!(self, CliError::Terminal { source, .. }
             if source.kind() == std::io::ErrorKind::BrokenPipe)
     }
 
     fn error_name(&self) -> &str {
         match self {
-            Failure::Call(error) => error.name(),
-            Failure::Usage { .. } => "usage",
-            Failure::File { .. } => "unreadable_file",
-            Failure::Terminal { .. } => "terminal",
+            CliError::Call(error) => error.name(),
+            CliError::Usage { .. } => "usage",
+            CliError::File { .. } => "unreadable_file",
+            CliError::Terminal { .. } => "terminal",
         }
     }
 
     fn hint(&self) -> Option<&str> {
         match self {
-            Failure::Call(error) => error.hint(),
-            Failure::Usage { hint, .. } => hint.as_deref(),
+            CliError::Call(error) => error.hint(),
+            CliError::Usage { hint, .. } => hint.as_deref(),
             _ => None,
         }
     }
 
-    fn invalid_field(&self) -> Option<&str> {
+    fn invalid_field_name(&self) -> Option<&str> {
         match self {
-            Failure::Call(error) => error.field(),
+            CliError::Call(error) => error.field(),
             _ => None,
         }
     }
@@ -99,7 +99,7 @@ impl Failure {
     /// The request id of a call whose outcome is unknown. The call may have started a job.
     fn request_id(&self) -> Option<&str> {
         match self {
-            Failure::Call(error) if error.code() == Some(ErrorCode::OutcomeUnknown) => {
+            CliError::Call(error) if error.code() == Some(ErrorCode::OutcomeUnknown) => {
                 error.request_id()
             }
             _ => None,
@@ -110,7 +110,7 @@ impl Failure {
     fn full_message(&self) -> String {
         // `Call` already displays the inner error, so start with that error's source.
         let mut source = match self {
-            Failure::Call(error) => std::error::Error::source(error),
+            CliError::Call(error) => std::error::Error::source(error),
             other => std::error::Error::source(other),
         };
         let mut text = self.to_string();
@@ -126,14 +126,14 @@ impl Failure {
     }
 
     /// The message for standard error.
-    pub fn render(&self, screen: &Screen) -> String {
+    pub fn render(&self, screen: &OutputSettings) -> String {
         if screen.json {
             let code = match self {
-                Failure::Call(Error::Rpc(error)) => json!(error.code.number()),
-                Failure::Call(Error::RpcUnknown { code, .. }) => json!(code),
+                CliError::Call(Error::Rpc(error)) => json!(error.code.number()),
+                CliError::Call(Error::RpcUnknown { code, .. }) => json!(code),
                 _ => json!(null),
             };
-            let (field, hint) = (self.invalid_field(), self.hint());
+            let (field, hint) = (self.invalid_field_name(), self.hint());
             let mut error = json!({
                 "name": self.error_name(), "message": self.full_message(), "code": code,
                 "field": field, "hint": hint,
@@ -150,7 +150,7 @@ impl Failure {
         let name = Some(self.error_name()).filter(|_| !screen.terminal);
         for (label, value) in [
             ("name", name),
-            ("field", self.invalid_field()),
+            ("field", self.invalid_field_name()),
             ("hint", self.hint().map(rewrite_hint_for_cli).as_deref()),
             ("request_id", self.request_id()),
         ] {
@@ -179,9 +179,9 @@ mod tests {
         let error = RpcError::new(ErrorCode::InvalidParameter, "`grp` is unknown")
             .field("grp")
             .hint("did you mean `group`?");
-        let failure = Failure::Call(Error::Rpc(error));
+        let failure = CliError::Call(Error::Rpc(error));
         assert_eq!(
-            failure.render(&Screen::for_plain_pipe()),
+            failure.render(&OutputSettings::for_plain_pipe()),
             "error: `grp` is unknown\n  name invalid_parameter\n  field grp\n  hint did you mean \
              `group`?\n"
         );
@@ -189,29 +189,31 @@ mod tests {
 
     #[test]
     fn hint_names_cli_commands() {
-        let failure = Failure::Call(Error::Rpc(RpcError::unknown_job_id("foo")));
-        let text = failure.render(&Screen::for_plain_pipe());
+        let failure = CliError::Call(Error::Rpc(RpcError::unknown_job_id("foo")));
+        let text = failure.render(&OutputSettings::for_plain_pipe());
         assert!(text.ends_with("hint `tiebeam history` lists your jobs\n"), "{text}");
-        assert!(failure.render(&Screen::for_json_pipe()).contains("\"job_history lists"));
+        assert!(failure.render(&OutputSettings::for_json_pipe()).contains("\"job_history lists"));
     }
 
     #[test]
     fn lost_response_shows_request_id() {
-        let failure = Failure::Call(Error::AnswerLost {
+        let failure = CliError::Call(Error::AnswerLost {
             method: "job_start".into(),
             address: "https://n11".into(),
             request_id: Some("key-1".into()),
             source: "reset".into(),
         });
-        let text = failure.render(&Screen::for_plain_pipe());
+        let text = failure.render(&OutputSettings::for_plain_pipe());
         assert!(text.ends_with("\n  request_id key-1\n"), "{text}");
-        assert!(failure.render(&Screen::for_json_pipe()).contains("\"request_id\": \"key-1\""));
-        assert_eq!(failure.exit_status(), Exit::Indeterminate);
+        assert!(
+            failure.render(&OutputSettings::for_json_pipe()).contains("\"request_id\": \"key-1\"")
+        );
+        assert_eq!(failure.exit_status(), CliExitStatus::Indeterminate);
     }
 
     #[test]
     fn the_chain_is_printed_once() {
-        let failure = Failure::Call(Error::Unreachable {
+        let failure = CliError::Call(Error::Unreachable {
             address: "https://n11".into(),
             source: "connection refused".into(),
         });

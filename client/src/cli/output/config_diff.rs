@@ -1,12 +1,12 @@
 //! Configuration diffs: lists of `{op, path, old, value}`, one line each.
 
-use super::screen::{Screen, Tone};
+use super::screen::{OutputSettings, TextColour};
 use serde_json::Value;
 use std::fmt::Write as _;
 
 /// Renders a diff as lines: `+ path: value`, `- path: value`, `~ path: old → new`. Input that is
 /// not a list of changes is rendered as a plain value.
-pub fn render_config_diff(diff: &Value, screen: &Screen) -> String {
+pub fn render_config_diff(diff: &Value, screen: &OutputSettings) -> String {
     let Some(changes) = diff.as_array().filter(|list| list.iter().all(is_diff_entry)) else {
         return screen.render_value(diff);
     };
@@ -21,15 +21,15 @@ fn is_diff_entry(change: &Value) -> bool {
     change["op"].is_string() && change["path"].is_string()
 }
 
-fn render_change(change: &Value, screen: &Screen) -> String {
+fn render_change(change: &Value, screen: &OutputSettings) -> String {
     let path = screen.escape_line(change["path"].as_str().unwrap_or_default());
     let (old, new) = (screen.render_inline(&change["old"]), screen.render_inline(&change["value"]));
     match change["op"].as_str() {
-        Some("add") => screen.colourize(&format!("+ {path}: {new}"), Tone::Good),
+        Some("add") => screen.colourize(&format!("+ {path}: {new}"), TextColour::Good),
         Some("remove") if change["old"].is_null() => {
-            screen.colourize(&format!("- {path}"), Tone::Bad)
+            screen.colourize(&format!("- {path}"), TextColour::Bad)
         }
-        Some("remove") => screen.colourize(&format!("- {path}: {old}"), Tone::Bad),
-        _ => screen.colourize(&format!("~ {path}: {old} → {new}"), Tone::Warning),
+        Some("remove") => screen.colourize(&format!("- {path}: {old}"), TextColour::Bad),
+        _ => screen.colourize(&format!("~ {path}: {old} → {new}"), TextColour::Warning),
     }
 }

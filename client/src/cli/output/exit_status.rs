@@ -7,7 +7,7 @@ use tiebeam_proto::outcome::UNFINISHED;
 
 /// The program's exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
+pub enum CliExitStatus {
     /// Success, with or without warnings.
     Ok = 0,
     /// The job failed, was declined, cancelled, timed out, or conflicted.
@@ -24,46 +24,48 @@ pub enum Exit {
     Indeterminate = 6,
 }
 
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> ExitCode {
+impl From<CliExitStatus> for ExitCode {
+    fn from(exit: CliExitStatus) -> ExitCode {
         ExitCode::from(exit as u8)
     }
 }
 
-impl Exit {
+impl CliExitStatus {
     /// The exit status for a job's `result_code`.
-    pub fn from_result_code(code: i64) -> Exit {
+    pub fn from_result_code(code: i64) -> CliExitStatus {
         match code {
-            0 => Exit::Ok,
-            UNFINISHED => Exit::Unfinished,
-            7 => Exit::Indeterminate,
-            _ => Exit::JobFailed,
+            0 => CliExitStatus::Ok,
+            UNFINISHED => CliExitStatus::Unfinished,
+            7 => CliExitStatus::Indeterminate,
+            _ => CliExitStatus::JobFailed,
         }
     }
 
     /// The exit status for a failed call.
-    pub fn from_error(error: &Error) -> Exit {
+    pub fn from_error(error: &Error) -> CliExitStatus {
         match error {
-            Error::Job(result) => Exit::from_result_code(result.result_code),
+            Error::Job(result) => CliExitStatus::from_result_code(result.result_code),
             Error::NoAddress
             | Error::NoUser
             | Error::Address { .. }
             | Error::File { .. }
-            | Error::Tls { .. } => Exit::Usage,
+            | Error::Tls { .. } => CliExitStatus::Usage,
             Error::Unreachable { .. }
             | Error::Redirect { .. }
             | Error::Status { .. }
-            | Error::Answer { .. } => Exit::Unreachable,
-            Error::RpcUnknown { .. } | Error::EventGap { .. } => Exit::JobFailed,
+            | Error::Answer { .. } => CliExitStatus::Unreachable,
+            Error::RpcUnknown { .. } | Error::EventGap { .. } => CliExitStatus::JobFailed,
             Error::NoMaster { .. }
             | Error::AnswerLost { .. }
             | Error::Login { .. }
             | Error::Refused { .. }
-            | Error::Rpc(_) => error.code().map_or(Exit::JobFailed, Exit::from_error_code),
+            | Error::Rpc(_) => {
+                error.code().map_or(CliExitStatus::JobFailed, CliExitStatus::from_error_code)
+            }
         }
     }
 
-    fn from_error_code(code: ErrorCode) -> Exit {
+    fn from_error_code(code: ErrorCode) -> CliExitStatus {
         match code {
             ErrorCode::ParseError
             | ErrorCode::InvalidRequest
@@ -72,11 +74,11 @@ impl Exit {
             | ErrorCode::UnknownJob
             | ErrorCode::InvalidParameter
             | ErrorCode::UnknownJobId
-            | ErrorCode::TooLarge => Exit::Usage,
-            ErrorCode::Forbidden | ErrorCode::LoginRequired => Exit::Forbidden,
-            ErrorCode::NoMaster | ErrorCode::TooBusy => Exit::Unreachable,
-            ErrorCode::Internal | ErrorCode::Conflict => Exit::JobFailed,
-            ErrorCode::OutcomeUnknown => Exit::Indeterminate,
+            | ErrorCode::TooLarge => CliExitStatus::Usage,
+            ErrorCode::Forbidden | ErrorCode::LoginRequired => CliExitStatus::Forbidden,
+            ErrorCode::NoMaster | ErrorCode::TooBusy => CliExitStatus::Unreachable,
+            ErrorCode::Internal | ErrorCode::Conflict => CliExitStatus::JobFailed,
+            ErrorCode::OutcomeUnknown => CliExitStatus::Indeterminate,
         }
     }
 }
@@ -89,9 +91,9 @@ mod tests {
     #[test]
     fn outcomes_have_the_statuses_of_the_table() {
         let statuses: Vec<u8> =
-            Outcome::ALL.iter().map(|o| Exit::from_result_code(o.code()) as u8).collect();
+            Outcome::ALL.iter().map(|o| CliExitStatus::from_result_code(o.code()) as u8).collect();
         assert_eq!(statuses, [0, 1, 1, 1, 1, 1, 6]);
-        assert_eq!(Exit::from_result_code(UNFINISHED) as u8, 5);
+        assert_eq!(CliExitStatus::from_result_code(UNFINISHED) as u8, 5);
     }
 
     #[test]
@@ -105,7 +107,7 @@ mod tests {
             (ErrorCode::OutcomeUnknown, 6),
         ] {
             let error = Error::Rpc(RpcError::new(code, "x"));
-            assert_eq!(Exit::from_error(&error) as u8, status, "{code:?}");
+            assert_eq!(CliExitStatus::from_error(&error) as u8, status, "{code:?}");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! stages reached and the commands started or ended since the last poll. `output_since_poll`
 //! returns the new output of running commands.
 
-use super::screen::{Screen, Tone, status_tone};
+use super::screen::{OutputSettings, TextColour, status_tone};
 use serde_json::{Value, json};
 use tiebeam_proto::Stage;
 
@@ -19,7 +19,7 @@ pub struct JobStatus {
 
 /// A change in a job between two polls.
 #[derive(Clone, Debug, PartialEq)]
-pub struct JobUpdate {
+pub struct JobStatusChange {
     /// The time in RFC 3339, or empty if the record has none.
     pub time: String,
     /// `stage`, `command` or `output`.
@@ -27,12 +27,12 @@ pub struct JobUpdate {
     /// The line to print.
     pub text: String,
     /// The colour class.
-    pub tone: Tone,
+    pub tone: TextColour,
 }
 
-impl JobUpdate {
+impl JobStatusChange {
     /// One line: tab-separated in a pipe, one JSON object with `-j`.
-    pub fn render(&self, job: &str, screen: &Screen) -> String {
+    pub fn render(&self, job: &str, screen: &OutputSettings) -> String {
         if screen.json {
             let fact = json!({"job": job, "time": self.time, "kind": self.kind, "text": self.text});
             return screen.escape_text(&format!("{fact}\n")).into_owned();
@@ -84,7 +84,7 @@ fn progress_fraction(progress: &Value) -> Option<f64> {
 
 /// Compares two `job_info` responses, and returns the stages and command events that only the newer
 /// response has, oldest first.
-pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
+pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let mut updates = Vec::new();
     for stage in Stage::ALL {
         let name = stage.name();
@@ -92,8 +92,8 @@ pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
         if let (Some(time), true) = (time.as_str(), before["stages"][name].is_null()) {
             let outcome = now["outcome"].as_str().filter(|_| stage == Stage::Finished);
             let text = outcome.map_or(name.to_owned(), |outcome| format!("{name}: {outcome}"));
-            let tone = outcome.map_or(Tone::Plain, status_tone);
-            updates.push(JobUpdate { time: time.to_owned(), kind: "stage", text, tone });
+            let tone = outcome.map_or(TextColour::Plain, status_tone);
+            updates.push(JobStatusChange { time: time.to_owned(), kind: "stage", text, tone });
         }
     }
     for command in now["commands"].as_array().into_iter().flatten() {
@@ -104,14 +104,14 @@ pub fn updates_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
     }
     // For equal timestamps, sort the `finished` and `committed` stages last, because a command ends
     // before its job does.
-    let last = |fact: &JobUpdate| fact.kind == "stage" && fact.text.starts_with(['f', 'c']);
+    let last = |fact: &JobStatusChange| fact.kind == "stage" && fact.text.starts_with(['f', 'c']);
     updates.sort_by(|a, b| (&a.time, last(a)).cmp(&(&b.time, last(b))));
     updates
 }
 
 /// The new output of each running command since the last poll. The daemon sends a bounded tail, so
 /// output can be missing between two polls.
-pub fn output_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
+pub fn output_since_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let mut updates = Vec::new();
     for (key, live) in now["live"].as_object().into_iter().flatten() {
         let output = live["output"].as_str().unwrap_or_default();
@@ -122,27 +122,27 @@ pub fn output_since_poll(before: &Value, now: &Value) -> Vec<JobUpdate> {
         let new = output.get(begin..).unwrap_or_default();
         for line in new.lines() {
             let text = format!("node {}: {line}", live["node"]);
-            updates.push(JobUpdate {
+            updates.push(JobStatusChange {
                 time: String::new(),
                 kind: "output",
                 text,
-                tone: Tone::Plain,
+                tone: TextColour::Plain,
             });
         }
     }
     updates
 }
 
-fn command_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
+fn command_updates(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let name = now["name"].as_str().unwrap_or_default();
     let at = format!("{name} on node {}", now["node"]);
     let mut updates = Vec::new();
-    let mut put = |key: &str, text: String, tone: Tone| {
+    let mut put = |key: &str, text: String, tone: TextColour| {
         if let (Some(time), true) = (now[key].as_str(), before[key].is_null()) {
-            updates.push(JobUpdate { time: time.to_owned(), kind: "command", text, tone });
+            updates.push(JobStatusChange { time: time.to_owned(), kind: "command", text, tone });
         }
     };
-    put("started", format!("{at} started"), Tone::Plain);
+    put("started", format!("{at} started"), TextColour::Plain);
     let result = now["result"].as_str().unwrap_or_default();
     put("ended", format!("{at} ended: {result}"), status_tone(result));
     updates
@@ -199,8 +199,9 @@ mod tests {
     #[test]
     fn json_update_escapes_control_characters() {
         let text = "\u{9b}31m".to_owned();
-        let fact = JobUpdate { time: String::new(), kind: "output", text, tone: Tone::Plain };
-        let screen = Screen { json: true, ..Screen::for_colour_terminal() };
+        let fact =
+            JobStatusChange { time: String::new(), kind: "output", text, tone: TextColour::Plain };
+        let screen = OutputSettings { json: true, ..OutputSettings::for_colour_terminal() };
         assert!(!fact.render("11.2", &screen).contains('\u{9b}'));
     }
 

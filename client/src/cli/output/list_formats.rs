@@ -1,6 +1,6 @@
 //! Prints an output that is a list of records as a table, as CSV, or as names only.
 
-use super::screen::{Screen, Tone, status_tone};
+use super::screen::{OutputSettings, TextColour, status_tone};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_proto::natural;
@@ -17,7 +17,7 @@ const CELL_CHARS_MAX: usize = 200;
 /// The value of `--output`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[expect(missing_docs, reason = "a comment here would be a line in every help text")]
-pub enum ListingFormat {
+pub enum CliOutputFormat {
     Table,
     Yaml,
     Json,
@@ -25,7 +25,7 @@ pub enum ListingFormat {
     Name,
 }
 
-struct Listing {
+struct TabularOutput {
     columns: Vec<String>,
     cells: Vec<Vec<String>>,
     /// The JSON rows from which `cells` was built.
@@ -65,16 +65,16 @@ fn csv_cell(value: &Value) -> String {
 /// Returns a cell's text and colour. On a terminal, `newer` in the `compared` column becomes
 /// "update available". The value describes the firmware image, but could be misread as describing
 /// the installed version.
-fn table_cell(column: &str, text: &str, screen: &Screen) -> (String, Tone) {
+fn table_cell(column: &str, text: &str, screen: &OutputSettings) -> (String, TextColour) {
     if screen.terminal && column == "compared" && text == "newer" {
-        return ("update available".to_owned(), Tone::Warning);
+        return ("update available".to_owned(), TextColour::Warning);
     }
     (text.to_owned(), status_tone(text))
 }
 
-impl Listing {
+impl TabularOutput {
     /// Builds a listing from a list, a map of maps, or a map with `rows`.
-    fn from_output(output: &Value, leading: &[&str]) -> Option<Listing> {
+    fn from_output(output: &Value, leading: &[&str]) -> Option<TabularOutput> {
         let named = |row: &Value| if row.is_object() { row.clone() } else { json!({"name": row}) };
         let mut rest = output.as_object().cloned().unwrap_or_default();
         let rows: Vec<Value> = match rest.remove("rows").as_ref().unwrap_or(output) {
@@ -104,26 +104,26 @@ impl Listing {
             .iter()
             .map(|row| columns.iter().map(|key| cell_text(&row[key])).collect())
             .collect();
-        Some(Listing { columns, cells, rows, rest })
+        Some(TabularOutput { columns, cells, rows, rest })
     }
 
-    fn render(&self, format: ListingFormat, screen: &Screen) -> Option<String> {
+    fn render(&self, format: CliOutputFormat, screen: &OutputSettings) -> Option<String> {
         match format {
-            ListingFormat::Yaml | ListingFormat::Json => None,
-            ListingFormat::Table => Some(self.render_table(screen)),
-            ListingFormat::Csv => Some(screen.escape_text(&self.render_csv()).into_owned()),
-            ListingFormat::Name => Some(self.render_names(screen)),
+            CliOutputFormat::Yaml | CliOutputFormat::Json => None,
+            CliOutputFormat::Table => Some(self.render_table(screen)),
+            CliOutputFormat::Csv => Some(screen.escape_text(&self.render_csv()).into_owned()),
+            CliOutputFormat::Name => Some(self.render_names(screen)),
         }
     }
 
     /// Renders the first column, one name per line. Skips rows without a name, such as a login in
     /// the history.
-    fn render_names(&self, screen: &Screen) -> String {
+    fn render_names(&self, screen: &OutputSettings) -> String {
         let names = self.cells.iter().filter_map(|row| row.first()).filter(|name| !name.is_empty());
         names.map(|name| screen.escape_line(name).into_owned() + "\n").collect()
     }
 
-    fn render_table(&self, screen: &Screen) -> String {
+    fn render_table(&self, screen: &OutputSettings) -> String {
         let is_used =
             |at: &usize| !screen.terminal || self.cells.iter().any(|row| !row[*at].is_empty());
         let used = Vec::from_iter((0..self.columns.len()).filter(is_used));
@@ -163,12 +163,12 @@ impl Listing {
 /// unchanged.
 pub fn render_job_listing(
     output: &Value,
-    format: Option<ListingFormat>,
-    screen: &Screen,
+    format: Option<CliOutputFormat>,
+    screen: &OutputSettings,
 ) -> Option<String> {
     let effective_format =
-        format.or(screen.terminal.then_some(ListingFormat::Table)).filter(|_| !screen.json)?;
-    let listing = Listing::from_output(output, &LEADING)?;
+        format.or(screen.terminal.then_some(CliOutputFormat::Table)).filter(|_| !screen.json)?;
+    let listing = TabularOutput::from_output(output, &LEADING)?;
     if format.is_none() && !listing.is_tabular() {
         return None;
     }
@@ -177,8 +177,12 @@ pub fn render_job_listing(
 
 /// Renders the records of a subcommand such as `history` in `format`. Returns `None` if the caller
 /// should print the records unchanged.
-pub fn render_records(records: &Value, format: ListingFormat, screen: &Screen) -> Option<String> {
-    Listing::from_output(records, &RECORD_LEADING)?.render(format, screen)
+pub fn render_records(
+    records: &Value,
+    format: CliOutputFormat,
+    screen: &OutputSettings,
+) -> Option<String> {
+    TabularOutput::from_output(records, &RECORD_LEADING)?.render(format, screen)
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 //! It polls `job_wait` and `job_info`, because both work across a change of master. No bar is shown
 //! in a pipe or on a dumb terminal.
 
-use super::cli_error::Failure;
+use super::cli_error::CliError;
 use super::ctrl_c_handler::CtrlCHandler;
 use super::job_status;
-use super::screen::Screen;
+use super::screen::OutputSettings;
 use crate::blocking::Client;
 use crate::error::Error;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -76,7 +76,7 @@ impl JobProgressBar {
     pub fn update(&self, job: &str, info: &Value) {
         let state = job_status::current_status(info);
         // Query the width on every update, because the window may have been resized.
-        let screen = Screen::for_stderr(false);
+        let screen = OutputSettings::for_stderr(false);
         let layout = BarLayout::for_width(usize::from(screen.width), state.fraction.is_some());
         if let Ok(style) = ProgressStyle::with_template(&layout.template) {
             self.bar.set_style(style);
@@ -94,7 +94,10 @@ impl JobProgressBar {
     }
 
     /// Prints lines above the bar, on standard output.
-    pub fn print_above(&self, print: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
+    pub fn print_above(
+        &self,
+        print: impl FnOnce() -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         self.bar.suspend(print)
     }
 }

@@ -1,6 +1,6 @@
 //! Interactive prompts at the terminal.
 
-use super::cli_error::Failure;
+use super::cli_error::CliError;
 use crate::Secret;
 use crate::cli::output::screen::print_stderr;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -11,8 +11,8 @@ use std::io::{BufRead, BufReader, IsTerminal, Write};
 ///
 /// # Errors
 /// There is no terminal.
-pub fn read_password(question: &str) -> Result<Secret, Failure> {
-    let failed = |source: std::io::Error| Failure::Terminal { what: "ask for a password", source };
+pub fn read_password(question: &str) -> Result<Secret, CliError> {
+    let failed = |source: std::io::Error| CliError::Terminal { what: "ask for a password", source };
     let terminal = File::options().read(true).write(true).open("/dev/tty").map_err(failed)?;
     write!(&terminal, "{question}").map_err(failed)?;
     let before = tcgetattr(&terminal).map_err(|error| failed(error.into()))?;
@@ -33,9 +33,9 @@ pub fn read_password(question: &str) -> Result<Secret, Failure> {
 ///
 /// # Errors
 /// Standard input is not a terminal, or cannot be read.
-pub fn ask_confirmation(question: &str) -> Result<bool, Failure> {
+pub fn ask_confirmation(question: &str) -> Result<bool, CliError> {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage_with_hint(
+        return Err(CliError::usage_with_hint(
             "this needs to be confirmed, and nobody is at the terminal",
             "--yes says yes",
         ));
@@ -45,6 +45,6 @@ pub fn ask_confirmation(question: &str) -> Result<bool, Failure> {
     std::io::stdin()
         .lock()
         .read_line(&mut line)
-        .map_err(|source| Failure::Terminal { what: "read the answer", source })?;
+        .map_err(|source| CliError::Terminal { what: "read the answer", source })?;
     Ok(matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
 }

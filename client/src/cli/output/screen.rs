@@ -4,7 +4,7 @@
 //! the terminal. Colours appear only on a terminal, and not with `NO_COLOR`. Tables are aligned on
 //! a terminal and tab-separated in a pipe. Only `for_stdout` and `for_stderr` read the environment.
 
-use super::list_formats::{self, ListingFormat};
+use super::list_formats::{self, CliOutputFormat};
 use super::local_time;
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Table, presets};
 use serde_json::Value;
@@ -20,11 +20,11 @@ const TEXT_WIDTH_MIN: u16 = 12;
 
 /// The output settings of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Screen {
+pub struct OutputSettings {
     /// Whether to print data for programs (`-j`, `-o`), instead of text for people.
     pub json: bool,
     /// The format of the machine-readable output, if it is not JSON.
-    pub format: Option<ListingFormat>,
+    pub format: Option<CliOutputFormat>,
     /// Whether the stream is a terminal.
     pub terminal: bool,
     /// Whether to use colours.
@@ -37,7 +37,7 @@ pub struct Screen {
 
 /// The colour class of a word or a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tone {
+pub enum TextColour {
     /// No colour.
     Plain,
     /// Success, shown in green.
@@ -48,23 +48,23 @@ pub enum Tone {
     Warning,
 }
 
-impl Screen {
+impl OutputSettings {
     /// The settings for standard output.
-    pub fn for_stdout(json: bool) -> Screen {
-        Screen::detect(std::io::stdout().is_terminal(), json)
+    pub fn for_stdout(json: bool) -> OutputSettings {
+        OutputSettings::detect(std::io::stdout().is_terminal(), json)
     }
 
     /// The settings for standard error.
-    pub fn for_stderr(json: bool) -> Screen {
-        Screen::detect(std::io::stderr().is_terminal(), json)
+    pub fn for_stderr(json: bool) -> OutputSettings {
+        OutputSettings::detect(std::io::stderr().is_terminal(), json)
     }
 
-    fn detect(terminal: bool, json: bool) -> Screen {
+    fn detect(terminal: bool, json: bool) -> OutputSettings {
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|text| !text.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|text| text == "dumb");
         let size = rustix::termios::tcgetwinsize(std::io::stderr()).ok();
         let width = size.map(|size| size.ws_col).filter(|columns| *columns > 0).unwrap_or(WIDTH);
-        Screen {
+        OutputSettings {
             json,
             format: None,
             terminal,
@@ -77,17 +77,17 @@ impl Screen {
     /// Applies `--output`. `table` selects the terminal's layout, even in a pipe. The other formats
     /// print the same data as `-j`.
     #[must_use]
-    pub fn with_format(self, format: Option<ListingFormat>) -> Screen {
+    pub fn with_format(self, format: Option<CliOutputFormat>) -> OutputSettings {
         match format {
-            None | Some(ListingFormat::Json) => self,
-            Some(ListingFormat::Table) => Screen { terminal: true, ..self },
-            Some(_) => Screen { json: true, format, ..self },
+            None | Some(CliOutputFormat::Json) => self,
+            Some(CliOutputFormat::Table) => OutputSettings { terminal: true, ..self },
+            Some(_) => OutputSettings { json: true, format, ..self },
         }
     }
 
     /// The settings for a pipe.
-    pub fn for_plain_pipe() -> Screen {
-        Screen {
+    pub fn for_plain_pipe() -> OutputSettings {
+        OutputSettings {
             json: false,
             format: None,
             terminal: false,
@@ -98,8 +98,8 @@ impl Screen {
     }
 
     /// A terminal with colours, 80 columns.
-    pub fn for_colour_terminal() -> Screen {
-        Screen {
+    pub fn for_colour_terminal() -> OutputSettings {
+        OutputSettings {
             json: false,
             format: None,
             terminal: true,
@@ -110,8 +110,8 @@ impl Screen {
     }
 
     /// The settings for a pipe with `-j`.
-    pub fn for_json_pipe() -> Screen {
-        Screen { json: true, ..Screen::for_plain_pipe() }
+    pub fn for_json_pipe() -> OutputSettings {
+        OutputSettings { json: true, ..OutputSettings::for_plain_pipe() }
     }
 
     /// Escapes control characters in untrusted text on a terminal, except newlines and tabs. A pipe
@@ -129,7 +129,7 @@ impl Screen {
     /// Renders a value as JSON with `-j`, and otherwise as a bare string or YAML.
     pub fn render_value(&self, value: &Value) -> String {
         if let Some(format) = self.format {
-            let screen = Screen { json: false, format: None, ..*self };
+            let screen = OutputSettings { json: false, format: None, ..*self };
             let listing = list_formats::render_records(value, format, &screen);
             return listing.unwrap_or_else(|| screen.render_value(value));
         }
@@ -160,7 +160,7 @@ impl Screen {
 
     /// Renders an aligned table with a header on a terminal, and tab-separated rows without a
     /// header in a pipe.
-    pub fn render_table(&self, header: &[&str], rows: &[Vec<(String, Tone)>]) -> String {
+    pub fn render_table(&self, header: &[&str], rows: &[Vec<(String, TextColour)>]) -> String {
         if !self.terminal {
             let mut text = String::new();
             for row in rows {
@@ -180,10 +180,10 @@ impl Screen {
             table.add_row(row.iter().map(|(cell, tone)| {
                 let cell = Cell::new(self.escape_line(cell));
                 match tone {
-                    Tone::Plain => cell,
-                    Tone::Good => cell.fg(Color::Green),
-                    Tone::Bad => cell.fg(Color::Red),
-                    Tone::Warning => cell.fg(Color::Yellow),
+                    TextColour::Plain => cell,
+                    TextColour::Good => cell.fg(Color::Green),
+                    TextColour::Bad => cell.fg(Color::Red),
+                    TextColour::Warning => cell.fg(Color::Yellow),
                 }
             }));
         }
@@ -198,12 +198,12 @@ impl Screen {
     }
 
     /// Colours `text` by its tone. The caller must have escaped it already.
-    pub fn colourize(&self, text: &str, tone: Tone) -> String {
+    pub fn colourize(&self, text: &str, tone: TextColour) -> String {
         match tone {
-            Tone::Plain => text.to_owned(),
-            Tone::Good => self.ansi_style(text, "32"),
-            Tone::Bad => self.ansi_style(text, "31"),
-            Tone::Warning => self.ansi_style(text, "33"),
+            TextColour::Plain => text.to_owned(),
+            TextColour::Good => self.ansi_style(text, "32"),
+            TextColour::Bad => self.ansi_style(text, "31"),
+            TextColour::Warning => self.ansi_style(text, "33"),
         }
     }
 
@@ -252,12 +252,12 @@ impl Screen {
 }
 
 /// The colour class for an outcome or a node state.
-pub fn status_tone(word: &str) -> Tone {
+pub fn status_tone(word: &str) -> TextColour {
     match word.to_ascii_lowercase().as_str() {
-        "ok" | "success" | "online" | "ready" => Tone::Good,
-        "failed" | "declined" | "timeout" | "conflict" | "offline" => Tone::Bad,
-        "indeterminate" | "cancelled" | "suspended" | "joining" | "lagging" => Tone::Warning,
-        _ => Tone::Plain,
+        "ok" | "success" | "online" | "ready" => TextColour::Good,
+        "failed" | "declined" | "timeout" | "conflict" | "offline" => TextColour::Bad,
+        "indeterminate" | "cancelled" | "suspended" | "joining" | "lagging" => TextColour::Warning,
+        _ => TextColour::Plain,
     }
 }
 
@@ -303,8 +303,12 @@ pub fn print_stderr(text: &str) {
 }
 
 /// Renders a warning as one line, including the newline.
-pub fn warning_line(warning: &str, screen: &Screen) -> String {
-    format!("{} {}\n", screen.colourize("warning:", Tone::Warning), screen.escape_text(warning))
+pub fn warning_line(warning: &str, screen: &OutputSettings) -> String {
+    format!(
+        "{} {}\n",
+        screen.colourize("warning:", TextColour::Warning),
+        screen.escape_text(warning)
+    )
 }
 
 #[cfg(test)]
@@ -315,32 +319,37 @@ mod tests {
     #[test]
     fn nothing_from_the_network_controls_a_terminal() {
         let hostile = "a\u{1b}]0;title\u{7}\u{9b}31m\u{202e}b\nc\td";
-        let shown = Screen::for_colour_terminal().escape_text(hostile);
+        let shown = OutputSettings::for_colour_terminal().escape_text(hostile);
         assert!(!shown.chars().any(|c| is_unsafe_char(c) && !matches!(c, '\n' | '\t')), "{shown}");
         assert!(shown.contains("\\u{1b}]0;title"));
-        assert_eq!(Screen::for_plain_pipe().escape_text(hostile), hostile);
-        assert!(!Screen::for_plain_pipe().escape_line(hostile).contains(['\n', '\t', '\u{1b}']));
-        let json = Screen { json: true, ..Screen::for_colour_terminal() }
+        assert_eq!(OutputSettings::for_plain_pipe().escape_text(hostile), hostile);
+        assert!(
+            !OutputSettings::for_plain_pipe().escape_line(hostile).contains(['\n', '\t', '\u{1b}'])
+        );
+        let json = OutputSettings { json: true, ..OutputSettings::for_colour_terminal() }
             .render_value(&json!({"a": hostile}));
         assert!(!json.contains(['\u{9b}', '\u{202e}', '\u{1b}']));
     }
 
     #[test]
     fn a_long_column_leaves_room_for_the_last_one() {
-        let cell = |text: &str| (text.to_owned(), Tone::Plain);
+        let cell = |text: &str| (text.to_owned(), TextColour::Plain);
         let row = vec![cell("4"), cell(&"a reason ".repeat(9)), cell("what was changed in it")];
-        let shown =
-            Screen::for_colour_terminal().render_table(&["revision", "reason", "summary"], &[row]);
+        let shown = OutputSettings::for_colour_terminal()
+            .render_table(&["revision", "reason", "summary"], &[row]);
         assert!(shown.lines().all(|line| line.chars().count() <= usize::from(WIDTH)), "{shown}");
         assert!(shown.contains("changed"), "{shown}");
     }
 
     #[test]
     fn a_string_is_bare_and_everything_else_is_yaml() {
-        let plain = Screen::for_plain_pipe();
+        let plain = OutputSettings::for_plain_pipe();
         assert_eq!(plain.render_value(&json!("running")), "running\n");
         assert_eq!(plain.render_value(&json!(["a", "b"])), "- a\n- b\n");
         assert_eq!(plain.render_value(&json!(18)), "18\n");
-        assert_eq!(Screen::for_json_pipe().render_value(&json!("running")), "\"running\"\n");
+        assert_eq!(
+            OutputSettings::for_json_pipe().render_value(&json!("running")),
+            "\"running\"\n"
+        );
     }
 }

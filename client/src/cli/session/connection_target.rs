@@ -2,14 +2,14 @@
 //! `TIEBEAM_*` variables, the client file (`client.yaml`), and the local socket.
 //!
 //! Defines this order and the format of the client file. Resolution is pure, and takes its inputs
-//! from [`Environment`]. The login in the file is bound to the file's addresses and CA, and is
+//! from [`ConnectionEnvironment`]. The login in the file is bound to the file's addresses and CA, and is
 //! never sent to another cluster.
 
-use crate::cli::args::global_options::Options;
-use crate::cli::output::cli_error::Failure;
+use crate::cli::args::global_options::GlobalCliOptions;
+use crate::cli::output::cli_error::CliError;
 use crate::cli::output::progress_bar;
 use crate::error::Error;
-use crate::node_address::Address;
+use crate::node_address::NodeAddress;
 use crate::{ClientBuilder, blocking};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub const DEFAULT_SOCKET: &str = "/var/lib/tiebeam/tiebeam.sock";
 /// `~/.config/tiebeam/client.yaml`, as `tiebeam login` writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct ClientFile {
+pub struct ClientConfigFile {
     /// Members' addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub url: Vec<String>,
@@ -53,11 +53,11 @@ pub struct ClientFile {
 
 /// The inputs from which the target is resolved.
 #[derive(Clone, Debug, Default)]
-pub struct Environment {
+pub struct ConnectionEnvironment {
     /// The `TIEBEAM_*` variables by the part after the underscore, e.g. `URL`.
     pub variables: BTreeMap<String, String>,
     /// The client file.
-    pub file: ClientFile,
+    pub file: ClientConfigFile,
     /// Whether a flag or variable names a different CA certificate than the client file
     /// (`client.yaml`) does.
     pub other_ca: bool,
@@ -70,7 +70,7 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The resolved cluster and login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Target {
+pub struct ClusterConnectionTarget {
     /// Members' addresses; empty with a socket.
     pub urls: Vec<String>,
     /// A local node's socket.
@@ -94,12 +94,12 @@ pub struct Target {
     pub login_cluster: Option<String>,
 }
 
-impl Environment {
+impl ConnectionEnvironment {
     /// Reads the inputs of this process: its variables, the client file and the local socket.
     ///
     /// # Errors
     /// The client file or a variable cannot be read.
-    pub fn from_process(options: &Options) -> Result<Environment, Failure> {
+    pub fn from_process(options: &GlobalCliOptions) -> Result<ConnectionEnvironment, CliError> {
         let mut variables = tiebeam_variables()?;
         // Use an explicitly named socket even if it does not exist yet, because its node may still
         // be starting.
@@ -107,7 +107,7 @@ impl Environment {
         let socket =
             named.or_else(|| Some(PathBuf::from(DEFAULT_SOCKET)).filter(|path| path.exists()));
         let mut file = client_file_path(options)?
-            .map_or(Ok(ClientFile::default()), |path| read_client_file(&path))?;
+            .map_or(Ok(ClientConfigFile::default()), |path| read_client_file(&path))?;
         // A mistyped cluster name must not fall back to the cluster that the environment variables
         // or the local socket point to.
         if let Some(name) = selected_cluster_name(options)
@@ -116,7 +116,7 @@ impl Environment {
             && (options.cluster.is_some() || explicit_urls(options, &variables).is_empty())
         {
             let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
-            return Err(Failure::usage_with_hint(
+            return Err(CliError::usage_with_hint(
                 format!("no login is kept for the cluster {name}"),
                 hint,
             ));
@@ -130,22 +130,23 @@ impl Environment {
         file.token_file = file.token_file.filter(|path| path.exists());
         let named = options.ca.clone().or_else(|| variables.get("CA").map(PathBuf::from));
         let both = named.as_ref().zip(file.ca.as_ref());
-        let other_ca = both.is_some_and(|(named, stored)| !is_same_file(named, stored));
+        let other_ca = both.is_some_and(|(named, stored)| !is_same_path_or_content(named, stored));
         if options.socket.is_none() && !other_ca {
             file.add_host_aliases(&explicit_urls(options, &variables));
         }
-        Ok(Environment { variables, file, other_ca, socket })
+        Ok(ConnectionEnvironment { variables, file, other_ca, socket })
     }
 }
 
 /// The non-empty `TIEBEAM_*` variables of this process. Other variables are skipped, because they
 /// may not be UTF-8.
-fn tiebeam_variables() -> Result<BTreeMap<String, String>, Failure> {
+fn tiebeam_variables() -> Result<BTreeMap<String, String>, CliError> {
     let mut variables = BTreeMap::new();
     for (key, value) in std::env::vars_os() {
         if let Some(name) = key.to_str().and_then(|key| key.strip_prefix("TIEBEAM_")) {
             let value = value.into_string();
-            let value = value.map_err(|_| Failure::usage(format!("TIEBEAM_{name} is no UTF-8")))?;
+            let value =
+                value.map_err(|_| CliError::usage(format!("TIEBEAM_{name} is no UTF-8")))?;
             variables.insert(name.to_owned(), value);
         }
     }
@@ -154,7 +155,7 @@ fn tiebeam_variables() -> Result<BTreeMap<String, String>, Failure> {
 }
 
 /// The addresses from `--url`, or else from `TIEBEAM_URL`.
-fn explicit_urls(options: &Options, variables: &BTreeMap<String, String>) -> Vec<String> {
+fn explicit_urls(options: &GlobalCliOptions, variables: &BTreeMap<String, String>) -> Vec<String> {
     if !options.url.is_empty() {
         return options.url.clone();
     }
@@ -168,17 +169,18 @@ fn split_urls(text: &str) -> Vec<String> {
 }
 
 /// Whether two paths are equal or their files have the same content.
-fn is_same_file(one: &Path, other: &Path) -> bool {
+fn is_same_path_or_content(one: &Path, other: &Path) -> bool {
     let read = |path: &Path| std::fs::read(path).ok();
     one == other || read(one).is_some_and(|content| read(other) == Some(content))
 }
 
-impl ClientFile {
+impl ClientConfigFile {
     /// Whether this file describes the cluster at `urls`. One known address is enough, because all
     /// of `urls` belong to one cluster. A file without addresses matches any cluster.
     fn matches_cluster(&self, urls: &[String]) -> bool {
-        let read = |url: &String| Address::parse(url).ok();
-        let known: Vec<Address> = self.url.iter().chain(&self.members).filter_map(read).collect();
+        let read = |url: &String| NodeAddress::parse(url).ok();
+        let known: Vec<NodeAddress> =
+            self.url.iter().chain(&self.members).filter_map(read).collect();
         let is_known = |url: &String| read(url).is_some_and(|address| known.contains(&address));
         self.url.is_empty() || urls.iter().any(is_known)
     }
@@ -188,8 +190,8 @@ impl ClientFile {
     fn urls_with_fallbacks(&self) -> Vec<String> {
         let mut urls = self.url.clone();
         for member in self.members.iter().filter(|_| !self.url.is_empty()) {
-            let address = Address::parse(member).ok();
-            if !urls.iter().any(|url| Address::parse(url).ok() == address) {
+            let address = NodeAddress::parse(member).ok();
+            if !urls.iter().any(|url| NodeAddress::parse(url).ok() == address) {
                 urls.push(member.clone());
             }
         }
@@ -203,7 +205,7 @@ impl ClientFile {
             return;
         }
         for url in urls {
-            let resolved = Address::parse(url)
+            let resolved = NodeAddress::parse(url)
                 .map(|address| address.resolve_ip_addresses())
                 .unwrap_or_default();
             if self.matches_cluster(&resolved) {
@@ -223,10 +225,10 @@ impl ClientFile {
 }
 
 /// Builds the error for a call to `address` when the stored login belongs to another cluster.
-pub fn wrong_cluster_error(address: &str, login_cluster: &str) -> Failure {
+pub fn wrong_cluster_error(address: &str, login_cluster: &str) -> CliError {
     let text = format!("nobody is logged in at {address}: the kept login is for {login_cluster}");
     let hint = format!("`tiebeam login NAME --url {address} --ca FILE` logs in there");
-    Failure::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
+    CliError::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
 }
 
 /// The path `tiebeam/client.yaml` below `$XDG_CONFIG_HOME` or `~/.config`. Without a home directory
@@ -242,14 +244,16 @@ pub fn home_directory() -> Option<PathBuf> {
     std::env::home_dir().filter(|path| path.is_absolute())
 }
 
-fn read_client_file(path: &Path) -> Result<ClientFile, Failure> {
+fn read_client_file(path: &Path) -> Result<ClientConfigFile, CliError> {
     match std::fs::read_to_string(path) {
-        Ok(text) if text.trim().is_empty() => Ok(ClientFile::default()),
+        Ok(text) if text.trim().is_empty() => Ok(ClientConfigFile::default()),
         Ok(text) => tiebeam_proto::yaml::from_str(&text).map_err(|error| {
-            Failure::usage(format!("{} is not as it should be: {error}", path.display()))
+            CliError::usage(format!("{} is not as it should be: {error}", path.display()))
         }),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(ClientFile::default()),
-        Err(source) => Err(Failure::File { what: "read", path: path.into(), source }),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Ok(ClientConfigFile::default())
+        }
+        Err(source) => Err(CliError::File { what: "read", path: path.into(), source }),
     }
 }
 
@@ -259,14 +263,17 @@ fn read_client_file(path: &Path) -> Result<ClientFile, Failure> {
 ///
 /// # Errors
 /// No source names an address.
-pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Failure> {
+pub fn resolve_target(
+    options: &GlobalCliOptions,
+    env: &ConnectionEnvironment,
+) -> Result<ClusterConnectionTarget, CliError> {
     let variable = |key: &str| env.variables.get(key).cloned();
     let path = |key: &str| variable(key).map(PathBuf::from);
     let file = &env.file;
-    let mut target = Target {
+    let mut target = ClusterConnectionTarget {
         ca: options.ca.clone().or(path("CA")).or(file.ca.clone()),
         user: options.user.clone().or(variable("USER")).or(file.user.clone()),
-        ..Target::default()
+        ..ClusterConnectionTarget::default()
     };
     let named = explicit_urls(options, &env.variables);
     if let Some(socket) = &options.socket {
@@ -283,7 +290,7 @@ pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Fa
     } else if let Some(socket) = &env.socket {
         target.socket = Some(socket.clone());
     } else {
-        return Err(Failure::Call(Error::NoAddress));
+        return Err(CliError::Call(Error::NoAddress));
     }
     let known = target.socket.is_none() && !env.other_ca && file.matches_cluster(&target.urls);
     let other = file.user.is_some() && target.user != file.user;
@@ -307,9 +314,9 @@ pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Fa
     Ok(target)
 }
 
-impl Target {
+impl ClusterConnectionTarget {
     /// A builder for this target.
-    pub fn into_client_builder(self, options: &Options) -> ClientBuilder {
+    pub fn into_client_builder(self, options: &GlobalCliOptions) -> ClientBuilder {
         let mut builder = ClientBuilder::default().retry_for(options.retry_timeout());
         if progress_bar::is_stderr_interactive() {
             builder = builder.when_waiting(WAIT_NOTICE_DELAY, |error| {
@@ -348,13 +355,13 @@ impl Target {
     ///
     /// # Errors
     /// The target cannot be used.
-    pub fn into_client(self, options: &Options) -> Result<blocking::Client, Failure> {
+    pub fn into_client(self, options: &GlobalCliOptions) -> Result<blocking::Client, CliError> {
         blocking::Client::new(self.into_client_builder(options).build()?)
-            .map_err(|source| Failure::Terminal { what: "start a runtime", source })
+            .map_err(|source| CliError::Terminal { what: "start a runtime", source })
     }
 }
 
-fn selected_cluster_name(options: &Options) -> Option<String> {
+fn selected_cluster_name(options: &GlobalCliOptions) -> Option<String> {
     options
         .cluster
         .clone()
@@ -362,10 +369,10 @@ fn selected_cluster_name(options: &Options) -> Option<String> {
 }
 
 /// The path of the named cluster's client file, or else of the default one.
-pub fn client_file_path(options: &Options) -> Result<Option<PathBuf>, Failure> {
+pub fn client_file_path(options: &GlobalCliOptions) -> Result<Option<PathBuf>, CliError> {
     let Some(name) = selected_cluster_name(options) else { return Ok(default_client_file()) };
     if !name.starts_with(char::is_alphanumeric) || name.contains('/') {
-        return Err(Failure::usage("the name of a cluster begins with a letter, and has no `/`"));
+        return Err(CliError::usage("the name of a cluster begins with a letter, and has no `/`"));
     }
     Ok(default_client_file()
         .map(|path| path.with_file_name("clusters").join(name).join("client.yaml")))
@@ -375,16 +382,16 @@ pub fn client_file_path(options: &Options) -> Result<Option<PathBuf>, Failure> {
 mod tests {
     use super::*;
 
-    fn environment() -> Environment {
-        Environment {
+    fn environment() -> ConnectionEnvironment {
+        ConnectionEnvironment {
             variables: [("URL", "n1,n2"), ("CA", "/env/ca"), ("PASSWORD_FILE", "/env/pw")]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),
-            file: ClientFile {
+            file: ClientConfigFile {
                 url: vec!["n3".into()],
                 user: Some("filed".into()),
                 token_file: Some("/file/token".into()),
-                ..ClientFile::default()
+                ..ClientConfigFile::default()
             },
             other_ca: false,
             socket: Some(DEFAULT_SOCKET.into()),
@@ -393,17 +400,20 @@ mod tests {
 
     #[test]
     fn flags_beat_variables_beat_the_file_beats_the_socket() {
-        let options = Options { url: vec!["n0".into()], ..Options::default() };
+        let options = GlobalCliOptions { url: vec!["n0".into()], ..GlobalCliOptions::default() };
         assert_eq!(resolve_target(&options, &environment()).unwrap().urls, ["n0"]);
-        let found = resolve_target(&Options::default(), &environment()).unwrap();
+        let found = resolve_target(&GlobalCliOptions::default(), &environment()).unwrap();
         assert_eq!(found.urls, ["n1", "n2"]);
         assert_eq!(found.user.as_deref(), Some("filed"));
         assert_eq!((found.password_file, found.token_file), (Some("/env/pw".into()), None));
-        let alice = Options { user: Some("alice".into()), ..Options::default() };
-        let by_certificate = Options { cert: Some("c".into()), ..Options::default() };
-        let filed =
-            Environment { variables: [("URL".into(), "n3".into())].into(), ..environment() };
-        assert!(resolve_target(&Options::default(), &filed).unwrap().token_file.is_some());
+        let alice = GlobalCliOptions { user: Some("alice".into()), ..GlobalCliOptions::default() };
+        let by_certificate =
+            GlobalCliOptions { cert: Some("c".into()), ..GlobalCliOptions::default() };
+        let filed = ConnectionEnvironment {
+            variables: [("URL".into(), "n3".into())].into(),
+            ..environment()
+        };
+        assert!(resolve_target(&GlobalCliOptions::default(), &filed).unwrap().token_file.is_some());
         for other in [alice, by_certificate] {
             assert_eq!(
                 resolve_target(&other, &filed).unwrap().token_file,
@@ -411,28 +421,33 @@ mod tests {
                 "that is not theirs"
             );
         }
-        let mut bare =
-            Environment { socket: Some(DEFAULT_SOCKET.into()), ..Environment::default() };
+        let mut bare = ConnectionEnvironment {
+            socket: Some(DEFAULT_SOCKET.into()),
+            ..ConnectionEnvironment::default()
+        };
         assert_eq!(
-            resolve_target(&Options::default(), &bare).unwrap().socket,
+            resolve_target(&GlobalCliOptions::default(), &bare).unwrap().socket,
             Some(DEFAULT_SOCKET.into())
         );
         bare.socket = None;
         assert!(matches!(
-            resolve_target(&Options::default(), &bare),
-            Err(Failure::Call(Error::NoAddress))
+            resolve_target(&GlobalCliOptions::default(), &bare),
+            Err(CliError::Call(Error::NoAddress))
         ));
     }
 
     /// Resolves the target for `url` against a client file that has a login and a certificate.
-    fn target_for(url: &str, user: Option<&str>, other_ca: bool) -> Target {
+    fn target_for(url: &str, user: Option<&str>, other_ca: bool) -> ClusterConnectionTarget {
         let (cert, key) = (Some("/file/cert".into()), Some("/file/key".into()));
         let members = vec!["10.0.0.4:20003".into()];
-        let file = ClientFile { members, cert, key, ..environment().file };
-        let env = Environment { file, other_ca, ..Environment::default() };
+        let file = ClientConfigFile { members, cert, key, ..environment().file };
+        let env = ConnectionEnvironment { file, other_ca, ..ConnectionEnvironment::default() };
         let user = user.map(str::to_owned);
-        resolve_target(&Options { url: vec![url.into()], user, ..Options::default() }, &env)
-            .unwrap()
+        resolve_target(
+            &GlobalCliOptions { url: vec![url.into()], user, ..GlobalCliOptions::default() },
+            &env,
+        )
+        .unwrap()
     }
 
     #[test]
@@ -452,9 +467,9 @@ mod tests {
     #[test]
     fn login_falls_back_to_other_nodes() {
         let members = ["10.0.0.3:20003", "https://n3:20003", "10.0.0.4:20003"].map(str::to_owned);
-        let file = ClientFile { members: members.into(), ..environment().file };
-        let env = Environment { file, ..Environment::default() };
-        let found = resolve_target(&Options::default(), &env).unwrap();
+        let file = ClientConfigFile { members: members.into(), ..environment().file };
+        let env = ConnectionEnvironment { file, ..ConnectionEnvironment::default() };
+        let found = resolve_target(&GlobalCliOptions::default(), &env).unwrap();
         assert_eq!(found.urls, ["n3", "10.0.0.3:20003", "10.0.0.4:20003"]);
         assert!(found.token_file.is_some());
     }
@@ -462,7 +477,7 @@ mod tests {
     #[test]
     fn cluster_matches_by_any_node_or_host_name() {
         let members = vec!["127.0.0.1:20003".into(), "[::1]:20003".into()];
-        let mut file = ClientFile { members, ..environment().file };
+        let mut file = ClientConfigFile { members, ..environment().file };
         let [new, name] = ["10.0.0.9", "localhost"].map(str::to_owned);
         assert!(!file.matches_cluster(std::slice::from_ref(&new)), "it was added after the login");
         assert!(file.matches_cluster(&[new, "n3".to_owned()]));

@@ -3,11 +3,11 @@
 pub mod connection_target;
 pub mod node_address_cache;
 
-use super::args::global_options::Options;
-use super::output::cli_error::Failure;
-use super::output::screen::Screen;
+use super::args::global_options::GlobalCliOptions;
+use super::output::cli_error::CliError;
+use super::output::screen::OutputSettings;
 use super::output::screen::print_stderr;
-use super::session::node_address_cache::MemberCache;
+use super::session::node_address_cache::NodeAddressCacheFile;
 use crate::blocking;
 use crate::error::Error;
 use serde_json::{Value, json};
@@ -15,20 +15,20 @@ use std::io::Write;
 
 /// The state of one run of the program.
 #[derive(Debug)]
-pub struct Session {
+pub struct CliSession {
     /// The options that every command has.
-    pub options: Options,
+    pub options: GlobalCliOptions,
     /// Standard output.
-    pub screen: Screen,
+    pub screen: OutputSettings,
     client: Option<blocking::Client>,
     login_cluster: Option<String>,
-    members: Option<MemberCache>,
+    members: Option<NodeAddressCacheFile>,
 }
 
-impl Session {
+impl CliSession {
     /// A session without a connection.
-    pub fn new(options: Options, screen: Screen) -> Session {
-        Session { options, screen, client: None, login_cluster: None, members: None }
+    pub fn new(options: GlobalCliOptions, screen: OutputSettings) -> CliSession {
+        CliSession { options, screen, client: None, login_cluster: None, members: None }
     }
 
     /// Returns the client. The first call builds it from the flags, the environment and the client
@@ -36,32 +36,33 @@ impl Session {
     ///
     /// # Errors
     /// No cluster is configured, or its settings are invalid.
-    pub fn client(&mut self) -> Result<blocking::Client, Failure> {
+    pub fn client(&mut self) -> Result<blocking::Client, CliError> {
         if self.client.is_none() {
-            let environment = connection_target::Environment::from_process(&self.options)?;
+            let environment =
+                connection_target::ConnectionEnvironment::from_process(&self.options)?;
             let mut target = connection_target::resolve_target(&self.options, &environment)?;
             // A unix socket has no login, so the hint about the stored login does not apply.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
-            self.members = MemberCache::for_target(&target);
-            target.urls.extend(self.members.iter().flat_map(MemberCache::addresses));
+            self.members = NodeAddressCacheFile::for_target(&target);
+            target.urls.extend(self.members.iter().flat_map(NodeAddressCacheFile::addresses));
             self.client = Some(target.into_client(&self.options)?);
         }
-        self.client.clone().ok_or(Failure::Call(Error::NoAddress))
+        self.client.clone().ok_or(CliError::Call(Error::NoAddress))
     }
 
     /// Caches the node addresses for the next run, when the configured node may be down.
     pub fn refresh_member_cache(&self) {
         if let (Some(members), Some(client)) = (&self.members, &self.client) {
-            members.refresh(client);
+            members.refresh_if_stale(client);
         }
     }
 
     /// Extends a login error with a hint if the saved login belongs to a different cluster. Other
     /// errors are returned unchanged.
-    pub fn add_login_hint(&self, failure: Failure) -> Failure {
+    pub fn add_login_hint(&self, failure: CliError) -> CliError {
         let Some(login_cluster) = &self.login_cluster else { return failure };
         match failure {
-            Failure::Call(Error::Login { address }) => {
+            CliError::Call(Error::Login { address }) => {
                 connection_target::wrong_cluster_error(&address, login_cluster)
             }
             failure => failure,
@@ -72,7 +73,7 @@ impl Session {
     ///
     /// # Errors
     /// Standard output cannot be written, for example because the pipe is closed.
-    pub fn print(&self, text: &str) -> Result<(), Failure> {
+    pub fn print(&self, text: &str) -> Result<(), CliError> {
         self.print_bytes(text.as_bytes())
     }
 
@@ -80,18 +81,18 @@ impl Session {
     ///
     /// # Errors
     /// As [`print`](Self::print).
-    pub fn print_bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
+    pub fn print_bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
         let mut out = std::io::stdout().lock();
         out.write_all(bytes)
             .and_then(|()| out.flush())
-            .map_err(|source| Failure::Terminal { what: "write to standard output", source })
+            .map_err(|source| CliError::Terminal { what: "write to standard output", source })
     }
 
     /// Prints a job's result. A closed pipe is ignored, so that the exit status is still the job's.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub fn print_result(&self, text: &str) -> Result<(), Failure> {
+    pub fn print_result(&self, text: &str) -> Result<(), CliError> {
         match self.print(text) {
             Err(failure) if failure.is_broken_pipe() => Ok(()),
             printed => printed,
@@ -102,29 +103,29 @@ impl Session {
     ///
     /// # Errors
     /// As [`print`](Self::print).
-    pub fn print_value(&self, value: &Value) -> Result<(), Failure> {
+    pub fn print_value(&self, value: &Value) -> Result<(), CliError> {
         self.print(&self.screen.render_value(value))
     }
 
     /// Prints a line on standard error.
     pub fn print_note(&self, text: &str) {
-        let screen = Screen::for_stderr(false);
+        let screen = OutputSettings::for_stderr(false);
         print_stderr(&format!("{}\n", screen.escape_text(text)));
     }
 
     /// Prints warnings on standard error.
     pub fn print_warnings(&self, warnings: Vec<String>) {
-        let screen = Screen::for_stderr(false);
+        let screen = OutputSettings::for_stderr(false);
         for warning in warnings {
             print_stderr(&crate::cli::output::screen::warning_line(&warning, &screen));
         }
     }
 }
 
-impl Session {
+impl CliSession {
     /// Returns the given job id, or else the id of the caller's newest job that is neither
     /// read-only nor a child job.
-    pub fn job_id_or_newest(&mut self, named: Option<String>) -> Result<String, Failure> {
+    pub fn job_id_or_newest(&mut self, named: Option<String>) -> Result<String, CliError> {
         if let Some(job) = named {
             return Ok(job);
         }
@@ -146,6 +147,6 @@ impl Session {
                 return Ok(id);
             }
         }
-        Err(Failure::usage_with_hint("you have no job yet", "name one by its id"))
+        Err(CliError::usage_with_hint("you have no job yet", "name one by its id"))
     }
 }

@@ -6,7 +6,7 @@
 //! holds no credentials. Cached nodes are verified against the same CA as configured ones. A
 //! failure to write the cache is ignored.
 
-use super::connection_target::{Target, home_directory};
+use super::connection_target::{ClusterConnectionTarget, home_directory};
 use crate::{StartOptions, blocking};
 use serde_json::{Value, json};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -21,11 +21,11 @@ const MEMBERS_MAX: usize = 71;
 
 /// The file that caches one cluster's node addresses.
 #[derive(Clone, Debug)]
-pub struct MemberCache(PathBuf);
+pub struct NodeAddressCacheFile(PathBuf);
 
-impl MemberCache {
+impl NodeAddressCacheFile {
     /// The cache for a target. Returns `None` for a unix socket, or without a home directory.
-    pub fn for_target(target: &Target) -> Option<MemberCache> {
+    pub fn for_target(target: &ClusterConnectionTarget) -> Option<NodeAddressCacheFile> {
         let (first, ca) = (target.urls.first()?, std::fs::read(target.ca.as_ref()?).ok()?);
         let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
         let cache = cache
@@ -33,7 +33,7 @@ impl MemberCache {
             .or_else(|| Some(home_directory()?.join(".cache")));
         let ca = String::from_utf8_lossy(&ca).into_owned();
         let name = canonical::hex(&canonical::digest(&json!([ca, first])));
-        Some(MemberCache(cache?.join("tiebeam/members").join(name)))
+        Some(NodeAddressCacheFile(cache?.join("tiebeam/members").join(name)))
     }
 
     /// The cached addresses.
@@ -48,9 +48,9 @@ impl MemberCache {
     }
 
     /// Fetches the node list from the cluster and caches it, unless the cache is still fresh.
-    pub fn refresh(&self, client: &blocking::Client) {
+    pub fn refresh_if_stale(&self, client: &blocking::Client) {
         // If the cache cannot be written, fetching would waste a call on every run.
-        if self.is_fresh() || !self.is_writable() {
+        if self.is_fresh() || !self.ensure_folder_writable() {
             return;
         }
         let listed = client.run("node_list", json!({}), &StartOptions::volatile());
@@ -61,7 +61,7 @@ impl MemberCache {
         }
     }
 
-    fn is_writable(&self) -> bool {
+    fn ensure_folder_writable(&self) -> bool {
         let folder = self.0.parent().unwrap_or(&self.0);
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
         made.is_ok() && rustix::fs::access(folder, rustix::fs::Access::WRITE_OK).is_ok()

@@ -2,7 +2,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::raft_proposal::{REVOKED_MAX, Rehash, RevokeToken};
+use crate::raft_proposal::{PasswordRehashProposal, REVOKED_MAX, RevokeTokenProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::record::AuditRecord;
@@ -22,7 +22,7 @@ impl State {
     pub(super) fn apply_revoke_token(
         &mut self,
         entry: &mut ApplyContext,
-        revoke: &RevokeToken,
+        revoke: &RevokeTokenProposal,
     ) -> ApplyResult {
         // Wake the waiters, so that sockets opened with this token close immediately instead of at
         // the next change.
@@ -33,7 +33,7 @@ impl State {
         ApplyResult::Done
     }
 
-    pub(super) fn apply_password_rehash(&mut self, rehash: &Rehash) -> ApplyResult {
+    pub(super) fn apply_password_rehash(&mut self, rehash: &PasswordRehashProposal) -> ApplyResult {
         if let Some(credential) = self.credentials.get_mut(rehash.user.as_str())
             && credential.hash.as_deref() == Some(rehash.old.as_str())
         {

@@ -8,13 +8,15 @@
 //! the gap to the first one after it, so that old revisions stay readable.
 
 use super::ApplyContext;
-use crate::apply_effects::{ApplyResult, Effect};
-use crate::config_path::{Path, path};
-use crate::config_tree::{Hash, Node, Tree, TreeError, sealed_digest};
+use crate::apply_effects::{ApplyResult, RaftApplyEffect};
+use crate::config_path::{ConfigPath, path};
+use crate::config_tree::{ConfigNode, ConfigTree, Hash, TreeError, sealed_digest};
 use crate::device_permit::Permit;
 use crate::live_job::Job;
 use crate::membership::RaftId;
-use crate::raft_proposal::{Committed, Finish, Header, Plan, SkippedEntry, Submission};
+use crate::raft_proposal::{
+    CommitJobsProposal, FinishJobProposal, JobPlan, RaftProposalHeader, SkippedEntry, Submission,
+};
 use crate::replicated_state::{Credential, Member, State};
 use crate::tree_diff;
 use serde_json::{Map, Value, json};
@@ -41,7 +43,7 @@ pub enum IncarnationCause {
 /// The parameters for restarting a cluster after a recovery or restore: its only member, and the
 /// details for the history record.
 #[derive(Clone, Debug)]
-pub struct Incarnation {
+pub struct ClusterRecoveryParams {
     pub cause: IncarnationCause,
     /// A term higher than any in the log.
     pub term: u64,
@@ -79,7 +81,7 @@ impl IncarnationCause {
 }
 
 /// The next multiple of [`GAP`] above `last`.
-fn next_after_gap(last: u64) -> u64 {
+fn next_multiple_of_gap(last: u64) -> u64 {
     (last / GAP + 1) * GAP
 }
 
@@ -89,24 +91,27 @@ impl State {
     ///
     /// # Errors
     /// The member's entry cannot be written to the configuration. State is then unchanged.
-    pub fn begin_incarnation(&mut self, new: &Incarnation) -> Result<Vec<Archived>, TreeError> {
-        let revision = next_after_gap(self.revision);
-        let config = self.build_incarnation_config(new, revision)?;
-        let header = Header { wall: new.wall, elapsed_us: 0, proposer: new.node };
+    pub fn begin_incarnation(
+        &mut self,
+        new: &ClusterRecoveryParams,
+    ) -> Result<Vec<Archived>, TreeError> {
+        let revision = next_multiple_of_gap(self.revision);
+        let config = self.build_recovered_cluster_config(new, revision)?;
+        let header = RaftProposalHeader { wall: new.wall, elapsed_us: 0, proposer: new.node };
         // The applied index jumps too, so that an event subscriber whose cursor refers to a lost
         // log entry sees a gap.
-        self.applied = next_after_gap(self.applied) - 1;
+        self.applied = next_multiple_of_gap(self.applied) - 1;
         let mut entry = self.begin_applying_entry(self.applied + 1, new.term, header);
         if let Some((index, previous)) = new.floor {
             (self.chain.floor_index, self.chain.floor_previous) = (index, previous);
             self.chain.truncate_digest_chain(index, None);
         }
-        self.mark_dropped_nodes_commands(&mut entry, new);
+        self.mark_dropped_node_commands_lost(&mut entry, new);
         self.end_live_jobs(&mut entry, new);
-        let mut job = self.create_incarnation_job(new);
-        entry.add_log_index(&mut job);
+        let mut job = self.create_recovery_or_restore_job(new);
+        entry.add_log_index_to_job_record(&mut job);
         job.record_mut().change =
-            tree_diff::diff_trees(&self.config, &config, &Path::root()).into();
+            tree_diff::diff_trees(&self.config, &config, &ConfigPath::root()).into();
         job.record_mut().result.result_revision = Some(revision);
         (self.config, self.revision) = (config, revision);
         self.make_only_voter(new, entry.index);
@@ -114,25 +119,25 @@ impl State {
         let record = self.archive_job(&mut entry, job.record);
         self.archive_full_config(&mut entry, &record, new.wall);
         let archived = |effect| match effect {
-            Effect::Archive(archived, _) => Some(archived),
+            RaftApplyEffect::Archive(archived, _) => Some(archived),
             _ => None,
         };
         Ok(entry.effects.into_iter().filter_map(archived).collect())
     }
 
     /// Builds the new incarnation's configuration, which lists only this node.
-    fn build_incarnation_config(
+    fn build_recovered_cluster_config(
         &self,
-        new: &Incarnation,
+        new: &ClusterRecoveryParams,
         revision: u64,
-    ) -> Result<Tree, TreeError> {
+    ) -> Result<ConfigTree, TreeError> {
         let mut config = self.config.clone();
         for node in self
             .config_section_keys("nodes")
             .into_iter()
             .filter(|node| *node != new.node.to_string())
         {
-            config = config.remove(&path(&["nodes", &node]), revision)?;
+            config = config.without_path(&path(&["nodes", &node]), revision)?;
         }
         let own = State::node_path(new.node);
         let entry = match (new.cause, self.config.redacted_value(&own)) {
@@ -153,7 +158,7 @@ impl State {
         config = config.set(&own, &entry, revision)?;
         if new.drop_secrets {
             for at in encrypted_secret_paths(&config) {
-                config = config.remove(&at, revision)?;
+                config = config.without_path(&at, revision)?;
             }
         }
         if new.cause == IncarnationCause::Restored {
@@ -173,7 +178,11 @@ impl State {
 
     /// Marks the commands of dropped members as lost, because a node that rejoins under the same id
     /// has no journal of them. After a restore, the commands of all nodes are lost.
-    fn mark_dropped_nodes_commands(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
+    fn mark_dropped_node_commands_lost(
+        &mut self,
+        entry: &mut ApplyContext,
+        new: &ClusterRecoveryParams,
+    ) {
         let jobs = self.running.iter().filter_map(|job| self.jobs.get(job));
         let running = jobs.flat_map(|job| job.commands.iter().map(|command| command.node));
         let doubts =
@@ -188,11 +197,14 @@ impl State {
 
     /// Ends the jobs that cannot continue. Applied changes are committed without waiting for other
     /// nodes. After a restore, waiting jobs are cancelled and running jobs become indeterminate.
-    fn end_live_jobs(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
+    fn end_live_jobs(&mut self, entry: &mut ApplyContext, new: &ClusterRecoveryParams) {
         let time = new.wall;
         let jobs = self.uncommitted.iter().copied().collect();
         let applied = vec![new.node];
-        self.apply_jobs_committed(entry, &Committed { jobs, time, applied, pending: Vec::new() });
+        self.apply_jobs_committed(
+            entry,
+            &CommitJobsProposal { jobs, time, applied, pending: Vec::new() },
+        );
         if new.cause == IncarnationCause::Recovered {
             return;
         }
@@ -201,20 +213,23 @@ impl State {
             job.advance_stage(Move::Refuse, time).expect("a waiting job can be refused");
             let why = "it waited when the backup was made that was restored now";
             job.set_outcome(Outcome::Cancelled, Some(why.to_owned()));
-            entry.add_log_index(&mut job);
+            entry.add_log_index_to_job_record(&mut job);
             self.archive_job(entry, job.record);
         }
         for job in self.running.clone() {
             let why = "it ran when the backup was made that was restored now";
-            let plan = Plan::unsuccessful(self.revision, Outcome::Indeterminate, why);
-            self.apply_job_finish(entry, &Finish { job, plan, executed: None, finished: time });
+            let plan = JobPlan::unsuccessful(self.revision, Outcome::Indeterminate, why);
+            self.apply_job_finish(
+                entry,
+                &FinishJobProposal { job, plan, executed: None, finished: time },
+            );
         }
     }
 
     /// Creates the job that records the recovery or restore in the history. The caller adds the
     /// configuration diff.
-    fn create_incarnation_job(&mut self, new: &Incarnation) -> Job {
-        self.last_job = next_after_gap(self.last_job);
+    fn create_recovery_or_restore_job(&mut self, new: &ClusterRecoveryParams) -> Job {
+        self.last_job = next_multiple_of_gap(self.last_job);
         let dropped: Vec<u32> =
             self.members.keys().copied().filter(|node| *node != new.node).collect();
         let mut parameters = new.facts.clone();
@@ -227,7 +242,7 @@ impl State {
             name: new.cause.job_name().into(),
             kind: Kind::Modify,
             user: "root".into(),
-            credential_revision: self.credential_revision("root").unwrap_or_default(),
+            credential_revision: self.user_entry_revision("root").unwrap_or_default(),
             reason: Some(new.reason.clone()),
             mode: Mode::Immediate,
             parameters: Arc::new(parameters),
@@ -260,7 +275,7 @@ impl State {
 
     /// Makes the node the only voter. The incarnation of every other member is retained
     /// permanently, so that none can rejoin under its old raft id.
-    fn make_only_voter(&mut self, new: &Incarnation, index: u64) {
+    fn make_only_voter(&mut self, new: &ClusterRecoveryParams, index: u64) {
         let raft_id = self.next_raft_id(new.node);
         for (node, member) in &self.members {
             let last = self.incarnations.get(node).copied().unwrap_or_default();
@@ -289,7 +304,7 @@ impl State {
         // data counts.
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();
-        self.shared_key = crate::replicated_state::SharedKey::default();
+        self.shared_key = crate::replicated_state::ClusterKeyStatus::default();
         // Keep this node's observation cursor, so that the events and logins in its local spool
         // file are not recorded twice.
         let own = self.told.get(&new.node).cloned();
@@ -325,9 +340,9 @@ impl State {
 
 /// The paths of all encrypted secrets. The TLS certificate is included with its key, because it
 /// cannot be served without the key.
-fn encrypted_secret_paths(config: &Tree) -> Vec<Path> {
+fn encrypted_secret_paths(config: &ConfigTree) -> Vec<ConfigPath> {
     let mut found = Vec::new();
-    collect_secret_paths(&Path::root(), config.root(), &mut found);
+    collect_secret_paths(&ConfigPath::root(), config.root(), &mut found);
     if found.contains(&path(&["ssl", "key"])) {
         let parts = ["certificate", "authority"].map(|name| path(&["ssl", name]));
         found.extend(parts.into_iter().filter(|at| config.get(at).is_some()));
@@ -335,7 +350,7 @@ fn encrypted_secret_paths(config: &Tree) -> Vec<Path> {
     found
 }
 
-fn collect_secret_paths(at: &Path, node: &Arc<Node>, found: &mut Vec<Path>) {
+fn collect_secret_paths(at: &ConfigPath, node: &Arc<ConfigNode>, found: &mut Vec<ConfigPath>) {
     match node.as_map() {
         Some(map) => {
             map.iter().for_each(|(name, child)| collect_secret_paths(&at.child(name), child, found))
@@ -352,12 +367,12 @@ mod tests {
     use crate::fixture::{
         apply_next_entry, command_intent_entry, config_set_submission, single_node_state,
     };
-    use crate::raft_proposal::{Body, Schedule, Write};
+    use crate::raft_proposal::{Body, PlannedStateWrite, ScheduleJobProposal};
     use tiebeam_proto::chain::{self, Head};
     use tiebeam_proto::record::JobRecord;
 
-    fn new_incarnation(cause: IncarnationCause, node: u32) -> Incarnation {
-        Incarnation {
+    fn new_incarnation(cause: IncarnationCause, node: u32) -> ClusterRecoveryParams {
+        ClusterRecoveryParams {
             cause,
             term: 9,
             node,
@@ -390,15 +405,18 @@ mod tests {
         for _ in 0..2 {
             apply_next_entry(&mut state, Body::Submit(call.clone().into()));
         }
-        apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(5) }));
+        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(5) }));
         let value = json!(5);
-        let plan = Plan {
+        let plan = JobPlan {
             error: None,
-            writes: vec![Write::Set { path: "app/n".into(), value }],
-            ..Plan::unsuccessful(1, Outcome::Ok, "")
+            writes: vec![PlannedStateWrite::Set { path: "app/n".into(), value }],
+            ..JobPlan::unsuccessful(1, Outcome::Ok, "")
         };
-        let run =
-            crate::raft_proposal::RunOnce { submission: call, plan, times: Default::default() };
+        let run = crate::raft_proposal::SingleEntryJobProposal {
+            submission: call,
+            plan,
+            times: Default::default(),
+        };
         apply_next_entry(&mut state, Body::RunOnce(run.into()));
         assert_eq!((state.running.len(), state.waiting.len(), state.uncommitted.len()), (1, 1, 1));
         state
@@ -462,12 +480,14 @@ mod tests {
         let mut state = three_member_state();
         let key = encode_sealed_secret("sealed1.1.x", "sha256:aa");
         for at in ["ssl/key", "app/password"] {
-            state.config = state.config.set(&Path::parse(at).unwrap(), &key, 2).unwrap();
+            state.config = state.config.set(&ConfigPath::parse(at).unwrap(), &key, 2).unwrap();
         }
         let at = path(&["ssl", "certificate"]);
         state.config = state.config.set(&at, &json!("PEM"), 2).unwrap();
-        let request =
-            Incarnation { drop_secrets: true, ..new_incarnation(IncarnationCause::Restored, 31) };
+        let request = ClusterRecoveryParams {
+            drop_secrets: true,
+            ..new_incarnation(IncarnationCause::Restored, 31)
+        };
         let records = read(&state.begin_incarnation(&request).unwrap());
         assert_eq!((state.jobs.len(), state.doubts.len()), (0, 0));
         let outcomes: Vec<_> = records.iter().filter_map(|r| r["outcome"].as_str()).collect();

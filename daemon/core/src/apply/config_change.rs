@@ -2,14 +2,14 @@
 //! staleness, and its writes become the next config revision.
 
 use crate::account_identity::AccountChanges;
-use crate::config_path::Path;
-use crate::config_tree::Tree;
+use crate::config_path::ConfigPath;
+use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
-use crate::device_permit::Permits;
+use crate::device_permit::DevicePermitTable;
 use crate::feature_level;
 use crate::membership::JoinToken;
-use crate::node_notice::ClockOffsets;
-use crate::raft_proposal::{PlanRead, Write};
+use crate::node_notice::SuspectClockOffsets;
+use crate::raft_proposal::{ConfigPathRead, PlannedStateWrite};
 use crate::replicated_state::{Credential, State};
 use crate::tree_diff;
 use imbl::OrdMap;
@@ -18,18 +18,18 @@ use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
 /// The result of evaluating a plan's writes, before it is committed to State.
-pub(crate) struct PendingWrites {
-    pub config: Tree,
+pub(crate) struct EvaluatedPlanWrites {
+    pub config: ConfigTree,
     pub credentials: OrdMap<Arc<str>, Credential>,
     pub changes: Vec<Change>,
     pub released: Vec<u64>,
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
-    pub clocks: OrdMap<u32, ClockOffsets>,
-    pub permits: Permits,
+    pub clocks: OrdMap<u32, SuspectClockOffsets>,
+    pub permits: DevicePermitTable,
     pub accounts: AccountChanges,
 }
 
-impl PendingWrites {
+impl EvaluatedPlanWrites {
     /// Whether the writes change the configuration, and so create a revision.
     pub(crate) fn makes_revision(&self) -> bool {
         !self.changes.is_empty()
@@ -38,10 +38,11 @@ impl PendingWrites {
 
 impl State {
     /// Whether every configuration path that the job read is still unchanged.
-    pub fn are_config_reads_current(&self, reads: &[PlanRead]) -> bool {
+    pub fn are_config_reads_current(&self, reads: &[ConfigPathRead]) -> bool {
         reads.iter().all(|read| {
             // An invalid path cannot have been read, so treat the plan as stale.
-            Path::parse(&read.path).is_ok_and(|path| self.config.revision_at(&path) == read.seen)
+            ConfigPath::parse(&read.path)
+                .is_ok_and(|path| self.config.revision_at(&path) == read.seen)
         })
     }
 
@@ -49,8 +50,8 @@ impl State {
     /// not changed.
     pub(crate) fn evaluate_writes(
         &self,
-        writes: &[Write],
-    ) -> Result<PendingWrites, ConfigViolation> {
+        writes: &[PlannedStateWrite],
+    ) -> Result<EvaluatedPlanWrites, ConfigViolation> {
         let mut pending = self.new_pending_writes(self.config.clone());
         let mut touched = BTreeSet::new();
         for write in writes {
@@ -63,15 +64,15 @@ impl State {
     /// Validates a configuration that differs from the current configuration only at these paths.
     pub(crate) fn validate_changed_paths(
         &self,
-        config: &Tree,
-        paths: &[Path],
+        config: &ConfigTree,
+        paths: &[ConfigPath],
     ) -> Result<(), ConfigViolation> {
         let touched = paths.iter().map(|path| topmost_changed_path(&self.config, path)).collect();
         self.diff_and_validate(&mut self.new_pending_writes(config.clone()), touched)
     }
 
-    fn new_pending_writes(&self, config: Tree) -> PendingWrites {
-        PendingWrites {
+    fn new_pending_writes(&self, config: ConfigTree) -> EvaluatedPlanWrites {
+        EvaluatedPlanWrites {
             config,
             credentials: self.credentials.clone(),
             changes: Vec::new(),
@@ -87,10 +88,10 @@ impl State {
     /// the result against the schema.
     fn diff_and_validate(
         &self,
-        pending: &mut PendingWrites,
-        touched: BTreeSet<Path>,
+        pending: &mut EvaluatedPlanWrites,
+        touched: BTreeSet<ConfigPath>,
     ) -> Result<(), ConfigViolation> {
-        let mut covered: Option<Path> = None;
+        let mut covered: Option<ConfigPath> = None;
         for path in touched {
             if covered.as_ref().is_some_and(|above| above.covers(&path)) {
                 continue;
@@ -112,30 +113,30 @@ impl State {
 
     fn evaluate_write(
         &self,
-        write: &Write,
+        write: &PlannedStateWrite,
         revision: u64,
-        pending: &mut PendingWrites,
-        touched: &mut BTreeSet<Path>,
+        pending: &mut EvaluatedPlanWrites,
+        touched: &mut BTreeSet<ConfigPath>,
     ) -> Result<(), ConfigViolation> {
         let refused = |at: &str, why: String| ConfigViolation { at: at.to_owned(), why };
-        let parsed = |text: &str| Path::parse(text).map_err(|e| refused(text, e.to_string()));
+        let parsed = |text: &str| ConfigPath::parse(text).map_err(|e| refused(text, e.to_string()));
         match write {
-            Write::Set { path, value } => {
+            PlannedStateWrite::Set { path, value } => {
                 let at = parsed(path)?;
                 pending.config = self
-                    .set_config_within_limit(&pending.config, &at, value)
+                    .config_with_value_if_fits(&pending.config, &at, value)
                     .map_err(|error| refused(path, error.to_string()))?;
                 touched.insert(topmost_changed_path(&self.config, &at));
             }
-            Write::Remove { path } => {
+            PlannedStateWrite::Remove { path } => {
                 let at = parsed(path)?;
                 pending.config = pending
                     .config
-                    .remove(&at, revision)
+                    .without_path(&at, revision)
                     .map_err(|error| refused(path, error.to_string()))?;
                 touched.insert(at);
             }
-            Write::Credential { user, hash, one_time } => {
+            PlannedStateWrite::Credential { user, hash, one_time } => {
                 let one_time_until =
                     one_time.as_ref().and_then(|(_, lasts)| self.wall_clock_expiry(*lasts));
                 let one_time = one_time
@@ -144,10 +145,10 @@ impl State {
                 let credential = Credential { hash: hash.clone(), one_time, one_time_until };
                 pending.credentials.insert(Arc::from(user.as_str()), credential);
             }
-            Write::CredentialRemove { user } => {
+            PlannedStateWrite::CredentialRemove { user } => {
                 pending.credentials.remove(user.as_str());
             }
-            Write::JoinToken { id, token } => {
+            PlannedStateWrite::JoinToken { id, token } => {
                 let expires_us = self.clock_us.saturating_add(token.expires_us);
                 let token = JoinToken {
                     expires_us,
@@ -156,34 +157,34 @@ impl State {
                 };
                 pending.join_tokens.insert(Arc::from(id.as_str()), token);
             }
-            Write::JoinTokenUsed { id, key_hash } => {
+            PlannedStateWrite::JoinTokenUsed { id, key_hash } => {
                 self.use_join_token(pending, id, key_hash).map_err(|why| refused("", why))?;
             }
-            Write::LockRelease { job } => {
+            PlannedStateWrite::LockRelease { job } => {
                 let found = self.doubts.iter().find(|(_, doubt)| doubt.job == *job);
                 let Some((sequence, _)) = found else {
                     return Err(refused("", format!("{job} holds no locks in doubt")));
                 };
                 pending.released.push(*sequence);
             }
-            Write::ClockAccept { node, .. } if !self.members.contains_key(node) => {
+            PlannedStateWrite::ClockAccept { node, .. } if !self.members.contains_key(node) => {
                 return Err(refused("", format!("node {node} is no member of the cluster")));
             }
-            Write::ClockAccept { node, off_us } => {
+            PlannedStateWrite::ClockAccept { node, off_us } => {
                 pending.clocks.entry(*node).or_default().accepted_us = Some(*off_us);
             }
-            Write::Permit { id, permit } => {
+            PlannedStateWrite::Permit { id, permit } => {
                 let issued = pending.permits.issue(*id, permit, self.clock_us);
                 issued.map_err(|why| refused("", why))?;
             }
-            Write::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
+            PlannedStateWrite::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
         }
         Ok(())
     }
 
     fn use_join_token(
         &self,
-        pending: &mut PendingWrites,
+        pending: &mut EvaluatedPlanWrites,
         id: &str,
         key_hash: &str,
     ) -> Result<(), String> {
@@ -197,7 +198,7 @@ impl State {
     }
 
     /// Commits evaluated writes to State. Returns the new revision, if there is one.
-    pub(crate) fn commit_writes(&mut self, pending: &PendingWrites) -> Option<u64> {
+    pub(crate) fn commit_writes(&mut self, pending: &EvaluatedPlanWrites) -> Option<u64> {
         for sequence in &pending.released {
             let doubt = self.doubts.remove(sequence).expect("it was there when it was tried");
             self.locks_held.release(&doubt.locks);
@@ -227,8 +228,8 @@ impl State {
 
 /// The topmost path that changes when `at` is set. Parent maps that the write creates belong to the
 /// change, because an undo would otherwise leave them behind.
-fn topmost_changed_path(config: &Tree, at: &Path) -> Path {
-    let (mut top, mut node) = (Path::root(), Some(config.root()));
+fn topmost_changed_path(config: &ConfigTree, at: &ConfigPath) -> ConfigPath {
+    let (mut top, mut node) = (ConfigPath::root(), Some(config.root()));
     for name in at.segments() {
         let Some(map) = node.and_then(|node| node.as_map()) else { break };
         (top, node) = (top.child(&name), map.get(&name));
@@ -238,7 +239,7 @@ fn topmost_changed_path(config: &Tree, at: &Path) -> Path {
 
 /// Drops the credentials, join tokens and permits of deleted accounts. An account also counts as
 /// deleted if a rollback gives its name to a different account.
-fn purge_deleted_accounts(before: &Tree, pending: &mut PendingWrites) {
+fn purge_deleted_accounts(before: &ConfigTree, pending: &mut EvaluatedPlanWrites) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");
     if !pending.changes.iter().any(touches_users) {
@@ -257,7 +258,7 @@ fn purge_deleted_accounts(before: &Tree, pending: &mut PendingWrites) {
 
 /// Drops the credentials of removed users, whichever job removed them. A user restored by a
 /// rollback therefore has no password.
-fn drop_orphan_credentials(pending: &mut PendingWrites) {
+fn drop_orphan_credentials(pending: &mut EvaluatedPlanWrites) {
     let touches_users = |change: &Change| {
         change.op != ChangeOp::Add && (change.path.is_empty() || change.path.starts_with("users"))
     };
@@ -282,9 +283,9 @@ mod tests {
     #[test]
     fn undoing_a_change_restores_the_tree() {
         let state = fixture::single_node_state();
-        let set = |path: &str| Write::Set { path: path.to_owned(), value: json!(1) };
+        let set = |path: &str| PlannedStateWrite::Set { path: path.to_owned(), value: json!(1) };
         for paths in [&["app/a"][..], &["app/a/b/c"], &["app/a/b", "app/a/c/d"]] {
-            let writes: Vec<Write> = paths.iter().map(|path| set(path)).collect();
+            let writes: Vec<PlannedStateWrite> = paths.iter().map(|path| set(path)).collect();
             let tried = state.evaluate_writes(&writes).unwrap();
             let back = tree_diff::revert_changes(&tried.config, &tried.changes, 3).unwrap();
             assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
@@ -302,11 +303,12 @@ mod tests {
             ..JoinToken::default()
         };
         state.clock_us = 7;
-        let write = Write::JoinToken { id: "t".into(), token };
+        let write = PlannedStateWrite::JoinToken { id: "t".into(), token };
         let tried = state.evaluate_writes(&[write]).unwrap();
         assert!(state.commit_writes(&tried).is_none(), "a token makes no revision");
         assert_eq!(state.join_tokens["t"].expires_us, 107);
-        let used = |key: &str| Write::JoinTokenUsed { id: "t".into(), key_hash: key.into() };
+        let used =
+            |key: &str| PlannedStateWrite::JoinTokenUsed { id: "t".into(), key_hash: key.into() };
         let tried = state.evaluate_writes(&[used("n12")]).unwrap();
         state.commit_writes(&tried);
         assert!(state.evaluate_writes(&[used("n12")]).is_ok(), "its answer may have been lost");

@@ -3,10 +3,10 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::device_action::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastAct};
+use crate::device_action::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastDeviceAction};
 use crate::live_job::Job;
-use crate::raft_proposal::{AcquireLock, ExpireRequest};
-use crate::replicated_state::{AccessDenied, AccessRule, State};
+use crate::raft_proposal::{ExpireDeviceRequestProposal, LateJobLockProposal};
+use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
@@ -14,10 +14,13 @@ use tiebeam_proto::time::Time;
 impl State {
     /// Rechecks the job's rights before its first device request, and consumes one use of its
     /// permit. The recheck is needed because draining the device may have taken days.
-    pub(super) fn authorize_device_action(&mut self, sequence: u64) -> Result<(), AccessDenied> {
+    pub(super) fn authorize_and_consume_permit(
+        &mut self,
+        sequence: u64,
+    ) -> Result<(), AccessDenied> {
         let job = self.jobs[&sequence].clone();
         let rule = self.reauthorize_job(&job)?;
-        if let AccessRule::Permit(id) = rule
+        if let MatchedAccessRule::Permit(id) = rule
             && job.needs.scope.as_ref().is_none_or(|scope| scope.paid.is_none())
         {
             self.permits.consume_use(id);
@@ -27,10 +30,10 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn apply_request_expiry(
+    pub(super) fn apply_device_request_expiry(
         &mut self,
         entry: &mut ApplyContext,
-        expire: &ExpireRequest,
+        expire: &ExpireDeviceRequestProposal,
     ) -> ApplyResult {
         let clock_us = self.clock_us;
         let Some(job) = self.running_job_mut(expire.job) else { return ApplyResult::Done };
@@ -44,7 +47,7 @@ impl State {
         let record = Arc::make_mut(&mut job.record_mut().commands[at]);
         record.result = EXPIRED.to_owned();
         record.evidence.get_or_insert_with(|| "its node did not say in time how it ended".into());
-        record.log = entry.append_entry_index(&record.log);
+        record.log = entry.with_entry_index_appended(&record.log);
         entry.emit_command_event(job, &expire.key, node, EXPIRED);
         entry.wake_scheduler_and_agent();
         ApplyResult::Done
@@ -52,7 +55,7 @@ impl State {
 
     pub(super) fn apply_acquire_lock(
         &mut self,
-        AcquireLock { job, lock }: &AcquireLock,
+        LateJobLockProposal { job, lock }: &LateJobLockProposal,
     ) -> ApplyResult {
         let wanted = std::slice::from_ref(lock);
         if !self.locks_held.conflicts_with_any(wanted)
@@ -74,12 +77,12 @@ impl State {
         if acts.len() >= PAST_ACTS_MAX {
             // Evict the least important device action. Actions that still put a cluster node at
             // risk, or that count as recent restarts, are evicted last.
-            let weight = |act: &PastAct| {
+            let weight = |act: &PastDeviceAction| {
                 (act.member_at_risk(self.clock_us), act.is_recent_restart(self.clock_us))
             };
             acts.remove((0..acts.len()).min_by_key(|at| weight(&acts[*at])).unwrap_or(0));
         }
-        acts.push(PastAct {
+        acts.push(PastDeviceAction {
             job: job.record.job.clone(),
             user: job.record.user.clone(),
             aim: aim.clone(),
@@ -106,10 +109,13 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::device_action::{self, ActTarget, DeviceScope, RequestPolicy};
+    use crate::device_action::{self, ActionOnDevice, DeviceRequestPolicy, JobDeviceAuthorization};
     use crate::device_permit::Permit;
     use crate::fixture::{self, apply_next_entry, archived_records, command_ended_entry};
-    use crate::raft_proposal::{Body, Finish, Intent, Plan, RequiredRights, Schedule, Submission};
+    use crate::raft_proposal::{
+        Body, CommandRunIntent, FinishJobProposal, JobPlan, RequiredRights, ScheduleJobProposal,
+        Submission,
+    };
 
     /// Builds a State in which actions are allowed only by one permit with `uses` uses.
     fn state_with_permit(uses: u64) -> State {
@@ -121,8 +127,9 @@ mod tests {
     }
 
     fn start_act(state: &mut State, device: &str, restarts: bool) -> u64 {
-        let aim = Some(ActTarget { device: device.into(), restarts, ..ActTarget::default() });
-        let scope = Some(Box::new(DeviceScope { permits: vec![1], aim, paid: None }));
+        let aim =
+            Some(ActionOnDevice { device: device.into(), restarts, ..ActionOnDevice::default() });
+        let scope = Some(Box::new(JobDeviceAuthorization { permits: vec![1], aim, paid: None }));
         let needs = Arc::new(RequiredRights { scope, ..RequiredRights::default() });
         let call = Submission {
             needs,
@@ -131,24 +138,29 @@ mod tests {
         };
         apply_next_entry(state, Body::Submit(Box::new(call)));
         let job = state.last_job;
-        apply_next_entry(state, Body::Schedule(Schedule { job, time: Time(0) }));
+        apply_next_entry(state, Body::Schedule(ScheduleJobProposal { job, time: Time(0) }));
         job
     }
 
     fn try_send_intent(state: &mut State, job: u64, node: u32) -> bool {
         let Body::Intent(usual) = fixture::command_intent_entry(node) else { unreachable!() };
-        let terms = RequestPolicy { expires: true, counts: true, restores: false };
+        let terms = DeviceRequestPolicy { expires: true, counts: true, restores: false };
         matches!(
-            apply_next_entry(state, Body::Intent(Intent { job, terms, ..usual })).0,
+            apply_next_entry(state, Body::Intent(CommandRunIntent { job, terms, ..usual })).0,
             ApplyResult::Done
         )
     }
 
     fn fail(state: &mut State, job: u64) {
-        let plan = Plan::unsuccessful(state.revision, Outcome::Failed, "no rung worked");
+        let plan = JobPlan::unsuccessful(state.revision, Outcome::Failed, "no rung worked");
         apply_next_entry(
             state,
-            Body::Finish(Box::new(Finish { job, plan, executed: None, finished: Time(0) })),
+            Body::Finish(Box::new(FinishJobProposal {
+                job,
+                plan,
+                executed: None,
+                finished: Time(0),
+            })),
         );
     }
 
@@ -170,7 +182,10 @@ mod tests {
             [(crate::device_action::EXPIRY_MARGIN_US - 9, "open"), (9, EXPIRED)]
         {
             state.clock_us += waited_us;
-            apply_next_entry(state, Body::Expire(ExpireRequest { job, key: "run-n11".into() }));
+            apply_next_entry(
+                state,
+                Body::Expire(ExpireDeviceRequestProposal { job, key: "run-n11".into() }),
+            );
             assert_eq!(state.jobs[&job].record.commands[0].result, result);
         }
         fail(state, job);

@@ -7,8 +7,8 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::config_tree::RedactedNode;
-use crate::raft_proposal::TruncateHistory;
+use crate::config_tree::RedactedConfigNode;
+use crate::raft_proposal::TruncateHistoryProposal;
 use crate::replicated_state::State;
 use tiebeam_proto::chain;
 use tiebeam_proto::record::{FORMAT, FullTree, JobRecord, TreeRecord};
@@ -27,7 +27,7 @@ impl State {
     /// Raises the history's retention floor. The entry carries the chain hash before the new floor,
     /// because verification must start from the same hash on all nodes, and State cannot compute
     /// that hash.
-    pub(super) fn apply_truncate_history(&mut self, cut: &TruncateHistory) -> ApplyResult {
+    pub(super) fn apply_truncate_history(&mut self, cut: &TruncateHistoryProposal) -> ApplyResult {
         if cut.floor_index > self.chain.floor_index && cut.floor_index <= self.chain.index {
             self.chain.floor_index = cut.floor_index;
             self.chain.floor_previous = cut.floor_previous;
@@ -60,7 +60,7 @@ impl State {
         let (_, tree) = self.bases.get(&revision).expect("it is held since it was made");
         let tree = tree.clone();
         let root = chain::to_text(&tree.hash());
-        let tree = FullTree { revision, root, config: RedactedNode(tree.root()) };
+        let tree = FullTree { revision, root, config: RedactedConfigNode(tree.root()) };
         self.archive_record(entry, &TreeRecord { format: FORMAT, tree, time }, None);
         self.release_base_config(revision);
     }
@@ -71,7 +71,10 @@ mod tests {
     use super::*;
     use crate::config_path::path;
     use crate::fixture::{self, single_node_state};
-    use crate::raft_proposal::{Body, Committed, Header, Plan, Proposal, RunOnce, Write};
+    use crate::raft_proposal::{
+        Body, CommitJobsProposal, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader,
+        SingleEntryJobProposal,
+    };
     use serde_json::{Value, json};
     use tiebeam_proto::Outcome;
     use tiebeam_proto::record::{Archived, Stages};
@@ -84,14 +87,23 @@ mod tests {
     fn change(state: &State) -> Body {
         let submission = fixture::config_set_submission(state);
         let value = json!(state.revision + 1);
-        let write = Write::Set { path: "app/n".into(), value };
-        let ended = Plan::unsuccessful(state.revision, Outcome::Ok, "");
-        let plan = Plan { error: None, writes: vec![write], ..ended };
-        Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
+        let write = PlannedStateWrite::Set { path: "app/n".into(), value };
+        let ended = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
+        let plan = JobPlan { error: None, writes: vec![write], ..ended };
+        Body::RunOnce(Box::new(SingleEntryJobProposal {
+            submission,
+            plan,
+            times: Stages::default(),
+        }))
     }
 
     fn committed(jobs: Vec<u64>) -> Body {
-        Body::Committed(Committed { jobs, time: Time(7), applied: vec![11], pending: Vec::new() })
+        Body::Committed(CommitJobsProposal {
+            jobs,
+            time: Time(7),
+            applied: vec![11],
+            pending: Vec::new(),
+        })
     }
 
     #[test]
@@ -129,10 +141,10 @@ mod tests {
         apply(&mut state, made);
         let records = apply(&mut state, committed(vec![1]));
         let cut = |floor_index, nth: u8| {
-            Body::Cut(TruncateHistory {
+            Body::Cut(TruncateHistoryProposal {
                 floor_index,
                 floor_previous: [nth; 32],
-                ..TruncateHistory::default()
+                ..TruncateHistoryProposal::default()
             })
         };
         for (floor, nth, expected) in
@@ -146,14 +158,20 @@ mod tests {
         let old = Proposal::decode(&legacy_truncate_entry()).unwrap();
         assert_eq!(
             old.body,
-            Body::Cut(TruncateHistory { floor_index: 9, ..TruncateHistory::default() })
+            Body::Cut(TruncateHistoryProposal {
+                floor_index: 9,
+                ..TruncateHistoryProposal::default()
+            })
         );
     }
 
     /// Encodes a truncation entry in the old format, which has no hash.
     fn legacy_truncate_entry() -> Vec<u8> {
-        let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
-        let body = Body::Cut(TruncateHistory { floor_index: 9, ..TruncateHistory::default() });
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
+        let body = Body::Cut(TruncateHistoryProposal {
+            floor_index: 9,
+            ..TruncateHistoryProposal::default()
+        });
         let mut bytes = Proposal { header, body }.encode();
         let json = bytes.iter().position(|byte| *byte == b'{').unwrap();
         bytes.truncate(json);

@@ -3,8 +3,8 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::Job;
-use crate::raft_proposal::{Committed, Finish, Plan};
-use crate::replicated_state::{InDoubtLocks, State};
+use crate::raft_proposal::{CommitJobsProposal, FinishJobProposal, JobPlan};
+use crate::replicated_state::{InDoubtCommandLocks, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -25,7 +25,7 @@ impl State {
     pub(super) fn apply_job_finish(
         &mut self,
         entry: &mut ApplyContext,
-        finish: &Finish,
+        finish: &FinishJobProposal,
     ) -> ApplyResult {
         if !self.running.contains(&finish.job) {
             return ApplyResult::Done;
@@ -42,7 +42,7 @@ impl State {
             Ok(pending) => (finish.plan.clone(), pending),
             Err(why) => {
                 let base = finish.plan.base_revision;
-                (Plan::unsuccessful(base, Outcome::Declined, why), None)
+                (JobPlan::unsuccessful(base, Outcome::Declined, why), None)
             }
         };
         let mut job = self.take_running_job(finish.job);
@@ -71,7 +71,7 @@ impl State {
     /// A job that was never cancelled cannot end as cancelled. It times out if its deadline has
     /// passed, by cluster time or on a node that stopped one of its commands, and fails otherwise.
     /// Any outcome other than ok becomes indeterminate while a command's result is unknown.
-    fn correct_job_outcome(&self, job: &Job, plan: &mut Plan) {
+    fn correct_job_outcome(&self, job: &Job, plan: &mut JobPlan) {
         if plan.outcome == Outcome::Cancelled && job.cancel.is_none() {
             let late = job.has_cancelled_command() || self.clock_us >= job.deadline_us;
             let why = plan.error.take().unwrap_or_default();
@@ -90,7 +90,7 @@ impl State {
 
     /// Releases a finished job's locks, or keeps them held ("in doubt") while a command's result is
     /// unknown.
-    fn release_or_retain_locks(&mut self, job: &mut Job, finish: &Finish) {
+    fn release_or_retain_locks(&mut self, job: &mut Job, finish: &FinishJobProposal) {
         let open: Vec<_> = job.open_commands().map(|c| (c.key.clone(), c.node)).collect();
         let unknown = job
             .record
@@ -124,7 +124,7 @@ impl State {
             return;
         }
         self.locks_held.acquire(&locks);
-        let doubt = InDoubtLocks {
+        let doubt = InDoubtCommandLocks {
             job: job.record.job.to_string(),
             locks,
             commands,
@@ -154,7 +154,7 @@ impl State {
 
     /// Whether the entry ends the job as indeterminate although State has the results of all its
     /// commands. The master then missed the last result, and must decide the outcome again.
-    fn is_indeterminate_outcome_stale(&self, finish: &Finish) -> bool {
+    fn is_indeterminate_outcome_stale(&self, finish: &FinishJobProposal) -> bool {
         let Some(job) = self.jobs.get(&finish.job).filter(|_| !finish.plan.open.is_empty()) else {
             return false;
         };
@@ -166,7 +166,7 @@ impl State {
     pub(super) fn apply_jobs_committed(
         &mut self,
         entry: &mut ApplyContext,
-        committed: &Committed,
+        committed: &CommitJobsProposal,
     ) -> ApplyResult {
         for sequence in &committed.jobs {
             if self.uncommitted.remove(sequence).is_none() {

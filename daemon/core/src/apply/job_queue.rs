@@ -2,9 +2,9 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::deferred_jobs::Enqueue;
+use crate::deferred_jobs::EnqueueDeferredJob;
 use crate::live_job::Job;
-use crate::raft_proposal::{Cancel, Schedule, Submission};
+use crate::raft_proposal::{CancelJobProposal, ScheduleJobProposal, Submission};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -21,7 +21,7 @@ impl State {
             return result;
         }
         let mut job = self.new_job(submission);
-        entry.add_log_index(&mut job);
+        entry.add_log_index_to_job_record(&mut job);
         match self.authorize_submission(submission) {
             Ok(right) => job.record_mut().right = right,
             Err(denied) => return self.decline_job(entry, job, denied, entry.header.wall),
@@ -65,9 +65,9 @@ impl State {
     pub(super) fn apply_enqueue_deferred(
         &mut self,
         entry: &mut ApplyContext,
-        enqueue: &Enqueue,
+        enqueue: &EnqueueDeferredJob,
     ) -> ApplyResult {
-        let (Enqueue { job, late_us }, time) = (*enqueue, entry.header.wall);
+        let (EnqueueDeferredJob { job, late_us }, time) = (*enqueue, entry.header.wall);
         if !self.deferred.contains(&job) {
             return ApplyResult::Done;
         }
@@ -78,7 +78,7 @@ impl State {
         let (user, submitted_revision) =
             (&job.record.user, job.start.and_then(|start| start.credential_revision));
         let is_changed =
-            submitted_revision.is_some() && submitted_revision != self.credential_revision(user);
+            submitted_revision.is_some() && submitted_revision != self.user_entry_revision(user);
         let changed =
             is_changed.then(|| format!("the user {user} has changed since the call; call again"));
         if let Some(why) = changed.or_else(|| self.device_conflict_reason(&job)) {
@@ -95,13 +95,13 @@ impl State {
         job: u64,
         time: Time,
     ) -> ApplyResult {
-        self.apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true })
+        self.apply_cancel(entry, &CancelJobProposal { job, user: String::new(), time, late: true })
     }
 
     pub(super) fn apply_job_schedule(
         &mut self,
         entry: &mut ApplyContext,
-        schedule: &Schedule,
+        schedule: &ScheduleJobProposal,
     ) -> ApplyResult {
         if !self.waiting.contains(&schedule.job) || !self.can_start_job(schedule.job) {
             return ApplyResult::Done;
@@ -149,7 +149,7 @@ impl State {
     pub(super) fn apply_cancel(
         &mut self,
         entry: &mut ApplyContext,
-        cancel: &Cancel,
+        cancel: &CancelJobProposal,
     ) -> ApplyResult {
         if self.waiting.contains(&cancel.job) || self.deferred.contains(&cancel.job) {
             let mut job = self.take_waiting_job(cancel.job);
@@ -164,7 +164,7 @@ impl State {
                 }
             };
             job.set_outcome(outcome, Some(why));
-            entry.add_log_index(&mut job);
+            entry.add_log_index_to_job_record(&mut job);
             entry.emit_stage_event(&job.record, Stage::Finished, cancel.time);
             self.archive_job(entry, job.record);
             entry.wake_scheduler_and_agent();
@@ -236,15 +236,15 @@ mod tests {
         assert!(state.overdue_jobs(0).is_empty());
         let late_us = state.jobs[&last].deadline_us + 1;
         assert_eq!(state.overdue_jobs(late_us), [last]);
-        let late = Cancel { job: last, user: String::new(), time: Time(9), late: true };
+        let late = CancelJobProposal { job: last, user: String::new(), time: Time(9), late: true };
         let (answer, effects) = apply_next_entry(&mut state, Body::Cancel(late.clone()));
         assert_eq!(answer, ApplyResult::Cancel("too_late"), "nobody cancelled it");
         let record = archived_records(effects).remove(0);
         let record: JobRecord = serde_json::from_slice(&record.canonical).unwrap();
         assert_eq!(record.outcome, Some(Outcome::Timeout), "{record:?}");
         // A late cancel does not affect a running job. Its driver stops it and reports the outcome.
-        apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(9) }));
-        apply_next_entry(&mut state, Body::Cancel(Cancel { job: 1, ..late }));
+        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(9) }));
+        apply_next_entry(&mut state, Body::Cancel(CancelJobProposal { job: 1, ..late }));
         assert_eq!(state.jobs[&1].cancel, None);
     }
 }

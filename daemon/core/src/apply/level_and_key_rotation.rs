@@ -4,8 +4,8 @@
 //! nothing.
 
 use super::ApplyContext;
-use crate::apply_effects::{ApplyResult, EventBody};
-use crate::raft_proposal::{KeyStep, RaiseLevel};
+use crate::apply_effects::{ApplyResult, ClusterEventBody};
+use crate::raft_proposal::{ClusterKeyRotationStep, RaiseFeatureLevel};
 use crate::replicated_state::State;
 
 impl State {
@@ -13,7 +13,7 @@ impl State {
     pub(super) fn apply_raise_feature_level(
         &mut self,
         entry: &mut ApplyContext,
-        raise: &RaiseLevel,
+        raise: &RaiseFeatureLevel,
     ) -> ApplyResult {
         if self.next_common_feature_level().is_some_and(|possible| raise.level <= possible)
             && raise.level > self.feature_level
@@ -22,7 +22,7 @@ impl State {
             let others = self.supported.iter().filter(|(_, level)| **level != raise.level);
             self.supported = others.map(|(raft_id, level)| (*raft_id, *level)).collect();
             let change = "feature_level".into();
-            entry.emit_event(EventBody::Cluster { change, number: u64::from(raise.level) });
+            entry.emit_event(ClusterEventBody::Cluster { change, number: u64::from(raise.level) });
             entry.wake_scheduler_and_agent();
         }
         ApplyResult::Done
@@ -38,11 +38,11 @@ impl State {
     pub(super) fn apply_key_rotation(
         &mut self,
         entry: &mut ApplyContext,
-        step: &KeyStep,
+        step: &ClusterKeyRotationStep,
     ) -> ApplyResult {
         let key = &mut self.shared_key;
         match step {
-            KeyStep::Made { number, print } => {
+            ClusterKeyRotationStep::Made { number, print } => {
                 // An unused new key may be replaced, because it may have been lost with the node
                 // that generated it.
                 if *number > key.number && (key.due || (key.number > 0 && !key.used)) {
@@ -51,11 +51,14 @@ impl State {
                     entry.wake_scheduler_and_agent();
                 }
             }
-            KeyStep::Used { number } => {
+            ClusterKeyRotationStep::Used { number } => {
                 if *number == key.number && !key.used {
                     key.used = true;
                     let change = "cluster_key".into();
-                    entry.emit_event(EventBody::Cluster { change, number: u64::from(*number) });
+                    entry.emit_event(ClusterEventBody::Cluster {
+                        change,
+                        number: u64::from(*number),
+                    });
                     entry.wake_scheduler_and_agent();
                 }
             }
@@ -68,7 +71,7 @@ impl State {
 mod tests {
     use crate::fixture::{apply_next_entry, single_node_state};
     use crate::membership::{MemberChange, MemberStep};
-    use crate::raft_proposal::{Body, KeyStep, RaiseLevel};
+    use crate::raft_proposal::{Body, ClusterKeyRotationStep, RaiseFeatureLevel};
     use crate::replicated_state::{Member, State};
 
     fn with_member(node: u32) -> (State, u64) {
@@ -85,7 +88,7 @@ mod tests {
         let (own, before) = (state.members[&11].raft_id, state.feature_level);
         let next = before + 1;
         let supports = |raft_id, level| Body::Member(MemberStep::Supports { raft_id, level });
-        let raise = |level| Body::Raise(RaiseLevel { level });
+        let raise = |level| Body::Raise(RaiseFeatureLevel { level });
         apply_next_entry(&mut state, supports(own, next));
         assert_eq!(
             (state.next_common_feature_level(), state.member_feature_level(other)),
@@ -109,8 +112,10 @@ mod tests {
     #[test]
     fn one_key_at_a_time_is_made_after_a_removal_and_used_once() {
         let (mut state, raft_id) = with_member(12);
-        let made = |number, print: &str| Body::Key(KeyStep::Made { number, print: print.into() });
-        let used = |number| Body::Key(KeyStep::Used { number });
+        let made = |number, print: &str| {
+            Body::Key(ClusterKeyRotationStep::Made { number, print: print.into() })
+        };
+        let used = |number| Body::Key(ClusterKeyRotationStep::Used { number });
         apply_next_entry(&mut state, made(2, "a"));
         assert_eq!(state.shared_key.number, 0, "nobody was removed");
         state.apply_member_change(&MemberChange::Remove { node: 12, raft_id }, 9);

@@ -2,7 +2,7 @@
 //! together or not at all.
 
 use super::ApplyContext;
-use crate::apply_effects::{ApplyResult, Effect, EventBody};
+use crate::apply_effects::{ApplyResult, ClusterEventBody, RaftApplyEffect};
 use crate::live_job::Job;
 use crate::membership::{MemberChange, MemberRole, MemberStep};
 use crate::raft_proposal::{Body, Proposal};
@@ -29,7 +29,7 @@ impl State {
         term: u64,
         change: (u64, MemberRole),
         proposal: Option<&Proposal>,
-    ) -> (ApplyResult, Vec<Effect>, bool) {
+    ) -> (ApplyResult, Vec<RaftApplyEffect>, bool) {
         let requested =
             proposal.and_then(|proposal| proposed_member_change(&proposal.body)).cloned();
         let valid = requested
@@ -57,7 +57,7 @@ impl State {
                 self.mark_commands_lost(&mut entry, node);
             }
             let (node, what) = wanted.node_and_event_name();
-            entry.emit_event(EventBody::node_event(node, what, None));
+            entry.emit_event(ClusterEventBody::node_event(node, what, None));
             entry.wake_scheduler_and_agent();
         }
         self.archive_events(&mut entry);
@@ -121,7 +121,7 @@ impl State {
             && let Some(member) = self.members.get_mut(node)
         {
             member.joining = false;
-            entry.emit_event(EventBody::node_event(*node, "joined", None));
+            entry.emit_event(ClusterEventBody::node_event(*node, "joined", None));
             entry.wake_scheduler_and_agent();
         }
         ApplyResult::Done
@@ -134,12 +134,14 @@ mod tests {
     use crate::fixture::{
         apply_next_entry, command_intent_entry, config_set_submission, single_node_state,
     };
-    use crate::path_lock::Lock;
-    use crate::raft_proposal::{CommandEnded, Finish, Header, Plan, Schedule};
+    use crate::path_lock::JobPathLock;
+    use crate::raft_proposal::{
+        CommandEnded, FinishJobProposal, JobPlan, RaftProposalHeader, ScheduleJobProposal,
+    };
     use tiebeam_proto::time::Time;
 
     fn apply_change(state: &mut State, change: MemberChange) -> (ApplyResult, bool) {
-        let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let role = change.raft_id_and_role();
         let body = Body::Member(MemberStep::Seated { change });
         let proposal = Proposal { header, body };
@@ -178,7 +180,7 @@ mod tests {
         let raft_id = state.next_raft_id(12);
         let add = |raft_id| MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
         assert!(apply_change(&mut state, add(raft_id)).1);
-        let doubt = crate::replicated_state::InDoubtLocks {
+        let doubt = crate::replicated_state::InDoubtCommandLocks {
             job: "11.1".into(),
             locks: Vec::new(),
             commands: vec![("run-n12".into(), 12), ("run-n11".into(), 11)],
@@ -198,7 +200,7 @@ mod tests {
             ..Default::default()
         };
         let ended = crate::raft_proposal::CommandEnded { job: 1, key: "run-n12".into(), record };
-        let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let proposal = Proposal { header, body: Body::CommandEnded(Box::new(ended)) };
         state.apply(state.applied + 1, 1, Some(&proposal));
         assert_eq!(state.doubts[&1].commands.len(), 2, "it cannot say that it never ran");
@@ -211,9 +213,9 @@ mod tests {
         let add = |raft_id| MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
         assert!(apply_change(&mut state, add(raft_id)).1);
         let mut call = config_set_submission(&state);
-        (call.locks, call.inputs) = (Arc::new([Lock::write("a")]), Some("sealed".into()));
+        (call.locks, call.inputs) = (Arc::new([JobPathLock::write("a")]), Some("sealed".into()));
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
+        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }));
         apply_next_entry(&mut state, command_intent_entry(12));
         let ended = |result: &str| {
             let record = tiebeam_proto::record::CommandRecord {
@@ -227,8 +229,8 @@ mod tests {
         };
         apply_next_entry(&mut state, ended("indeterminate"));
         assert!(apply_change(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
-        let plan = Plan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
-        let finish = Finish { job: 1, plan, executed: None, finished: Time(3) };
+        let plan = JobPlan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
+        let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(3) };
         apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
         let next = state.next_raft_id(12);
         assert!(apply_change(&mut state, add(next)).1);
@@ -242,7 +244,7 @@ mod tests {
         let mut state = single_node_state();
         let raft_id = state.next_raft_id(12);
         let change = MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
-        let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let body = Body::Member(MemberStep::Seated { change });
         let proposal = Proposal { header, body };
         let (_, _, accepted) =

@@ -20,9 +20,9 @@ pub mod read_job_retention;
 mod record_audit_trail;
 mod single_entry_job;
 
-use crate::apply_effects::{ApplyResult, Effect, Event, EventBody};
+use crate::apply_effects::{ApplyResult, ClusterEventBody, Event, RaftApplyEffect};
 use crate::live_job::Job;
-use crate::raft_proposal::{Body, Header, Proposal};
+use crate::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use crate::replicated_state::State;
 use serde::Serialize;
 use std::sync::Arc;
@@ -34,22 +34,23 @@ use tiebeam_proto::{Kind, Stage, canonical, time::Time};
 pub(crate) struct ApplyContext {
     pub index: u64,
     pub term: u64,
-    pub header: Header,
+    pub header: RaftProposalHeader,
     /// Whether records include the indexes of their log entries.
     records_index: bool,
-    effects: Vec<Effect>,
+    effects: Vec<RaftApplyEffect>,
     events: u32,
 }
 
 impl ApplyContext {
-    fn emit_event(&mut self, what: EventBody) {
-        self.effects.push(Effect::Event(Event { cursor: (self.index, self.events), body: what }));
+    fn emit_event(&mut self, what: ClusterEventBody) {
+        self.effects
+            .push(RaftApplyEffect::Event(Event { cursor: (self.index, self.events), body: what }));
         self.events += 1;
     }
 
     /// Emits the event that a job reached `stage` at `time`.
     pub(crate) fn emit_stage_event(&mut self, record: &JobRecord, stage: Stage, time: Time) {
-        self.emit_event(EventBody::Stage {
+        self.emit_event(ClusterEventBody::Stage {
             job: record.job.clone(),
             name: record.name.clone(),
             user: record.user.clone(),
@@ -61,7 +62,7 @@ impl ApplyContext {
 
     /// Emits the event that a command began or ended.
     pub(crate) fn emit_command_event(&mut self, job: &Job, key: &str, node: u32, result: &str) {
-        self.emit_event(EventBody::Command {
+        self.emit_event(ClusterEventBody::Command {
             job: job.record.job.clone(),
             user: job.record.user.clone(),
             command: Arc::from(key),
@@ -72,8 +73,8 @@ impl ApplyContext {
 
     /// Emits the event of a new revision.
     pub(crate) fn emit_revision_event(&mut self, revision: u64, record: &JobRecord) {
-        self.effects.push(Effect::Revision(revision));
-        self.emit_event(EventBody::Config {
+        self.effects.push(RaftApplyEffect::Revision(revision));
+        self.emit_event(ClusterEventBody::Config {
             revision,
             job: record.job.clone(),
             user: record.user.clone(),
@@ -82,7 +83,7 @@ impl ApplyContext {
 
     /// Wakes the master's job scheduler and the node's command agent, because new work may be due.
     pub(crate) fn wake_scheduler_and_agent(&mut self) {
-        self.effects.push(Effect::Due);
+        self.effects.push(RaftApplyEffect::Due);
     }
 }
 
@@ -94,10 +95,10 @@ impl State {
         index: u64,
         term: u64,
         proposal: Option<&Proposal>,
-    ) -> (ApplyResult, Vec<Effect>) {
+    ) -> (ApplyResult, Vec<RaftApplyEffect>) {
         let Some(proposal) = proposal else {
             self.advance_applied_index(index, term);
-            return (ApplyResult::Done, vec![Effect::Due]);
+            return (ApplyResult::Done, vec![RaftApplyEffect::Due]);
         };
         let mut entry = self.begin_applying_entry(index, term, proposal.header);
         let result = self.apply_proposal_body(&mut entry, &proposal.body);
@@ -114,7 +115,12 @@ impl State {
         self.term = term;
     }
 
-    fn begin_applying_entry(&mut self, index: u64, term: u64, header: Header) -> ApplyContext {
+    fn begin_applying_entry(
+        &mut self,
+        index: u64,
+        term: u64,
+        header: RaftProposalHeader,
+    ) -> ApplyContext {
         self.advance_applied_index(index, term);
         self.clock_us = self.clock_us.saturating_add(header.elapsed_us);
         self.wall = header.wall;
@@ -150,7 +156,7 @@ impl State {
             Body::Key(step) => self.apply_key_rotation(entry, step),
             Body::Notice(notice) => self.apply_node_notice(entry, notice),
             Body::Told(told) => self.apply_observations(entry, told),
-            Body::Expire(expire) => self.apply_request_expiry(entry, expire),
+            Body::Expire(expire) => self.apply_device_request_expiry(entry, expire),
             Body::Acquire(acquire) => self.apply_acquire_lock(acquire),
             Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
             Body::Fed(fed) => self.apply_feed_cursor(fed),
@@ -176,7 +182,7 @@ impl State {
             this: chain::to_text(&this),
         };
         let archived = Archived { link, canonical: canonical.into() };
-        entry.effects.push(Effect::Archive(archived, job));
+        entry.effects.push(RaftApplyEffect::Archive(archived, job));
     }
 
     /// Archives a job that has reached its last stage. The job must have left `jobs` already.

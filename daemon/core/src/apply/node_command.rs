@@ -4,8 +4,8 @@
 use super::ApplyContext;
 use super::job_completion::command_nodes;
 use crate::apply_effects::ApplyResult;
-use crate::live_job::{Command, Job};
-use crate::raft_proposal::{CommandEnded, Intent, RecordedValue};
+use crate::live_job::{Job, JobNodeCommand};
+use crate::raft_proposal::{CommandEnded, CommandRunIntent, RecordedJobInput};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -25,7 +25,7 @@ impl State {
 
     /// Checks a command's intent entry, which is logged before the command starts. Returns the
     /// result for a duplicate or refused entry, or `None` if the entry creates a new command.
-    fn check_command_intent(&mut self, intent: &Intent) -> Option<ApplyResult> {
+    fn check_command_intent(&mut self, intent: &CommandRunIntent) -> Option<ApplyResult> {
         let conflict = |text: &str| Some(refused_result(ErrorCode::Conflict, text));
         let Some(job) = self.jobs.get(&intent.job).filter(|_| self.running.contains(&intent.job))
         else {
@@ -38,7 +38,7 @@ impl State {
             None if job.cancel.is_some() => conflict("the job was cancelled"),
             None if self.clock_us >= job.deadline_us => conflict("the job's deadline passed"),
             None if intent.terms.counts && !job.has_device_request_intent() => {
-                let denied = self.authorize_device_action(intent.job).err()?;
+                let denied = self.authorize_and_consume_permit(intent.job).err()?;
                 Some(refused_result(ErrorCode::Forbidden, &denied.to_string()))
             }
             None => None,
@@ -48,7 +48,7 @@ impl State {
     pub(super) fn apply_command_intent(
         &mut self,
         entry: &mut ApplyContext,
-        intent: &Intent,
+        intent: &CommandRunIntent,
     ) -> ApplyResult {
         if let Some(result) = self.check_command_intent(intent) {
             return result;
@@ -60,7 +60,7 @@ impl State {
             job.advance_stage(Move::Begin, intent.time).expect("a scheduled job begins");
             entry.emit_stage_event(&job.record, Stage::Executed, intent.time);
         }
-        job.commands.push(Command {
+        job.commands.push(JobNodeCommand {
             key: intent.key.clone(),
             node: intent.node,
             digest: intent.digest.clone(),
@@ -80,7 +80,7 @@ impl State {
             node: intent.node,
             result: result.to_owned(),
             evidence: (!is_member).then_some(evidence),
-            log: entry.append_entry_index(&[]),
+            log: entry.with_entry_index_appended(&[]),
             ..CommandRecord::default()
         }));
         entry.emit_command_event(job, &intent.key, intent.node, result);
@@ -102,7 +102,7 @@ impl State {
         };
         job.commands[at].ended = true;
         let stored_bytes: usize = job.record.commands.iter().map(|c| c.output.len()).sum();
-        let log = entry.append_entry_index(&job.record.commands[at].log);
+        let log = entry.with_entry_index_appended(&job.record.commands[at].log);
         let mut record = CommandRecord { log, ..ended.record.clone() };
         if stored_bytes + record.output.len() > JOB_OUTPUT_BYTES_MAX {
             record.output = "… (the job's room for output is used up)".to_owned();
@@ -155,7 +155,7 @@ impl State {
         ApplyResult::Done
     }
 
-    pub(super) fn apply_recorded_value(&mut self, recorded: &RecordedValue) -> ApplyResult {
+    pub(super) fn apply_recorded_value(&mut self, recorded: &RecordedJobInput) -> ApplyResult {
         let Some(job) = self.running_job_mut(recorded.job) else {
             return refused_result(ErrorCode::Conflict, "the job does not run any more");
         };
@@ -175,8 +175,10 @@ mod tests {
         apply_next_entry, archived_records, command_ended_entry, command_intent_entry,
         config_set_submission, single_node_state,
     };
-    use crate::path_lock::Lock;
-    use crate::raft_proposal::{Body, Cancel, Finish, Plan, Schedule};
+    use crate::path_lock::JobPathLock;
+    use crate::raft_proposal::{
+        Body, CancelJobProposal, FinishJobProposal, JobPlan, ScheduleJobProposal,
+    };
     use tiebeam_proto::Outcome;
     use tiebeam_proto::record::Archived;
     use tiebeam_proto::time::Time;
@@ -186,22 +188,22 @@ mod tests {
     }
 
     /// Builds a State with a job that holds `locks` and runs a command on `node`.
-    fn state_with_command(node: u32, locks: Vec<Lock>) -> State {
+    fn state_with_command(node: u32, locks: Vec<JobPathLock>) -> State {
         let mut state = single_node_state();
         let mut call = config_set_submission(&state);
         (call.locks, call.inputs) = (locks.into(), Some("sealed".into()));
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
-        apply_next_entry(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
+        apply_next_entry(&mut state, Body::Schedule(ScheduleJobProposal { job: 1, time: Time(1) }));
         apply_next_entry(&mut state, command_intent_entry(node));
         state
     }
 
     /// Builds a State with a job that holds `locks` and ended without its command's result.
-    fn state_in_doubt(locks: Vec<Lock>) -> State {
+    fn state_in_doubt(locks: Vec<JobPathLock>) -> State {
         let mut state = state_with_command(11, locks);
-        let plan = Plan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
-        let plan = Plan { open: vec!["run-n11".into()], ..plan };
-        let finish = Finish { job: 1, plan, executed: None, finished: Time(3) };
+        let plan = JobPlan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
+        let plan = JobPlan { open: vec!["run-n11".into()], ..plan };
+        let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(3) };
         apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
         assert!(state.jobs.is_empty() && state.doubts.contains_key(&1));
         state
@@ -212,12 +214,14 @@ mod tests {
         let ends_as = |cancels: bool| {
             let mut state = state_with_command(11, Vec::new());
             if cancels {
-                let cancel = Cancel { job: 1, user: "admin".into(), time: Time(3), late: false };
+                let cancel =
+                    CancelJobProposal { job: 1, user: "admin".into(), time: Time(3), late: false };
                 apply_next_entry(&mut state, Body::Cancel(cancel));
             }
             end_command(&mut state, "cancelled");
-            let plan = Plan::unsuccessful(state.revision, Outcome::Cancelled, "run-n11: cancelled");
-            let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
+            let plan =
+                JobPlan::unsuccessful(state.revision, Outcome::Cancelled, "run-n11: cancelled");
+            let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
             let (answer, _) = apply_next_entry(&mut state, Body::Finish(Box::new(finish)));
             let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
             record.outcome
@@ -228,8 +232,8 @@ mod tests {
 
     /// Finishes job 1 with a plan that claims `outcome`. Returns the recorded outcome and error.
     fn finish_as(state: &mut State, outcome: Outcome) -> (Option<Outcome>, String) {
-        let plan = Plan::unsuccessful(state.revision, outcome, "node 13: its job was cancelled");
-        let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
+        let plan = JobPlan::unsuccessful(state.revision, outcome, "node 13: its job was cancelled");
+        let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
         let (answer, _) = apply_next_entry(state, Body::Finish(Box::new(finish)));
         let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
         (record.outcome, record.result.result_desc.clone().unwrap_or_default())
@@ -252,14 +256,14 @@ mod tests {
         use Outcome::{Cancelled, Conflict, Declined, Failed, Timeout};
         for outcome in [Timeout, Failed, Cancelled, Conflict, Declined] {
             for unknown in ["open", "indeterminate"] {
-                let mut state = state_with_command(11, vec![Lock::write("services/web")]);
+                let mut state = state_with_command(11, vec![JobPathLock::write("services/web")]);
                 if unknown == "indeterminate" {
                     end_command(&mut state, unknown);
                 }
                 let (ends, why) = finish_as(&mut state, outcome);
                 assert_eq!(ends, Some(Outcome::Indeterminate), "{outcome:?} with one {unknown}");
                 assert!(why.ends_with("a command's end is not known"), "{why}");
-                assert!(state.locks_held.conflicts_with_any(&[Lock::read("services/web")]));
+                assert!(state.locks_held.conflicts_with_any(&[JobPathLock::read("services/web")]));
                 assert_eq!(state.locks_in_doubt().count(), 1, "{outcome:?} with one {unknown}");
                 assert_eq!(end_command(&mut state, "ok").len(), 1, "late evidence");
                 assert!(state.locks_held.is_empty() && state.doubts.is_empty());
@@ -278,7 +282,7 @@ mod tests {
         );
         let other = |state: &mut State| match command_intent_entry(12) {
             Body::Intent(other) => {
-                apply_next_entry(state, Body::Intent(Intent { node: 11, ..other })).0
+                apply_next_entry(state, Body::Intent(CommandRunIntent { node: 11, ..other })).0
             }
             _ => panic!("an intent"),
         };
@@ -294,21 +298,22 @@ mod tests {
     fn stale_job_moves_to_the_newest_base() {
         let mut state = state_with_command(11, Vec::new());
         end_command(&mut state, "ok");
-        let set = crate::raft_proposal::Write::Set { path: "app/a".into(), value: 1.into() };
+        let set =
+            crate::raft_proposal::PlannedStateWrite::Set { path: "app/a".into(), value: 1.into() };
         let tried = state.evaluate_writes(&[set]).expect("it may be set");
         state.commit_writes(&tried);
-        let read = crate::raft_proposal::PlanRead { path: "app/a".into(), seen: None };
+        let read = crate::raft_proposal::ConfigPathRead { path: "app/a".into(), seen: None };
         let plan =
-            Plan { reads: vec![read], error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
-        let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
+            JobPlan { reads: vec![read], error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+        let finish = FinishJobProposal { job: 1, plan, executed: None, finished: Time(4) };
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 1);
         let stale = apply_next_entry(&mut state, Body::Finish(Box::new(finish.clone()))).0;
         assert_eq!(stale, ApplyResult::Stale);
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 2);
         assert_eq!(state.bases.keys().copied().collect::<Vec<_>>(), [2], "the old one is let go");
         assert_eq!(state.bases[&2].1.hash(), state.config.hash());
-        let plan = Plan { reads: Vec::new(), ..finish.plan.clone() };
-        apply_next_entry(&mut state, Body::Finish(Box::new(Finish { plan, ..finish })));
+        let plan = JobPlan { reads: Vec::new(), ..finish.plan.clone() };
+        apply_next_entry(&mut state, Body::Finish(Box::new(FinishJobProposal { plan, ..finish })));
         assert!(state.bases.is_empty() && state.jobs.is_empty());
     }
 
@@ -325,7 +330,7 @@ mod tests {
 
     #[test]
     fn a_doubt_ends_with_a_definite_report_only() {
-        let mut state = state_in_doubt(vec![Lock::write("services/web")]);
+        let mut state = state_in_doubt(vec![JobPathLock::write("services/web")]);
         let before = state.clone();
         for nothing_new in ["indeterminate", "open"] {
             assert_eq!(end_command(&mut state, nothing_new), [], "{nothing_new}");
@@ -348,7 +353,7 @@ mod tests {
             1,
             "its late evidence is kept all the same"
         );
-        let held = state_in_doubt(vec![Lock::write("a")]);
+        let held = state_in_doubt(vec![JobPathLock::write("a")]);
         assert_eq!(held.locks_in_doubt().count(), 1);
     }
 
@@ -356,19 +361,24 @@ mod tests {
     fn indeterminate_finish_is_stale_after_last_result() {
         let finish = |open: &[&str]| {
             let plan =
-                Plan::unsuccessful(1, Outcome::Indeterminate, "a command's end is not known");
+                JobPlan::unsuccessful(1, Outcome::Indeterminate, "a command's end is not known");
             let open = open.iter().map(|key| (*key).to_owned()).collect();
-            let plan = Plan { open, ..plan };
-            Body::Finish(Box::new(Finish { job: 1, plan, executed: None, finished: Time(9) }))
+            let plan = JobPlan { open, ..plan };
+            Body::Finish(Box::new(FinishJobProposal {
+                job: 1,
+                plan,
+                executed: None,
+                finished: Time(9),
+            }))
         };
-        let mut state = state_with_command(11, vec![Lock::write("services/web")]);
+        let mut state = state_with_command(11, vec![JobPathLock::write("services/web")]);
         end_command(&mut state, "ok");
         let answer = apply_next_entry(&mut state.clone(), finish(&["run-n11"])).0;
         assert_eq!(answer, ApplyResult::Stale, "the master did not know of the end");
         let mut other = state.clone();
         apply_next_entry(&mut other, finish(&[]));
         assert!(other.jobs.is_empty() && other.doubts.is_empty(), "it rests on something else");
-        let mut unknown = state_with_command(11, vec![Lock::write("services/web")]);
+        let mut unknown = state_with_command(11, vec![JobPathLock::write("services/web")]);
         end_command(&mut unknown, "indeterminate");
         apply_next_entry(&mut unknown, finish(&["run-n11"]));
         assert_eq!(unknown.doubts.len(), 1, "that end says nothing");
@@ -380,14 +390,14 @@ mod tests {
         let without = state.doubts[&1].clone();
         let from = without.record_from;
         assert!(from > 0, "its place in the history is known");
-        let held = crate::replicated_state::InDoubtLocks {
-            locks: vec![Lock::write("a")],
+        let held = crate::replicated_state::InDoubtCommandLocks {
+            locks: vec![JobPathLock::write("a")],
             ..without.clone()
         };
         state.doubts.insert(2, held);
         let cut = |floor_index: u64| {
             let floor_previous = [1; 32];
-            Body::Cut(crate::raft_proposal::TruncateHistory {
+            Body::Cut(crate::raft_proposal::TruncateHistoryProposal {
                 floor_index,
                 floor_previous,
                 ..Default::default()

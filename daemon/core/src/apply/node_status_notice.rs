@@ -2,8 +2,8 @@
 //! events, one for each change.
 
 use super::ApplyContext;
-use crate::apply_effects::{ApplyResult, EventBody};
-use crate::node_notice::{ClockOffsets, Notice};
+use crate::apply_effects::{ApplyResult, ClusterEventBody};
+use crate::node_notice::{NodeSelfReport, SuspectClockOffsets};
 use crate::replicated_state::State;
 
 /// The maximum length of the file name in a `hand_edit` event. The file is the saved copy of a
@@ -14,29 +14,36 @@ impl State {
     pub(super) fn apply_node_notice(
         &mut self,
         entry: &mut ApplyContext,
-        notice: &Notice,
+        notice: &NodeSelfReport,
     ) -> ApplyResult {
         let node = notice.node();
         if !self.members.contains_key(&node) {
             return ApplyResult::Done;
         }
         match notice {
-            Notice::Clock { off_s, right, .. } => {
+            NodeSelfReport::Clock { off_s, right, .. } => {
                 let before = self.clocks.get(&node).copied().unwrap_or_default();
                 let accepted_us = before.accepted_us.filter(|_| !right);
-                self.set_clock_offsets(node, ClockOffsets { suspect_s: *off_s, accepted_us });
+                self.set_clock_offsets(
+                    node,
+                    SuspectClockOffsets { suspect_s: *off_s, accepted_us },
+                );
                 match (before.suspect_s, off_s) {
                     (None, Some(off_s)) => {
                         let text = format!("its wall clock is off by {off_s} s");
-                        entry.emit_event(EventBody::node_event(node, "clock_suspect", Some(text)));
+                        entry.emit_event(ClusterEventBody::node_event(
+                            node,
+                            "clock_suspect",
+                            Some(text),
+                        ));
                     }
                     (Some(_), None) => {
-                        entry.emit_event(EventBody::node_event(node, "clock_trusted", None))
+                        entry.emit_event(ClusterEventBody::node_event(node, "clock_trusted", None))
                     }
                     _ => {}
                 }
             }
-            Notice::HandEdit { revision, kept, paths, .. } => {
+            NodeSelfReport::HandEdit { revision, kept, paths, .. } => {
                 let mut text = match kept {
                     Some(name) => {
                         let name: String = name.chars().take(NAME_BYTES_MAX).collect();
@@ -47,14 +54,14 @@ impl State {
                 if self.feature_level >= crate::feature_level::ACCOUNTS && !paths.is_empty() {
                     text = format!("{text}; it differs at {}", paths.join(", "));
                 }
-                entry.emit_event(EventBody::node_event(node, "hand_edit", Some(text)));
+                entry.emit_event(ClusterEventBody::node_event(node, "hand_edit", Some(text)));
             }
         }
         ApplyResult::Done
     }
 
-    fn set_clock_offsets(&mut self, node: u32, note: ClockOffsets) {
-        match note == ClockOffsets::default() {
+    fn set_clock_offsets(&mut self, node: u32, note: SuspectClockOffsets) {
+        match note == SuspectClockOffsets::default() {
             true => self.clocks.remove(&node),
             false => self.clocks.insert(node, note),
         };
@@ -65,12 +72,12 @@ impl State {
 mod tests {
     use super::*;
     use crate::fixture;
-    use crate::raft_proposal::{Body, Write};
+    use crate::raft_proposal::{Body, PlannedStateWrite};
 
-    fn notice_events(state: &mut State, notice: Notice) -> Vec<String> {
+    fn notice_events(state: &mut State, notice: NodeSelfReport) -> Vec<String> {
         let (_, effects) = fixture::apply_next_entry(state, Body::Notice(notice));
         let events = effects.into_iter().filter_map(|effect| match effect {
-            crate::Effect::Event(event) => Some(event.to_json()),
+            crate::RaftApplyEffect::Event(event) => Some(event.to_json()),
             _ => None,
         });
         events.map(|event| format!("{} {}", event["change"], event["detail"])).collect()
@@ -79,17 +86,18 @@ mod tests {
     #[test]
     fn clock_is_reported_once_and_hand_edit_each_time() {
         let mut state = fixture::single_node_state();
-        let clock = |off_s| Notice::Clock { node: 11, off_s, right: false };
+        let clock = |off_s| NodeSelfReport::Clock { node: 11, off_s, right: false };
         let suspect = notice_events(&mut state, clock(Some(90)));
         assert_eq!(suspect, ["\"clock_suspect\" \"its wall clock is off by 90 s\""]);
         assert!(notice_events(&mut state, clock(Some(91))).is_empty());
         assert_eq!(notice_events(&mut state, clock(None)), ["\"clock_trusted\" null"]);
         assert!(notice_events(&mut state, clock(None)).is_empty());
         assert!(state.clocks.is_empty(), "nothing is kept of a clock that agrees");
-        let stranger = Notice::Clock { node: 99, off_s: Some(90), right: false };
+        let stranger = NodeSelfReport::Clock { node: 99, off_s: Some(90), right: false };
         assert!(notice_events(&mut state, stranger).is_empty());
         let kept = Some("edited-7.yaml".into());
-        let edit = Notice::HandEdit { node: 11, revision: 4, kept, paths: vec!["app/a".into()] };
+        let edit =
+            NodeSelfReport::HandEdit { node: 11, revision: 4, kept, paths: vec!["app/a".into()] };
         assert!(notice_events(&mut state, edit.clone())[0].ends_with("; it differs at app/a\""));
         state.feature_level = crate::feature_level::MAKERS;
         for _ in 0..2 {
@@ -101,12 +109,12 @@ mod tests {
     #[test]
     fn accepted_offset_lasts_until_the_clock_is_right() {
         let mut state = fixture::single_node_state();
-        let accept = |node| [Write::ClockAccept { node, off_us: 90_000_000 }];
+        let accept = |node| [PlannedStateWrite::ClockAccept { node, off_us: 90_000_000 }];
         assert!(state.evaluate_writes(&accept(99)).is_err(), "that is no member");
         let tried = state.evaluate_writes(&accept(11)).expect("nothing speaks against it");
         assert_eq!(state.commit_writes(&tried), None, "it is no configuration");
         let accepted_after = |state: &mut State, right| {
-            notice_events(state, Notice::Clock { node: 11, off_s: None, right });
+            notice_events(state, NodeSelfReport::Clock { node: 11, off_s: None, right });
             state.clocks.get(&11).and_then(|note| note.accepted_us)
         };
         assert_eq!(accepted_after(&mut state, false), Some(90_000_000), "believed, and still off");

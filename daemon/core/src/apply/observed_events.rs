@@ -3,7 +3,8 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::node_observation::{
-    CLOCK_SLACK_US, Observation, ObservationBatch, ObservationCursor, ObservationRow, ObservedEvent,
+    AuditObservation, CLOCK_SLACK_US, ObservationBatch, ObservationCursor, ObservationRow,
+    ObservedEvent,
 };
 use crate::replicated_state::State;
 use tiebeam_proto::record::{AuditRecord, EventRecord, FORMAT};
@@ -39,7 +40,7 @@ impl State {
         let ahead_us = batch.sent.0.saturating_sub(entry.header.wall.0);
         let clock_offset_us = Some(ahead_us).filter(|us| us.saturating_abs() > CLOCK_SLACK_US);
         match &row.fact {
-            Observation::Access(fact) => {
+            AuditObservation::Access(fact) => {
                 let (by, log) = (Some(by), Some(entry.index));
                 self.archive_record(
                     entry,
@@ -47,7 +48,7 @@ impl State {
                     None,
                 );
             }
-            Observation::Event(ObservedEvent { event, node, other, reason, text, time }) => {
+            AuditObservation::Event(ObservedEvent { event, node, other, reason, text, time }) => {
                 let event = EventRecord {
                     after,
                     by,
@@ -78,7 +79,7 @@ mod tests {
         let row = |number: &u64| ObservationRow {
             number: *number,
             after: 0,
-            fact: Observation::Event(ObservedEvent {
+            fact: AuditObservation::Event(ObservedEvent {
                 event: format!("e{number}"),
                 ..ObservedEvent::default()
             }),

@@ -7,8 +7,8 @@
 //! checkpoints. Apply prunes at the index that the log entry carries, without reading the settings.
 
 use crate::general_settings::integer_setting;
-use crate::raft_proposal::TruncateHistory;
-use crate::replicated_state::{ReadCheckpoint, State};
+use crate::raft_proposal::TruncateHistoryProposal;
+use crate::replicated_state::{ReadJobRetentionCheckpoint, State};
 
 /// The interval between retention checkpoints in cluster time, while there are few read-only jobs.
 const CHECKPOINT_INTERVAL_US: u64 = 3_600_000_000;
@@ -34,12 +34,12 @@ const DEADLINES_KEPT: u64 = 5;
 impl State {
     /// Returns the proposal that prunes the records of read-only jobs that are past retention at
     /// this cluster time, or `None` if there are none.
-    pub fn read_pruning_proposal(&self, clock_us: u64) -> Option<TruncateHistory> {
+    pub fn proposal_to_prune_read_jobs(&self, clock_us: u64) -> Option<TruncateHistoryProposal> {
         let setting = |section, key| integer_setting(&self.config, section, key);
         let age_us = setting("history", "reads_keep_days").saturating_mul(DAY_US);
         let count = setting("history", "reads_keep_count");
         let young_us = setting("jobs", "deadline_s").saturating_mul(DEADLINES_KEPT * 1_000_000);
-        let is_due = |mark: &ReadCheckpoint| {
+        let is_due = |mark: &ReadJobRetentionCheckpoint| {
             let old_us = clock_us.saturating_sub(mark.clock_us);
             let above = self.chain.reads.saturating_sub(mark.reads);
             old_us >= age_us || (above >= count && old_us >= young_us)
@@ -47,9 +47,9 @@ impl State {
         // Age and read count both decrease from one checkpoint to the next, so the due checkpoints
         // form a prefix.
         let due = self.read_marks.iter().take_while(|(_, mark)| is_due(mark)).last();
-        due.map(|(index, _)| TruncateHistory {
+        due.map(|(index, _)| TruncateHistoryProposal {
             reads_below: index + 1,
-            ..TruncateHistory::default()
+            ..TruncateHistoryProposal::default()
         })
     }
 
@@ -82,7 +82,8 @@ impl State {
             }
         };
         if due {
-            let mark = ReadCheckpoint { clock_us: self.clock_us, reads: self.chain.reads };
+            let mark =
+                ReadJobRetentionCheckpoint { clock_us: self.clock_us, reads: self.chain.reads };
             self.read_marks.insert(self.chain.index, mark);
             let oldest = self.read_marks.get_min().map(|(index, _)| *index);
             if let Some(oldest) = oldest.filter(|_| self.read_marks.len() > MARKS_MAX) {
@@ -101,7 +102,9 @@ mod tests {
     use super::*;
     use crate::config_path::path;
     use crate::fixture;
-    use crate::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
+    use crate::raft_proposal::{
+        Body, JobPlan, Proposal, RaftProposalHeader, SingleEntryJobProposal, Submission,
+    };
     use crate::state_snapshot;
     use serde_json::{Value, json};
     use tiebeam_proto::record::Stages;
@@ -118,16 +121,20 @@ mod tests {
     }
 
     fn apply(state: &mut State, body: Body, elapsed_us: u64) {
-        let header = Header { wall: Time(0), elapsed_us, proposer: 11 };
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us, proposer: 11 };
         state.apply(state.applied + 1, 1, Some(&Proposal { header, body }));
     }
 
     fn read(state: &State) -> Body {
         let (name, kind) = ("node_list".into(), Kind::Read);
         let submission = Submission { name, kind, ..fixture::config_set_submission(state) };
-        let plan = Plan::unsuccessful(state.revision, Outcome::Ok, "");
-        let plan = Plan { error: None, ..plan };
-        Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
+        let plan = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
+        let plan = JobPlan { error: None, ..plan };
+        Body::RunOnce(Box::new(SingleEntryJobProposal {
+            submission,
+            plan,
+            times: Stages::default(),
+        }))
     }
 
     /// Applies `count` read jobs, `apart_us` of cluster time apart.
@@ -139,7 +146,7 @@ mod tests {
     }
 
     fn prune_index(state: &State) -> Option<u64> {
-        state.read_pruning_proposal(state.clock_us).map(|cut| cut.reads_below)
+        state.proposal_to_prune_read_jobs(state.clock_us).map(|cut| cut.reads_below)
     }
 
     #[test]
@@ -148,7 +155,7 @@ mod tests {
         apply_reads(&mut state, 4_000, 1_000);
         assert_eq!((state.chain.reads, state.chain.index), (4_000, 4_000));
         assert_eq!(prune_index(&state), None, "their callers may still ask");
-        let due = state.read_pruning_proposal(state.clock_us + 300 * SECOND).unwrap();
+        let due = state.proposal_to_prune_read_jobs(state.clock_us + 300 * SECOND).unwrap();
         let left = 4_000 - (due.reads_below - 1);
         // A mark is due every 100 reads, but is only set at multiples of 64.
         assert!((1_600..1_600 + 128).contains(&left), "{left}");
@@ -158,13 +165,16 @@ mod tests {
         assert_eq!(state.chain.reads_below, reads_below);
         let oldest = state.read_marks.get_min().unwrap().0;
         assert!(state.read_marks.len() < marks && oldest >= reads_below);
-        assert_eq!(state.read_pruning_proposal(state.clock_us + 300 * SECOND), None);
+        assert_eq!(state.proposal_to_prune_read_jobs(state.clock_us + 300 * SECOND), None);
         assert_eq!((state.chain.floor_index, state.chain.index), (0, 4_000));
         // `reads_below` only rises, and never beyond the end of the chain.
         for wrong in [reads_below - 1, 0, 4_002] {
             apply(
                 &mut state,
-                Body::Cut(TruncateHistory { reads_below: wrong, ..TruncateHistory::default() }),
+                Body::Cut(TruncateHistoryProposal {
+                    reads_below: wrong,
+                    ..TruncateHistoryProposal::default()
+                }),
                 1,
             );
             assert_eq!(state.chain.reads_below, reads_below);
@@ -176,18 +186,20 @@ mod tests {
         let mut state = state();
         apply_reads(&mut state, 240, CHECKPOINT_INTERVAL_US / 10);
         assert_eq!(state.read_marks.len(), 24);
-        assert_eq!(state.read_pruning_proposal(state.clock_us + 6 * DAY_US - 1), None);
+        assert_eq!(state.proposal_to_prune_read_jobs(state.clock_us + 6 * DAY_US - 1), None);
         let first = state.read_marks.get_min().unwrap().0;
         let made_us = state.read_marks[&first].clock_us;
-        let due = state.read_pruning_proposal(made_us + 7 * DAY_US).unwrap();
+        let due = state.proposal_to_prune_read_jobs(made_us + 7 * DAY_US).unwrap();
         assert_eq!(due.reads_below, first + 1);
-        let all = state.read_pruning_proposal(state.clock_us + 7 * DAY_US).unwrap();
+        let all = state.proposal_to_prune_read_jobs(state.clock_us + 7 * DAY_US).unwrap();
         apply(&mut state, Body::Cut(all), 7 * DAY_US);
         assert!(state.chain.reads_below > 220, "the newest hour has no mark yet");
         // Any later entry adds a mark, which lets the remaining reads be pruned too.
         apply(&mut state, Body::Audit(Vec::new()), 1);
         assert_eq!(
-            state.read_pruning_proposal(state.clock_us + 7 * DAY_US).map(|cut| cut.reads_below),
+            state
+                .proposal_to_prune_read_jobs(state.clock_us + 7 * DAY_US)
+                .map(|cut| cut.reads_below),
             Some(241)
         );
         assert_eq!(state.read_marks.len(), 1);
@@ -220,7 +232,7 @@ mod tests {
         assert_eq!((state.chain.reads, state.chain.reads_below, state.read_marks.len()), (0, 0, 0));
         apply(&mut state, Body::Audit(Vec::new()), 1);
         assert_eq!(
-            state.read_pruning_proposal(state.clock_us + 7 * DAY_US).unwrap().reads_below,
+            state.proposal_to_prune_read_jobs(state.clock_us + 7 * DAY_US).unwrap().reads_below,
             51
         );
     }

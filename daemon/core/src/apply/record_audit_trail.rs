@@ -2,11 +2,11 @@
 //! (over record digests), event records, and each job's log indexes and access rule.
 
 use super::ApplyContext;
-use crate::apply_effects::{Effect, EventBody};
+use crate::apply_effects::{ClusterEventBody, RaftApplyEffect};
 use crate::config_tree::Hash;
 use crate::feature_level;
 use crate::live_job::Job;
-use crate::replicated_state::{HistoryChain, ProofChain, State};
+use crate::replicated_state::{HistoryChain, HistoryDigestChainHead, State};
 use tiebeam_proto::proof;
 use tiebeam_proto::record::{EventRecord, FORMAT};
 
@@ -15,7 +15,8 @@ impl HistoryChain {
     /// that record in the first chain. If the second chain is empty, it starts from that hash.
     fn extend_digest_chain(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.proof.first == 0 {
-            self.proof = ProofChain { first: self.index, begin: *previous, head: *previous };
+            self.proof =
+                HistoryDigestChainHead { first: self.index, begin: *previous, head: *previous };
         }
         self.proof.head = proof::link(&self.proof.head, &proof::digest(canonical));
     }
@@ -25,7 +26,8 @@ impl HistoryChain {
     /// the chain is reset and restarts with the next record.
     pub(super) fn truncate_digest_chain(&mut self, floor: u64, before: Option<Hash>) {
         if self.proof.first > 0 && floor > self.proof.first {
-            let cut = before.map(|begin| ProofChain { first: floor, begin, ..self.proof });
+            let cut =
+                before.map(|begin| HistoryDigestChainHead { first: floor, begin, ..self.proof });
             self.proof = cut.unwrap_or_default();
         }
     }
@@ -33,7 +35,7 @@ impl HistoryChain {
 
 impl ApplyContext {
     /// Adds this entry's index to the job's record, for the entry that submits or ends the job.
-    pub(super) fn add_log_index(&self, job: &mut Job) {
+    pub(super) fn add_log_index_to_job_record(&self, job: &mut Job) {
         if self.records_index && job.record.log.last() != Some(&self.index) {
             job.record_mut().log.push(self.index);
         }
@@ -41,7 +43,7 @@ impl ApplyContext {
 
     /// Returns the list of log indexes `log` with this entry's index appended. Appends nothing
     /// below feature level `RECORDED`.
-    pub(super) fn append_entry_index(&self, log: &[u64]) -> Vec<u64> {
+    pub(super) fn with_entry_index_appended(&self, log: &[u64]) -> Vec<u64> {
         log.iter().copied().chain(self.records_index.then_some(self.index)).collect()
     }
 }
@@ -63,7 +65,7 @@ impl State {
     /// `RECORDED`.
     pub(super) fn access_rule_for_record(
         &self,
-        rule: crate::replicated_state::AccessRule<'_>,
+        rule: crate::replicated_state::MatchedAccessRule<'_>,
     ) -> Option<String> {
         self.is_audit_trail_enabled().then(|| rule.to_record_text())
     }
@@ -74,7 +76,7 @@ impl State {
             return;
         }
         let events = entry.effects.iter().filter_map(|effect| match effect {
-            Effect::Event(event) => event_record(&event.body),
+            RaftApplyEffect::Event(event) => event_record(&event.body),
             _ => None,
         });
         let (by, log, time) = (entry.header.proposer, entry.index, entry.header.wall);
@@ -90,23 +92,23 @@ impl State {
 
 /// Builds the record for a node or cluster event. Other events get none, and jobs have their own
 /// records.
-fn event_record(body: &EventBody) -> Option<EventRecord> {
+fn event_record(body: &ClusterEventBody) -> Option<EventRecord> {
     match body {
-        EventBody::Node { node, change, detail } => Some(EventRecord {
+        ClusterEventBody::Node { node, change, detail } => Some(EventRecord {
             event: change.to_string(),
             node: Some(*node),
             text: detail.as_ref().map(ToString::to_string),
             ..EventRecord::default()
         }),
-        EventBody::Cluster { change, number } => Some(EventRecord {
+        ClusterEventBody::Cluster { change, number } => Some(EventRecord {
             event: change.to_string(),
             text: Some(number.to_string()),
             ..EventRecord::default()
         }),
-        EventBody::Stage { .. }
-        | EventBody::Command { .. }
-        | EventBody::Config { .. }
-        | EventBody::Master { .. } => None,
+        ClusterEventBody::Stage { .. }
+        | ClusterEventBody::Command { .. }
+        | ClusterEventBody::Config { .. }
+        | ClusterEventBody::Master { .. } => None,
     }
 }
 
@@ -114,8 +116,8 @@ fn event_record(body: &EventBody) -> Option<EventRecord> {
 mod tests {
     use super::*;
     use crate::fixture::{self, config_set_submission};
-    use crate::node_notice::Notice;
-    use crate::raft_proposal::{Body, Submission, TruncateHistory};
+    use crate::node_notice::NodeSelfReport;
+    use crate::raft_proposal::{Body, Submission, TruncateHistoryProposal};
     use serde_json::{Value, json};
     use std::sync::Arc;
     use tiebeam_proto::record::Archived;
@@ -126,7 +128,12 @@ mod tests {
     }
 
     fn hand_edit() -> Body {
-        Body::Notice(Notice::HandEdit { node: 11, revision: 4, kept: None, paths: Vec::new() })
+        Body::Notice(NodeSelfReport::HandEdit {
+            node: 11,
+            revision: 4,
+            kept: None,
+            paths: Vec::new(),
+        })
     }
 
     fn read(record: &Archived) -> Value {
@@ -138,7 +145,7 @@ mod tests {
         let mut state = fixture::single_node_state();
         state.feature_level = feature_level::RECORDED - 1;
         assert!(apply(&mut state, hand_edit()).is_empty(), "it is an event only");
-        assert_eq!(state.chain.proof, ProofChain::default());
+        assert_eq!(state.chain.proof, HistoryDigestChainHead::default());
         state.feature_level = feature_level::RECORDED;
         let (mut link, first) = (state.chain.head, state.chain.index + 1);
         for _ in 0..3 {
@@ -147,12 +154,23 @@ mod tests {
             assert_eq!((state.chain.proof.first, state.chain.proof.head), (first, link));
         }
         let cut = |floor_index, floor_proof| {
-            Body::Cut(TruncateHistory { floor_index, floor_proof, ..TruncateHistory::default() })
+            Body::Cut(TruncateHistoryProposal {
+                floor_index,
+                floor_proof,
+                ..TruncateHistoryProposal::default()
+            })
         };
         apply(&mut state, cut(first + 1, Some([7; 32])));
-        assert_eq!(state.chain.proof, ProofChain { first: first + 1, begin: [7; 32], head: link });
+        assert_eq!(
+            state.chain.proof,
+            HistoryDigestChainHead { first: first + 1, begin: [7; 32], head: link }
+        );
         apply(&mut state, cut(first + 2, None));
-        assert_eq!(state.chain.proof, ProofChain::default(), "the next record begins a new one");
+        assert_eq!(
+            state.chain.proof,
+            HistoryDigestChainHead::default(),
+            "the next record begins a new one"
+        );
         apply(&mut state, hand_edit());
         assert_eq!(state.chain.proof.first, first + 3);
     }
@@ -163,8 +181,12 @@ mod tests {
         let call = Submission { user: Arc::from("admin"), ..config_set_submission(&state) };
         apply(&mut state, Body::Submit(Box::new(call)));
         let (begun, job) = (state.applied, state.last_job);
-        let late =
-            crate::raft_proposal::Cancel { job, user: "admin".into(), time: Time(9), late: false };
+        let late = crate::raft_proposal::CancelJobProposal {
+            job,
+            user: "admin".into(),
+            time: Time(9),
+            late: false,
+        };
         let record = read(&apply(&mut state, Body::Cancel(late)).remove(0));
         assert_eq!(record["log"], json!([begun, begun + 1]));
         assert!(record["right"].is_string(), "{record}");

@@ -1,11 +1,11 @@
 //! Applies a job that needs only one log entry. The outcome is done, queued, declined or stale.
 
 use super::ApplyContext;
-use super::config_change::PendingWrites;
+use super::config_change::EvaluatedPlanWrites;
 use crate::apply_effects::ApplyResult;
 use crate::idempotency_keys::RequestIdLookup;
 use crate::live_job::{DERIVED_US, Job, format_job_id};
-use crate::raft_proposal::{Plan, RunOnce, Submission};
+use crate::raft_proposal::{JobPlan, SingleEntryJobProposal, Submission};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -16,7 +16,7 @@ impl State {
     pub(super) fn apply_single_entry_job(
         &mut self,
         entry: &mut ApplyContext,
-        run: &RunOnce,
+        run: &SingleEntryJobProposal,
     ) -> ApplyResult {
         let submission = &run.submission;
         if let Some(result) = self.check_job_admission(submission) {
@@ -34,7 +34,7 @@ impl State {
             return ApplyResult::Stale;
         }
         let mut job = self.new_job(submission);
-        entry.add_log_index(&mut job);
+        entry.add_log_index_to_job_record(&mut job);
         match self.authorize_submission(submission) {
             Ok(right) => job.record_mut().right = right,
             Err(denied) => {
@@ -66,8 +66,8 @@ impl State {
     /// no writes.
     pub(super) fn evaluate_plan_writes(
         &self,
-        plan: &Plan,
-    ) -> Result<Option<PendingWrites>, String> {
+        plan: &JobPlan,
+    ) -> Result<Option<EvaluatedPlanWrites>, String> {
         if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
             return Ok(None);
         }
@@ -118,7 +118,7 @@ impl State {
         let rule = self.authorize(&submission.user, &submission.needs);
         let rule = rule.map_err(|denied| denied.to_string())?;
         let revision = submission.credential_revision;
-        if self.credential_revision(&submission.user) != Some(revision) {
+        if self.user_entry_revision(&submission.user) != Some(revision) {
             return Err(crate::replicated_state::AccessDenied::Changed(
                 submission.user.to_string(),
             )
@@ -140,7 +140,7 @@ impl State {
         job.record_mut().stages.scheduled.get_or_insert(time);
         job.advance_stage(Move::Refuse, time).expect("a job that did not begin can be refused");
         job.set_outcome(Outcome::Declined, Some(why));
-        entry.add_log_index(&mut job);
+        entry.add_log_index_to_job_record(&mut job);
         entry.emit_stage_event(&job.record, Stage::Finished, time);
         let record = self.archive_job(entry, job.record);
         ApplyResult::Job { id, record: Some(record) }
@@ -151,13 +151,13 @@ impl State {
         &mut self,
         entry: &mut ApplyContext,
         mut job: Job,
-        plan: &Plan,
-        pending: Option<PendingWrites>,
+        plan: &JobPlan,
+        pending: Option<EvaluatedPlanWrites>,
         time: Time,
     ) -> ApplyResult {
         let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
         job.set_outcome(plan.outcome, plan.error.clone());
-        entry.add_log_index(&mut job);
+        entry.add_log_index_to_job_record(&mut job);
         let result = &mut job.record_mut().result;
         result.result_output = plan.output.clone();
         result.result_warnings = plan.warnings.clone();
@@ -223,12 +223,12 @@ fn expired_request_id_error(key: &str) -> RpcError {
 mod tests {
     use super::*;
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
-    use crate::path_lock::Lock;
+    use crate::path_lock::JobPathLock;
     use crate::raft_proposal::Body;
     use tiebeam_proto::record::Stages;
 
     fn with_lock(state: &State, inputs: Option<&str>) -> Submission {
-        let locks = Arc::new([Lock::write("app/a")]);
+        let locks = Arc::new([JobPathLock::write("app/a")]);
         Submission { locks, inputs: inputs.map(str::to_owned), ..config_set_submission(state) }
     }
 
@@ -241,9 +241,9 @@ mod tests {
             ApplyResult::Job { .. }
         ));
         for (inputs, jobs) in [(None, 1), (Some("sealed"), 2)] {
-            let plan = Plan { error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
+            let plan = JobPlan { error: None, ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
             let submission = with_lock(&state, inputs);
-            let run = RunOnce { submission, plan, times: Stages::default() };
+            let run = SingleEntryJobProposal { submission, plan, times: Stages::default() };
             let answer = apply_next_entry(&mut state, Body::RunOnce(Box::new(run))).0;
             assert_eq!((answer == ApplyResult::Stale, state.jobs.len()), (inputs.is_none(), jobs));
         }

@@ -1,7 +1,7 @@
 //! Errors from changing the tree. Apply writes their messages into records, so the messages must
 //! never change.
 
-use crate::config_path::Path;
+use crate::config_path::ConfigPath;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// The reason why a change of the tree is refused.
@@ -9,23 +9,23 @@ use tiebeam_proto::limits::CONFIG_LIMITS;
 pub enum TreeError {
     /// An ancestor of the path is a leaf rather than a map.
     #[error("{0} is a value, not a map: nothing can stand below it")]
-    NotAMap(Path),
+    NotAMap(ConfigPath),
     /// One value is too large.
     #[error("the value at {0} has {1} bytes; at most {max} are allowed", max = CONFIG_LIMITS.0)]
-    ValueTooLarge(Path, usize),
+    ValueTooLarge(ConfigPath, usize),
     /// The tree would be too large.
     #[error("the configuration would have {0} bytes of {max} allowed", max = CONFIG_LIMITS.1)]
     TreeTooLarge(usize),
     /// The tree would be too deep.
     #[error("{0} is nested deeper than {max} levels", max = CONFIG_LIMITS.2)]
-    TooDeep(Path),
+    TooDeep(ConfigPath),
     /// A map has an empty name or one with a control character.
     #[error("a name below {0} is empty or holds a control character")]
-    BadName(Path),
+    BadName(ConfigPath),
     /// The root cannot be a value or be removed.
     #[error("the root of the configuration must be a map")]
     Root,
     /// A user's value contains the key that is reserved for sealed secrets.
     #[error("the value at {0} uses the reserved name `$sealed`")]
-    Reserved(Path),
+    Reserved(ConfigPath),
 }

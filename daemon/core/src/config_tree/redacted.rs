@@ -1,19 +1,21 @@
 //! Serializes a configuration for users, with each secret replaced by its digest.
 
-use super::{Node, sealed_digest};
+use super::{ConfigNode, sealed_digest};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 /// Serializes a node like [`Node::to_value`], without building the intermediate value.
-pub(crate) struct RedactedNode<'a>(pub &'a Node);
+pub(crate) struct RedactedConfigNode<'a>(pub &'a ConfigNode);
 
-impl Serialize for RedactedNode<'_> {
+impl Serialize for RedactedConfigNode<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Node::Leaf(leaf) if sealed_digest(&leaf.value).is_none() => leaf.value.serialize(out),
-            Node::Leaf(leaf) => redact(&leaf.value).serialize(out),
-            Node::Map(map) => {
-                out.collect_map(map.iter().map(|(name, node)| (&**name, RedactedNode(node))))
+            ConfigNode::Leaf(leaf) if sealed_digest(&leaf.value).is_none() => {
+                leaf.value.serialize(out)
+            }
+            ConfigNode::Leaf(leaf) => redact(&leaf.value).serialize(out),
+            ConfigNode::Map(map) => {
+                out.collect_map(map.iter().map(|(name, node)| (&**name, RedactedConfigNode(node))))
             }
         }
     }

@@ -5,26 +5,31 @@ use super::*;
 /// A tree node as stored in a snapshot, including its config revision.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum StoredNode {
+enum StoredConfigNode {
     Leaf { v: Value, r: u64 },
-    Map { m: std::collections::BTreeMap<String, StoredNode>, r: u64 },
+    Map { m: std::collections::BTreeMap<String, StoredConfigNode>, r: u64 },
 }
 
-impl StoredNode {
-    fn from_node(node: &Node) -> StoredNode {
+impl StoredConfigNode {
+    fn from_node(node: &ConfigNode) -> StoredConfigNode {
         match node {
-            Node::Leaf(leaf) => StoredNode::Leaf { v: leaf.value.clone(), r: leaf.revision },
-            Node::Map(map) => StoredNode::Map {
-                m: map.iter().map(|(n, c)| (n.to_string(), StoredNode::from_node(c))).collect(),
+            ConfigNode::Leaf(leaf) => {
+                StoredConfigNode::Leaf { v: leaf.value.clone(), r: leaf.revision }
+            }
+            ConfigNode::Map(map) => StoredConfigNode::Map {
+                m: map
+                    .iter()
+                    .map(|(n, c)| (n.to_string(), StoredConfigNode::from_node(c)))
+                    .collect(),
                 r: map.revision,
             },
         }
     }
 
-    fn into_node(self) -> Node {
+    fn into_node(self) -> ConfigNode {
         match self {
-            StoredNode::Leaf { v, r } => Node::Leaf(new_leaf(v, r)),
-            StoredNode::Map { m, r } => Node::Map(MapNode::from_children(
+            StoredConfigNode::Leaf { v, r } => ConfigNode::Leaf(new_leaf(v, r)),
+            StoredConfigNode::Map { m, r } => ConfigNode::Map(MapNode::from_children(
                 m.into_iter().map(|(n, c)| (Arc::from(n), Arc::new(c.into_node()))).collect(),
                 r,
             )),
@@ -32,14 +37,14 @@ impl StoredNode {
     }
 }
 
-impl Serialize for Tree {
+impl Serialize for ConfigTree {
     fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        StoredNode::from_node(&self.root).serialize(out)
+        StoredConfigNode::from_node(&self.root).serialize(out)
     }
 }
 
-impl<'de> Deserialize<'de> for Tree {
-    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Tree, D::Error> {
-        Ok(Tree { root: Arc::new(StoredNode::deserialize(input)?.into_node()) })
+impl<'de> Deserialize<'de> for ConfigTree {
+    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<ConfigTree, D::Error> {
+        Ok(ConfigTree { root: Arc::new(StoredConfigNode::deserialize(input)?.into_node()) })
     }
 }

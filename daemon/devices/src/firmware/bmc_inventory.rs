@@ -2,7 +2,7 @@
 //! backward compatible.
 
 use super::bmc_task::BmcTask;
-use super::image::{Component, matches_any_pattern};
+use super::image::{FirmwareComponentKind, matches_any_pattern};
 use super::vendor_profiles::VendorProfile;
 use crate::check_result::sanitized_string;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use serde_json::Value;
 /// The result of one poll of a BMC's update service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Inventory {
+pub struct BmcFirmwareInventory {
     /// The installed firmware components. Empty if the poll was watching a BMC task and that task
     /// was still running.
     pub items: Vec<FirmwareItem>,
@@ -20,12 +20,12 @@ pub struct Inventory {
     /// The reason why the BMC cannot take an image from a node.
     pub obstacle: Option<String>,
     /// Whether images must be uploaded because the BMC cannot download them. Only a
-    /// `PollDepth::Full` poll sets this field.
+    /// `FirmwarePollDepth::Full` poll sets this field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_upload: bool,
-    /// A hardware fault that the BMC reports. Only a `PollDepth::Full` poll sets this field.
+    /// A hardware fault that the BMC reports. Only a `FirmwarePollDepth::Full` poll sets this field.
     pub defect: Option<String>,
-    /// The number of seconds by which the BMC's clock is ahead. Only a `PollDepth::Full` poll sets
+    /// The number of seconds by which the BMC's clock is ahead. Only a `FirmwarePollDepth::Full` poll sets
     /// it.
     pub clock_ahead_s: i64,
     /// A warning about a resource that could not be read, although the versions were read.
@@ -37,7 +37,7 @@ pub struct Inventory {
     /// Components that this BMC flashes only during a host restart, although they need no restart
     /// by default.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub schedules: Vec<Component>,
+    pub schedules: Vec<FirmwareComponentKind>,
     /// Whether `firmware_queue_clear` works on this BMC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub can_clear_queue: bool,
@@ -46,7 +46,7 @@ pub struct Inventory {
 /// The set of Redfish resources that a poll reads. A BMC needs about a second for each resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum PollDepth {
+pub enum FirmwarePollDepth {
     /// Reads the firmware inventory, tasks, power supplies and clock.
     Full,
     /// Reads the firmware inventory and tasks, including the task at this Redfish path.
@@ -91,7 +91,7 @@ pub fn resource_id(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
 
-impl Inventory {
+impl BmcFirmwareInventory {
     /// The firmware component whose stable name is `target`.
     pub fn find_item_by_target(&self, target: &str) -> Option<&FirmwareItem> {
         self.items.iter().find(|item| item.target == target)

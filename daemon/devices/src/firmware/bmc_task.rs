@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The Redfish states of an unfinished task. Only in these states can a message change the phase to
-/// [`TaskPhase::Staged`].
+/// [`BmcTaskPhase::Staged`].
 const OPEN_STATES: [&str; 11] = [
     "New",
     "Starting",
@@ -28,7 +28,7 @@ pub struct BmcTask {
     /// The task's URI on the BMC.
     pub path: String,
     /// The phase, derived from the task's state and last message.
-    pub phase: TaskPhase,
+    pub phase: BmcTaskPhase,
     /// The BMC's description of the task: its name, state and last message.
     pub said: String,
     /// The progress, for display only. Many BMCs keep writing after they report 100.
@@ -48,7 +48,7 @@ pub struct BmcTask {
 /// A task's state, reduced to the cases that an update distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum TaskPhase {
+pub enum BmcTaskPhase {
     /// The task has not ended and is not waiting for a restart. Unknown Redfish states also map to
     /// this phase.
     Running,
@@ -90,7 +90,7 @@ fn is_failure_message(message: &Value) -> bool {
 }
 
 impl BmcTask {
-    fn new(path: String, phase: TaskPhase, message: String) -> BmcTask {
+    fn new(path: String, phase: BmcTaskPhase, message: String) -> BmcTask {
         BmcTask {
             path,
             phase,
@@ -113,12 +113,14 @@ impl BmcTask {
         let has_warned = is_completed && !has_failed && status == Some("Warning");
         let is_unclear = (has_warned || state == "UserIntervention") && !is_restart_required(last);
         let phase = match state.as_str() {
-            "Completed" if !has_failed && !is_unclear => TaskPhase::Done,
-            "Completed" | "CompletedWithErrors" => TaskPhase::Failed,
-            "Exception" | "Killed" | "Cancelled" | "Failed" => TaskPhase::Failed,
-            "Scheduled" => TaskPhase::Staged,
-            open if OPEN_STATES.contains(&open) && is_restart_required(last) => TaskPhase::Staged,
-            _ => TaskPhase::Running,
+            "Completed" if !has_failed && !is_unclear => BmcTaskPhase::Done,
+            "Completed" | "CompletedWithErrors" => BmcTaskPhase::Failed,
+            "Exception" | "Killed" | "Cancelled" | "Failed" => BmcTaskPhase::Failed,
+            "Scheduled" => BmcTaskPhase::Staged,
+            open if OPEN_STATES.contains(&open) && is_restart_required(last) => {
+                BmcTaskPhase::Staged
+            }
+            _ => BmcTaskPhase::Running,
         };
         let message = sanitized_string(&last["Message"]).or(sanitized_string(&last["MessageId"]));
         let parts = [sanitized_string(&resource["Name"]), Some(state), message];
@@ -128,7 +130,7 @@ impl BmcTask {
     }
 
     /// The state of an update service, as a task.
-    pub fn from_update_service(service: &Value, phase: TaskPhase, message: String) -> BmcTask {
+    pub fn from_update_service(service: &Value, phase: BmcTaskPhase, message: String) -> BmcTask {
         let path = sanitized_string(&service["@odata.id"]).unwrap_or_default();
         BmcTask { is_service_state: true, ..BmcTask::new(path, phase, message) }
     }
@@ -156,11 +158,11 @@ impl BmcTask {
 
     /// Whether the BMC task is running or waiting for a restart, and so may still write firmware.
     pub fn is_unfinished(&self) -> bool {
-        matches!(self.phase, TaskPhase::Running | TaskPhase::Staged)
+        matches!(self.phase, BmcTaskPhase::Running | BmcTaskPhase::Staged)
     }
 
     /// Overrides the phase, for vendor profiles, and clears `is_unclear`.
-    pub fn set_phase(&mut self, phase: TaskPhase) {
+    pub fn set_phase(&mut self, phase: BmcTaskPhase) {
         self.phase = phase;
         self.is_unclear = false;
     }
@@ -174,18 +176,24 @@ mod tests {
     #[test]
     fn only_known_states_count_as_done_or_staged() {
         for (state, status, id, message, phase) in [
-            ("New", "OK", "", "", TaskPhase::Running),
-            ("Pending", "OK", "", "", TaskPhase::Running),
-            ("Running", "OK", "", "Write pending. Do not restart the server.", TaskPhase::Running),
-            ("Running", "OK", "", "No reboot required.", TaskPhase::Running),
-            ("Pending", "OK", "", "A restart is required.", TaskPhase::Staged),
-            ("Blinking", "OK", "", "A restart is required.", TaskPhase::Running),
-            ("Starting", "OK", "", "Task successfully scheduled.", TaskPhase::Staged),
-            ("Completed", "Warning", "", "Restart pending", TaskPhase::Done),
-            ("Completed", "Warning", "", "Something else", TaskPhase::Failed),
-            ("Completed", "OK", "Update.1.0.ApplyFailed", "", TaskPhase::Failed),
-            ("Completed", "Critical", "", "", TaskPhase::Failed),
-            ("Exception", "OK", "", "", TaskPhase::Failed),
+            ("New", "OK", "", "", BmcTaskPhase::Running),
+            ("Pending", "OK", "", "", BmcTaskPhase::Running),
+            (
+                "Running",
+                "OK",
+                "",
+                "Write pending. Do not restart the server.",
+                BmcTaskPhase::Running,
+            ),
+            ("Running", "OK", "", "No reboot required.", BmcTaskPhase::Running),
+            ("Pending", "OK", "", "A restart is required.", BmcTaskPhase::Staged),
+            ("Blinking", "OK", "", "A restart is required.", BmcTaskPhase::Running),
+            ("Starting", "OK", "", "Task successfully scheduled.", BmcTaskPhase::Staged),
+            ("Completed", "Warning", "", "Restart pending", BmcTaskPhase::Done),
+            ("Completed", "Warning", "", "Something else", BmcTaskPhase::Failed),
+            ("Completed", "OK", "Update.1.0.ApplyFailed", "", BmcTaskPhase::Failed),
+            ("Completed", "Critical", "", "", BmcTaskPhase::Failed),
+            ("Exception", "OK", "", "", BmcTaskPhase::Failed),
         ] {
             let task = json!({
                 "TaskState": state,

@@ -11,7 +11,7 @@ use serde::Deserialize;
 /// `daemon/docs/firmware.md` has the rules.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Compatibility {
+pub struct FirmwareCompatibility {
     classes: Vec<String>,
     ids: Vec<String>,
     makers: Vec<String>,
@@ -39,7 +39,7 @@ fn matches_any_text(patterns: &[String], texts: &[String]) -> bool {
     texts.iter().any(|text| matches_any_pattern(patterns, text))
 }
 
-impl Compatibility {
+impl FirmwareCompatibility {
     /// Whether the patterns are specific enough to identify the intended machines.
     pub fn is_specific(&self) -> bool {
         let names_machines = !self.makers.is_empty() || !self.models.is_empty();
@@ -98,7 +98,7 @@ impl Compatibility {
     }
 
     /// Whether a pattern, such as `R750` or `PowerEdge R7*`, names a model of the image.
-    pub fn has_model_like(&self, patterns: &[String]) -> bool {
+    pub fn has_model_matching_pattern(&self, patterns: &[String]) -> bool {
         let last_word = |text: &String| text.rsplit(' ').next().unwrap_or_default().to_owned();
         let words = |texts: &[String]| Vec::from_iter(texts.iter().map(last_word));
         matches_any_text(&words(patterns), &words(&self.models))
@@ -125,7 +125,7 @@ impl Compatibility {
     }
 
     /// Whether both images list machine models, and have no model in common.
-    fn is_for_other_models(&self, other: &Compatibility) -> bool {
+    fn is_for_other_models(&self, other: &FirmwareCompatibility) -> bool {
         let own = &self.models;
         let theirs = &other.models;
         !own.is_empty()
@@ -136,12 +136,12 @@ impl Compatibility {
 
     /// Whether two images share a software id but list different machine models. An iDRAC needs
     /// both images in that case.
-    pub fn differs_by_model_alone(&self, other: &Compatibility) -> bool {
+    pub fn differs_by_model_alone(&self, other: &FirmwareCompatibility) -> bool {
         matches_any_text(&self.ids, &other.ids) && self.is_for_other_models(other)
     }
 
     /// Whether two images apply to some of the same components and machines.
-    pub fn overlaps(&self, other: &Compatibility) -> bool {
+    pub fn overlaps(&self, other: &FirmwareCompatibility) -> bool {
         (self.targets == other.targets || matches_any_text(&self.targets, &other.targets))
             && (matches_any_text(&self.models, &other.models)
                 || matches_any_text(&self.ids, &other.ids))
@@ -209,7 +209,7 @@ mod tests {
                 None,
             ),
         ] {
-            let read: Compatibility = from_value(fits.clone()).unwrap();
+            let read: FirmwareCompatibility = from_value(fits.clone()).unwrap();
             let found = read.find_mismatch(
                 &from_value(system.clone()).unwrap(),
                 &from_value(item.clone()).unwrap(),

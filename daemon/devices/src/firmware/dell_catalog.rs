@@ -1,6 +1,6 @@
 //! Converts a `SoftwareComponent` of Dell's `Catalog.xml` into the fields of an image.
 
-use super::image::Component;
+use super::image::FirmwareComponentKind;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config_tree::merge_patch;
@@ -11,12 +11,12 @@ const CPLD_ID: &str = "27763";
 const PCI_KEYS: [&str; 4] = ["vendorID", "deviceID", "subVendorID", "subDeviceID"];
 /// Maps keywords in the catalog's `LUCategory` and `Category` elements, and the short codes of
 /// `Category`, to component kinds. The first match wins.
-const CATEGORIES: [(Component, &[&str]); 5] = [
-    (Component::Cpld, &["cpld", "fpga"]),
-    (Component::Backplane, &["backplane"]),
-    (Component::Psu, &["power", "psu", "ps"]),
-    (Component::Raid, &["raid", "sf"]),
-    (Component::Nic, &["network", "ethernet", "fibre", "infiniband", "ni"]),
+const CATEGORIES: [(FirmwareComponentKind, &[&str]); 5] = [
+    (FirmwareComponentKind::Cpld, &["cpld", "fpga"]),
+    (FirmwareComponentKind::Backplane, &["backplane"]),
+    (FirmwareComponentKind::Psu, &["power", "psu", "ps"]),
+    (FirmwareComponentKind::Raid, &["raid", "sf"]),
+    (FirmwareComponentKind::Nic, &["network", "ethernet", "fibre", "infiniband", "ni"]),
 ];
 
 /// An XML element without its namespace.
@@ -54,7 +54,7 @@ impl XmlElement {
 
 /// A package's checksum, in hex and lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Checksum {
+pub enum DellPackageChecksum {
     /// The digest in newer catalogs.
     Sha256(String),
     /// The only digest in older catalogs.
@@ -71,7 +71,7 @@ pub struct DellPackage {
     /// The file size, if the catalog lists it.
     pub bytes: Option<u64>,
     /// The checksums that the catalog has, the strongest first.
-    pub checksums: Vec<Checksum>,
+    pub checksums: Vec<DellPackageChecksum>,
     /// Whether this is a 32-bit package. Many releases also have a 64-bit package.
     pub is_32_bit: bool,
     /// Whether the package holds tools, such as a driver pack or diagnostics, rather than firmware.
@@ -99,22 +99,22 @@ pub fn parse_package(component: &XmlElement) -> Option<DellPackage> {
     })
 }
 
-fn parse_checksums(component: &XmlElement) -> Vec<Checksum> {
+fn parse_checksums(component: &XmlElement) -> Vec<DellPackageChecksum> {
     let nested = component.find_all("Cryptography/Hash");
     let nested = nested.iter().map(|hash| (hash.attribute("algorithm"), hash.text.trim()));
     let given = nested.chain([
         (component.attribute("hashAlgorithm"), component.attribute("hash")),
         ("MD5", component.attribute("hashMD5")),
     ]);
-    let mut checksums: Vec<Checksum> = given
+    let mut checksums: Vec<DellPackageChecksum> = given
         .filter(|(_, hex)| !hex.is_empty())
         .filter_map(|(algorithm, hex)| match algorithm.to_uppercase().replace('-', "").as_str() {
-            "SHA256" => Some(Checksum::Sha256(hex.to_lowercase())),
-            "MD5" => Some(Checksum::Md5(hex.to_lowercase())),
+            "SHA256" => Some(DellPackageChecksum::Sha256(hex.to_lowercase())),
+            "MD5" => Some(DellPackageChecksum::Md5(hex.to_lowercase())),
             _ => None,
         })
         .collect();
-    checksums.sort_by_key(|checksum| matches!(checksum, Checksum::Md5(_)));
+    checksums.sort_by_key(|checksum| matches!(checksum, DellPackageChecksum::Md5(_)));
     checksums
 }
 
@@ -123,11 +123,12 @@ fn build_image_fields(component: &XmlElement) -> Value {
     let ids = devices.iter().map(|device| device.attribute("componentID"));
     let ids: BTreeSet<&str> = ids.filter(|id| !["", "0"].contains(id)).collect();
     let kind = classify_component(component, &ids);
-    let is_bmc = kind == Component::Bmc;
+    let is_bmc = kind == FirmwareComponentKind::Bmc;
     let needs_restart = component.attribute("rebootRequired").eq_ignore_ascii_case("true");
     let has_rollback =
         !component.find_all("SupportedDevices/Device/RollbackInformation").is_empty();
-    let keeps_previous = has_rollback || !matches!(kind, Component::Cpld | Component::Other);
+    let keeps_previous =
+        has_rollback || !matches!(kind, FirmwareComponentKind::Cpld | FirmwareComponentKind::Other);
     let released = Time::parse(component.attribute("dateTime"));
     let fields = json!({
         "component": kind,
@@ -165,15 +166,15 @@ fn build_compatibility_field(component: &XmlElement, ids: BTreeSet<&str>) -> Val
     })
 }
 
-fn classify_component(component: &XmlElement, ids: &BTreeSet<&str>) -> Component {
+fn classify_component(component: &XmlElement, ids: &BTreeSet<&str>) -> FirmwareComponentKind {
     if component.child_value_attribute("ComponentType") == "BIOS" {
-        return Component::Bios;
+        return FirmwareComponentKind::Bios;
     }
     if ids.contains(IDRAC_ID) {
-        return Component::Bmc;
+        return FirmwareComponentKind::Bmc;
     }
     if ids.contains(CPLD_ID) {
-        return Component::Cpld;
+        return FirmwareComponentKind::Cpld;
     }
     let mut words = String::new();
     for category in ["LUCategory", "Category"].into_iter().flat_map(|name| component.find_all(name))
@@ -185,5 +186,5 @@ fn classify_component(component: &XmlElement, ids: &BTreeSet<&str>) -> Component
     let words = words.to_lowercase();
     let has = |sign: &&str| words.split(|c: char| !c.is_alphanumeric()).any(|word| word == *sign);
     let found = CATEGORIES.iter().find(|(_, signs)| signs.iter().any(has));
-    found.map_or(Component::Other, |(component, _)| *component)
+    found.map_or(FirmwareComponentKind::Other, |(component, _)| *component)
 }

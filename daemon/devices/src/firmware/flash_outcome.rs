@@ -1,9 +1,9 @@
 //! Decides the outcome of a firmware write from polls of the BMC. Timeouts are counted in polls,
 //! which are 30 seconds apart by default.
 
-use super::bmc_inventory::Inventory;
-use super::image::Image;
-use super::image_store_protocol::TransferState;
+use super::bmc_inventory::BmcFirmwareInventory;
+use super::image::FirmwareImageMetadata;
+use super::image_store_protocol::ImageServedExtent;
 use super::version_ordering::is_not_installed;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub const UNRESPONSIVE_POLLS: u32 = 60;
 /// names must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum WriteOutcome {
+pub enum FirmwareWriteOutcome {
     /// The BMC finished all the work that precedes a restart.
     Yes,
     /// The BMC rejected the request permanently.
@@ -35,7 +35,7 @@ pub enum WriteOutcome {
 
 /// The next step of a firmware update after an attempt to transfer the image has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AfterAttempt {
+pub enum StepAfterImageTransfer {
     /// The attempt has written nothing and never will.
     Retry,
     /// The update has failed.
@@ -44,16 +44,20 @@ pub enum AfterAttempt {
     Watch,
 }
 
-impl WriteOutcome {
+impl FirmwareWriteOutcome {
     /// Decides the next step such that an image is never written twice. `transfer` is `None` if the
     /// serving node did not respond.
-    pub fn next_step(&self, transfer: Option<TransferState>) -> AfterAttempt {
+    pub fn next_step(&self, transfer: Option<ImageServedExtent>) -> StepAfterImageTransfer {
         match (self, transfer) {
-            (WriteOutcome::Failed(_), Some(TransferState::Whole)) => AfterAttempt::GiveUp,
-            (WriteOutcome::Failed(_), _) => AfterAttempt::Retry,
-            (WriteOutcome::Yes, _) | (_, Some(TransferState::Whole) | None) => AfterAttempt::Watch,
-            (WriteOutcome::Refused(_), _) => AfterAttempt::GiveUp,
-            (WriteOutcome::NotTaken(_), _) => AfterAttempt::Retry,
+            (FirmwareWriteOutcome::Failed(_), Some(ImageServedExtent::Whole)) => {
+                StepAfterImageTransfer::GiveUp
+            }
+            (FirmwareWriteOutcome::Failed(_), _) => StepAfterImageTransfer::Retry,
+            (FirmwareWriteOutcome::Yes, _) | (_, Some(ImageServedExtent::Whole) | None) => {
+                StepAfterImageTransfer::Watch
+            }
+            (FirmwareWriteOutcome::Refused(_), _) => StepAfterImageTransfer::GiveUp,
+            (FirmwareWriteOutcome::NotTaken(_), _) => StepAfterImageTransfer::Retry,
         }
     }
 }
@@ -61,8 +65,12 @@ impl WriteOutcome {
 /// Infers from the HTTP status whether the BMC may have stored an uploaded image. An upload cannot
 /// be revoked once sent, so only a clear refusal counts as not stored. A 5xx may come from a proxy
 /// whose BMC has the file.
-pub fn upload_transfer_state(status: Option<u16>) -> TransferState {
-    if matches!(status, Some(300..500)) { TransferState::Nothing } else { TransferState::Whole }
+pub fn upload_transfer_state(status: Option<u16>) -> ImageServedExtent {
+    if matches!(status, Some(300..500)) {
+        ImageServedExtent::Nothing
+    } else {
+        ImageServedExtent::Whole
+    }
 }
 
 /// The firmware version that the updated component reports in one poll.
@@ -81,10 +89,10 @@ impl RunningVersion {
     /// Classifies the component's version by comparing the polls before and after the update;
     /// `None` if the later poll lacks the component.
     pub fn from_polls(
-        image: &Image,
+        image: &FirmwareImageMetadata,
         target: &str,
-        before: &Inventory,
-        now: &Inventory,
+        before: &BmcFirmwareInventory,
+        now: &BmcFirmwareInventory,
     ) -> Option<RunningVersion> {
         let version = &now
             .find_item_by_target(target)
@@ -117,18 +125,18 @@ mod tests {
 
     #[test]
     fn fully_transferred_image_is_never_sent_again() {
-        use AfterAttempt::{GiveUp, Retry, Watch};
+        use StepAfterImageTransfer::{GiveUp, Retry, Watch};
         let words = [
-            Some(TransferState::Nothing),
-            Some(TransferState::Part),
-            Some(TransferState::Whole),
+            Some(ImageServedExtent::Nothing),
+            Some(ImageServedExtent::Part),
+            Some(ImageServedExtent::Whole),
             None,
         ];
         for (written, next) in [
-            (WriteOutcome::Yes, [Watch, Watch, Watch, Watch]),
-            (WriteOutcome::Refused(String::new()), [GiveUp, GiveUp, Watch, Watch]),
-            (WriteOutcome::NotTaken(String::new()), [Retry, Retry, Watch, Watch]),
-            (WriteOutcome::Failed(String::new()), [Retry, Retry, GiveUp, Retry]),
+            (FirmwareWriteOutcome::Yes, [Watch, Watch, Watch, Watch]),
+            (FirmwareWriteOutcome::Refused(String::new()), [GiveUp, GiveUp, Watch, Watch]),
+            (FirmwareWriteOutcome::NotTaken(String::new()), [Retry, Retry, Watch, Watch]),
+            (FirmwareWriteOutcome::Failed(String::new()), [Retry, Retry, GiveUp, Retry]),
         ] {
             assert_eq!(words.map(|given| written.next_step(given)), next, "{written:?}");
         }

@@ -1,17 +1,17 @@
 //! Converts the description of an HPE `.fwpkg` package into the fields of images. The description
 //! is the package's `payload.json`, or a `.json` file beside it. The rules follow HPE's ilorest.
 
-use super::image::{Component, Image};
+use super::image::{FirmwareComponentKind, FirmwareImageMetadata};
 use crate::device_selector::json_array_strings;
 use serde_json::{Value, json};
 use tiebeam_core::config_tree::merge_patch;
 
 /// Maps keywords in `DeviceName` to components. The first match wins.
-const COMPONENTS: [(&str, Component); 4] = [
-    ("ilo", Component::Bmc),
-    ("system rom", Component::Bios),
-    ("programmable logic", Component::Cpld),
-    ("power supply", Component::Psu),
+const COMPONENTS: [(&str, FirmwareComponentKind); 4] = [
+    ("ilo", FirmwareComponentKind::Bmc),
+    ("system rom", FirmwareComponentKind::Bios),
+    ("programmable logic", FirmwareComponentKind::Cpld),
+    ("power supply", FirmwareComponentKind::Psu),
 ];
 
 /// One image of a package.
@@ -63,7 +63,7 @@ pub fn parse_fwpkg_description(all: &Value) -> Result<Vec<FwpkgImage>, String> {
     }
     let finish = |(mut payload, targets): (FwpkgImage, Vec<&Value>)| {
         payload.fields["fits"]["ids"] = json!(targets);
-        Image::parse(&payload.fields).map_err(|error| error.message)?;
+        FirmwareImageMetadata::parse(&payload.fields).map_err(|error| error.message)?;
         Ok(payload)
     };
     payloads.into_iter().map(finish).collect()
@@ -93,7 +93,7 @@ fn parse_device_image(all: &Value, device: &Value) -> Result<FwpkgImage, String>
     let component = COMPONENTS.iter().find(|(word, _)| name.contains(word)).map(|(_, one)| *one);
     let restart = if any("ServerPowerOff") {
         Some("cold")
-    } else if component == Some(Component::Bmc) {
+    } else if component == Some(FirmwareComponentKind::Bmc) {
         None
     } else if any("ResetRequired") {
         Some("host")

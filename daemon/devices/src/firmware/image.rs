@@ -1,6 +1,6 @@
 //! A firmware image: one file and its metadata. `daemon/docs/firmware.md` has the table of fields.
 
-use super::compatibility::Compatibility;
+use super::compatibility::FirmwareCompatibility;
 use super::version_ordering::VersionKey;
 use crate::device_config::deserialize_fields;
 use crate::device_selector;
@@ -8,7 +8,7 @@ use crate::registry::parse_config_entries;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::Tree;
+use tiebeam_core::ConfigTree;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -19,23 +19,23 @@ pub const DEFAULT_TAG: &str = "default";
 pub const STRING_FIELDS: [&str; 5] = ["/fits", "/needs/from", "/order", "/tags", "/version"];
 
 /// Images by name.
-pub type Images = BTreeMap<String, Image>;
+pub type Images = BTreeMap<String, FirmwareImageMetadata>;
 
 /// A firmware image's metadata, as stored under `firmware/images` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Image {
+pub struct FirmwareImageMetadata {
     pub bmc_keeps_previous: bool,
     pub catalog: Option<String>,
     compare: VersionComparison,
-    pub component: Component,
+    pub component: FirmwareComponentKind,
     pub evacuate: Option<bool>,
     pub file: ImageFile,
-    pub fits: Compatibility,
+    pub fits: FirmwareCompatibility,
     pub needs: ImageRequirements,
     order: Option<String>,
     released: Option<String>,
-    pub restart: Option<Restart>,
+    pub restart: Option<FirmwareRestartKind>,
     pub restart_if_staged: bool,
     pub settle_s: u16,
     tags: Vec<String>,
@@ -70,7 +70,7 @@ enum VersionComparison {
 /// Kinds of firmware components, in the order in which they are updated on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Component {
+pub enum FirmwareComponentKind {
     Bmc,
     Bios,
     Cpld,
@@ -85,7 +85,7 @@ pub enum Component {
 /// The restart that activates written firmware.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Restart {
+pub enum FirmwareRestartKind {
     /// No restart is needed.
     None,
     /// A restart of the BMC.
@@ -125,7 +125,7 @@ pub struct ImageRequirements {
 }
 
 /// Reads all firmware images from the configuration.
-pub fn images_from_config(config: &Tree) -> Images {
+pub fn images_from_config(config: &ConfigTree) -> Images {
     parse_config_entries(config, &["firmware", "images"])
 }
 
@@ -135,17 +135,17 @@ pub fn matches_any_pattern(patterns: &[String], text: &str) -> bool {
     patterns.iter().any(|pattern| device_selector::glob_matches(&plain(pattern), &plain(text)))
 }
 
-impl Image {
+impl FirmwareImageMetadata {
     /// Parses and validates an image's fields.
     ///
     /// # Errors
     /// Returns an error that names the invalid field.
-    pub fn parse(fields: &Value) -> Result<Image, RpcError> {
+    pub fn parse(fields: &Value) -> Result<FirmwareImageMetadata, RpcError> {
         let is_number = |at: &&str| fields.pointer(&format!("/{at}")).is_some_and(Value::is_number);
         if let Some(field) = ["version", "order", "needs/from"].into_iter().find(is_number) {
             return Err(RpcError::invalid(field, "put it in quotes: as a number, 1.10 is 1.1"));
         }
-        let image: Image = deserialize_fields(fields)?;
+        let image: FirmwareImageMetadata = deserialize_fields(fields)?;
         let needs = &image.needs;
         let is_ordered =
             |text: &Option<String>| text.iter().all(|text| VersionKey::parse(text).is_some());
@@ -192,17 +192,17 @@ impl Image {
     }
 
     /// The restart that the image specifies, or the default for its component.
-    pub fn required_restart(&self) -> Restart {
+    pub fn required_restart(&self) -> FirmwareRestartKind {
         self.restart.unwrap_or(match self.component {
-            Component::Bmc => Restart::Bmc,
-            Component::Psu | Component::Other => Restart::None,
-            _ => Restart::Host,
+            FirmwareComponentKind::Bmc => FirmwareRestartKind::Bmc,
+            FirmwareComponentKind::Psu | FirmwareComponentKind::Other => FirmwareRestartKind::None,
+            _ => FirmwareRestartKind::Host,
         })
     }
 
     /// Whether the update takes the machine down.
     pub fn restarts_host(&self) -> bool {
-        self.required_restart() >= Restart::Host
+        self.required_restart() >= FirmwareRestartKind::Host
     }
 
     /// The image's tags, or the default tag if the image has none.
@@ -212,7 +212,7 @@ impl Image {
 
     /// Whether both images are the same release for the same components, even if their files
     /// differ.
-    pub fn is_same_release(&self, other: &Image) -> bool {
+    pub fn is_same_release(&self, other: &FirmwareImageMetadata) -> bool {
         // Different builds often share a dotted number, so equal keys count only if an image has an
         // explicit `order`.
         let is_release = self.version == other.version

@@ -1,7 +1,7 @@
 //! Parses image metadata, both in Tiebeam's own format and in that of HPE's Firmware Action
 //! Service.
 
-use super::image::Image;
+use super::image::FirmwareImageMetadata;
 use serde_json::{Value, json};
 use tiebeam_core::config_tree::merge_patch;
 use tiebeam_proto::yaml::{self, Content, Node};
@@ -20,12 +20,12 @@ const LIST_FIELDS: [&str; 9] = [
 
 /// An image in a package, before its file is read.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ImageDescription {
+pub struct PackagedImageDescription {
     /// The image's name, if the description gives one.
     pub name: Option<String>,
     /// The file's path, relative to the description's directory.
     pub file: String,
-    /// The image's fields, validated by [`Image::parse`].
+    /// The image's fields, validated by [`FirmwareImageMetadata::parse`].
     pub fields: Value,
 }
 
@@ -33,7 +33,7 @@ pub struct ImageDescription {
 ///
 /// # Errors
 /// Returns the error of the first invalid description.
-pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<ImageDescription>, String> {
+pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<PackagedImageDescription>, String> {
     let text = tiebeam_proto::pem::text(bytes);
     let mut all = yaml::read_json(&text).map_err(|why| format!("no JSON: {why}"))?;
     if let Content::Map(members) = &mut all.content
@@ -52,7 +52,7 @@ pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<ImageDescription>, S
     nodes.into_iter().map(read_one).collect()
 }
 
-fn parse_image_description(given: Value) -> Result<ImageDescription, String> {
+fn parse_image_description(given: Value) -> Result<PackagedImageDescription, String> {
     let own = if given["firmwareVersion"].is_null() { given } else { convert_hpe_format(&given) };
     let mut fields = merge_patch(None, &own);
     let map = fields.as_object_mut().filter(|map| map.contains_key("version"));
@@ -63,8 +63,8 @@ fn parse_image_description(given: Value) -> Result<ImageDescription, String> {
         return Err(format!("`name` of the description: {why}"));
     }
     normalise_list_fields(&mut fields);
-    Image::parse(&fields).map_err(|error| error.message)?;
-    Ok(ImageDescription { name, file, fields })
+    FirmwareImageMetadata::parse(&fields).map_err(|error| error.message)?;
+    Ok(PackagedImageDescription { name, file, fields })
 }
 
 /// Converts list fields into lists of strings. For example, `ids: 159` becomes `["159"]`, and

@@ -2,7 +2,7 @@
 
 use super::bmc_inventory::FirmwareItem;
 use super::compatibility::ImageMismatch;
-use super::image::{DEFAULT_TAG, Image, Images};
+use super::image::{DEFAULT_TAG, FirmwareImageMetadata, Images};
 use super::version_ordering::{VersionKey, is_not_installed};
 use crate::probe_protocol::BmcSystem;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 /// The job parameters that affect image selection.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct SelectionOptions {
+pub struct FirmwareSelectionOptions {
     pub to: Option<String>,
     pub tag: Option<String>,
     pub any_device: bool,
@@ -32,7 +32,7 @@ pub enum VersionOrder {
 }
 
 /// An image with its name.
-pub type NamedImage<'a> = (&'a String, &'a Image);
+pub type NamedImage<'a> = (&'a String, &'a FirmwareImageMetadata);
 
 /// Selects among the stored images for one firmware item of one machine.
 #[derive(Clone, Copy)]
@@ -53,13 +53,13 @@ impl<'a> ImageSelector<'a> {
         running.find(|(_, image)| self.is_compatible(image))
     }
 
-    fn is_compatible(self, image: &Image) -> bool {
+    fn is_compatible(self, image: &FirmwareImageMetadata) -> bool {
         image.fits.find_mismatch(self.system, self.item).is_none()
     }
 
     /// Compares an image with the running version by a catalog's dates. `None` if the image
     /// has no date, or if both versions are dotted numbers.
-    fn compare_release_dates(self, image: &Image) -> Option<Ordering> {
+    fn compare_release_dates(self, image: &FirmwareImageMetadata) -> Option<Ordering> {
         let released = image.release_time()?;
         if VersionKey::parse_strict(&image.version)
             .and(VersionKey::parse_strict(&self.item.version))
@@ -72,8 +72,9 @@ impl<'a> ImageSelector<'a> {
             return Some(released.cmp(&running));
         }
         // Only the catalog's newest image is assumed to be newer than an unknown version.
-        let is_newer =
-            |other: &Image| other.release_time() > Some(released) && self.is_compatible(other);
+        let is_newer = |other: &FirmwareImageMetadata| {
+            other.release_time() > Some(released) && self.is_compatible(other)
+        };
         Some(if self.images.values().any(is_newer) { Ordering::Equal } else { Ordering::Greater })
     }
 
@@ -83,7 +84,7 @@ impl<'a> ImageSelector<'a> {
     }
 
     /// Compares an image with the installed version.
-    pub fn compare_with_installed(self, image: &Image) -> VersionOrder {
+    pub fn compare_with_installed(self, image: &FirmwareImageMetadata) -> VersionOrder {
         let by_number = || {
             image
                 .version_key()
@@ -102,8 +103,8 @@ impl<'a> ImageSelector<'a> {
     fn exclusion_reason(
         self,
         (name, image): NamedImage<'_>,
-        request: &SelectionOptions,
-    ) -> Option<(ExclusionRule, String)> {
+        request: &FirmwareSelectionOptions,
+    ) -> Option<(ImageExclusionRule, String)> {
         let (to, tag) = (request.to.as_deref(), request.tag.as_deref().unwrap_or(DEFAULT_TAG));
         let is_named = to == Some(name);
         let counts = |rule: &ImageMismatch| {
@@ -111,7 +112,7 @@ impl<'a> ImageSelector<'a> {
         };
         if let Some(rule) = image.fits.find_mismatch(self.system, self.item).filter(counts) {
             return Some((
-                ExclusionRule::Fit(rule),
+                ImageExclusionRule::Fit(rule),
                 image.fits.describe_mismatch(rule, &self.system.is, self.item),
             ));
         }
@@ -122,17 +123,17 @@ impl<'a> ImageSelector<'a> {
         let version = to.filter(|to| !is_named && !["newest", "oldest"].contains(to));
         if let Some(to) = version.filter(is_other) {
             return Some((
-                ExclusionRule::Version,
+                ImageExclusionRule::Version,
                 format!("has the version {}, not {to}", image.version),
             ));
         }
         if !is_named && !image.effective_tags().any(|own| own == tag) {
-            return Some((ExclusionRule::Tag, format!("lacks the tag {tag}")));
+            return Some((ImageExclusionRule::Tag, format!("lacks the tag {tag}")));
         }
         let from =
             image.needs.from.as_ref().filter(|_| !image.matches_version(&self.item.version))?;
         (self.running_version_key() < VersionKey::parse(from)).then(|| {
-            (ExclusionRule::MinimumVersion, format!("needs {from} to run first (needs.from)"))
+            (ImageExclusionRule::MinimumVersion, format!("needs {from} to run first (needs.from)"))
         })
     }
 
@@ -143,7 +144,7 @@ impl<'a> ImageSelector<'a> {
     /// Returns the closest image and the rule that excluded it.
     pub fn select_image(
         self,
-        request: &SelectionOptions,
+        request: &FirmwareSelectionOptions,
     ) -> Result<(NamedImage<'a>, Option<String>), String> {
         if is_not_installed(&self.item.version) {
             return Err("nothing is installed there".to_owned());
@@ -158,8 +159,9 @@ impl<'a> ImageSelector<'a> {
                 }
             }
         }
-        let is_meant =
-            |image: &Image| request.to.as_ref().is_some_and(|to| image.matches_version(to));
+        let is_meant = |image: &FirmwareImageMetadata| {
+            request.to.as_ref().is_some_and(|to| image.matches_version(to))
+        };
         let name_key = tiebeam_proto::natural::key;
         let goes_by_date = fitting.iter().all(|(_, one)| one.release_time().is_some())
             && fitting.iter().any(|(_, one)| VersionKey::parse_strict(&one.version).is_none());
@@ -170,14 +172,14 @@ impl<'a> ImageSelector<'a> {
         let wants_oldest = request.to.as_deref() == Some("oldest");
         let best = if wants_oldest { fitting.first() } else { fitting.last() };
         match (best, objections.into_iter().max()) {
-            (Some(best), Some((ExclusionRule::MinimumVersion, order, why)))
+            (Some(best), Some((ImageExclusionRule::MinimumVersion, order, why)))
                 if !wants_oldest && order > best.1.version_key() =>
             {
                 Ok((*best, Some(format!("then plan again: {why}"))))
             }
             (Some(best), _) => Ok((*best, None)),
             (None, Some((rule, _, why)))
-                if named.is_some() || rule > ExclusionRule::Fit(ImageMismatch::Target) =>
+                if named.is_some() || rule > ImageExclusionRule::Fit(ImageMismatch::Target) =>
             {
                 Err(format!("nearest: {why}"))
             }
@@ -186,13 +188,17 @@ impl<'a> ImageSelector<'a> {
     }
 
     /// A note for the operator if the BMC holds the only copy of the version to roll back to.
-    pub fn rollback_note(self, image: &Image) -> Option<String> {
+    pub fn rollback_note(self, image: &FirmwareImageMetadata) -> Option<String> {
         let is_only_way = image.bmc_keeps_previous && self.rollback_image().is_none();
         is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
     }
 
     /// The reason why a compatible image must not be flashed.
-    pub fn flash_refusal_reason(self, image: &Image, request: &SelectionOptions) -> Option<String> {
+    pub fn flash_refusal_reason(
+        self,
+        image: &FirmwareImageMetadata,
+        request: &FirmwareSelectionOptions,
+    ) -> Option<String> {
         let power = self.system.power.clone().unwrap_or_default();
         let why = match self.compare_with_installed(image) {
             _ if self.item.is_fixed => "the BMC cannot update this target",
@@ -219,7 +225,7 @@ impl<'a> ImageSelector<'a> {
 
 /// The rule that excludes an image. Later variants are closer to being selected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ExclusionRule {
+enum ImageExclusionRule {
     Fit(ImageMismatch),
     Version,
     Tag,

@@ -3,7 +3,7 @@
 
 use super::bmc_inventory::FirmwareItem;
 use super::image::ImageFile;
-use crate::network_address::Address;
+use crate::network_address::ValidatedNetworkAddress;
 use crate::probe_protocol::{BmcSystem, DeviceCredentials};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -20,23 +20,23 @@ const URL_BYTES_MAX: usize = 128;
 /// An idempotent request to one node's image store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ImageRequest {
-    /// Imports files. The response is an [`ImportResult`].
+pub enum FirmwareImageStoreRequest {
+    /// Imports files. The response is an [`FirmwareImportResult`].
     Load(Box<ImportRequest>),
     /// Verifies the node's copy of the image file, and fetches the file from another node if
     /// needed. The response says whether the node serves images to BMCs.
     Keep(ImageFile),
     /// Returns the `IP:PORT` at which this BMC can reach the node.
-    Locate(Address),
-    /// Returns the current [`TransferState`] of an attempt to transfer an image to a BMC.
-    Count(TransferAttempt),
+    Locate(ValidatedNetworkAddress),
+    /// Returns the current [`ImageServedExtent`] of an attempt to transfer an image to a BMC.
+    Count(ImageTransferId),
     /// Ends an attempt to transfer an image to a BMC, and returns its final transfer state.
-    Close(TransferAttempt),
+    Close(ImageTransferId),
 }
 
 /// Identifies one attempt of a job to transfer an image to a BMC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TransferAttempt {
+pub struct ImageTransferId {
     /// The job's sequence number.
     pub job: u64,
     /// The attempt's number, starting at 1.
@@ -46,7 +46,7 @@ pub struct TransferAttempt {
 /// The part of a file that a node served in one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum TransferState {
+pub enum ImageServedExtent {
     /// No bytes were served.
     Nothing,
     /// Some bytes were served, but not the last one.
@@ -68,9 +68,9 @@ pub struct ImageOffer {
     pub file: ImageFile,
 }
 
-impl TransferAttempt {
+impl ImageTransferId {
     /// The key under which the job records this attempt's [`ImageOffer`].
-    pub fn offer_key(self) -> String {
+    pub fn image_offer_key(self) -> String {
         format!("offer-{}", self.nth)
     }
 
@@ -88,11 +88,11 @@ impl TransferAttempt {
     }
 
     /// Parses the path of a download URL into the attempt and the authentication code.
-    pub fn parse_download_path(path: &str) -> Option<(TransferAttempt, &str)> {
+    pub fn parse_download_path(path: &str) -> Option<(ImageTransferId, &str)> {
         let ["", "i", job, nth, code, _] = path.split('/').collect::<Vec<_>>()[..] else {
             return None;
         };
-        Some((TransferAttempt { job: job.parse().ok()?, nth: nth.parse().ok()? }, code))
+        Some((ImageTransferId { job: job.parse().ok()?, nth: nth.parse().ok()? }, code))
     }
 }
 
@@ -158,7 +158,7 @@ pub struct CatalogSelection {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ImportResult {
+pub struct FirmwareImportResult {
     /// The name and fields of each imported image, including the field `file`.
     pub images: Vec<(String, Value)>,
     /// The reason why each rejected file was not imported, by file name.
@@ -173,12 +173,12 @@ pub struct ImportResult {
     pub skipped: Option<u64>,
     /// The packages of a catalog that a dry run would load.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub listed: Vec<ListedPackage>,
+    pub listed: Vec<DryRunFirmwarePackage>,
 }
 
 /// A file in the output of a dry run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListedPackage {
+pub struct DryRunFirmwarePackage {
     /// The name of the firmware image that the package would create.
     pub image: String,
     /// The file's name.

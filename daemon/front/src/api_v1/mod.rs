@@ -9,10 +9,12 @@ mod post_routes;
 mod response_rendering;
 mod routes;
 
-use super::http_connection::Connection;
+use super::http_connection::HttpConnection;
 use super::http_response::{self, HttpResponse};
 use super::origin_check;
-use super::request_credentials::{LoginClaim, challenge, extract_credentials};
+use super::request_credentials::{
+    UnverifiedCredentials, basic_challenge_response, extract_credentials,
+};
 use super::request_metadata::request_facts;
 use super::request_router::authenticate;
 use super::rpc_dispatch::RequestContext;
@@ -82,7 +84,7 @@ pub fn is_browser_navigation(parts: &Parts) -> bool {
 }
 
 /// Handles a request to the API.
-pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpResponse {
+pub async fn handle_request(connection: &HttpConnection, parts: &Parts) -> HttpResponse {
     if parts.method == Method::OPTIONS {
         let methods = allowed_methods(parts.uri.path());
         let mut answer = origin_check::cors_preflight_response(methods);
@@ -90,9 +92,10 @@ pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpRespo
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static(methods));
         return answer;
     }
-    let LoginClaim::Login(credentials) = extract_credentials(&parts.headers, &connection.peer)
+    let UnverifiedCredentials::Login(credentials) =
+        extract_credentials(&parts.headers, &connection.peer)
     else {
-        return challenge(parts);
+        return basic_challenge_response(parts);
     };
     let caller = match authenticate(connection, parts, credentials).await {
         Ok(caller) => caller,
@@ -104,7 +107,7 @@ pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpRespo
     let query = ApiQuery::from_request(parts);
     match serve_route(&context, parts, &query).await {
         Ok(answer) => answer,
-        Err(ApiRefusal(StatusCode::UNAUTHORIZED, _)) => challenge(parts),
+        Err(ApiRefusal(StatusCode::UNAUTHORIZED, _)) => basic_challenge_response(parts),
         Err(ApiRefusal(status, error)) => {
             let mut answer = response_rendering::error_response(status, &error, &query);
             if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -144,7 +147,7 @@ async fn serve_route(
         }
         RouteHandler::Start(_) => return post_routes::start_job_from_post(context, query).await,
         RouteHandler::Job if parts.method == Method::DELETE => {
-            context.call("job_cancel", Params::Positional(vec![name.into()])).await?;
+            context.dispatch_rpc_call("job_cancel", Params::Positional(vec![name.into()])).await?;
             return Ok(http_response::no_content());
         }
         RouteHandler::Job => {
@@ -168,7 +171,7 @@ async fn run_unrecorded_read_job(
     params: Value,
 ) -> Result<Value, ApiRefusal> {
     let arguments = vec![job.into(), json!({"params": params, "volatile": true})];
-    let mut result = context.call("job_exec", Params::Positional(arguments)).await?;
+    let mut result = context.dispatch_rpc_call("job_exec", Params::Positional(arguments)).await?;
     if result["result_code"] != 0 {
         let why = result["result_desc"].as_str().unwrap_or_default();
         return Err(ApiRefusal(StatusCode::BAD_GATEWAY, RpcError::new(ErrorCode::Internal, why)));
@@ -177,7 +180,7 @@ async fn run_unrecorded_read_job(
 }
 
 async fn fetch_job_status(context: &RequestContext, id: &str) -> Result<Value, RpcError> {
-    let record = context.call("job_info", Params::Positional(vec![id.into()])).await?;
+    let record = context.dispatch_rpc_call("job_info", Params::Positional(vec![id.into()])).await?;
     let result = &record["result"];
     let is_running = record["outcome"].is_null() || result["result_code"] == UNFINISHED;
     Ok(json!({

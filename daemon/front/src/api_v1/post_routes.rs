@@ -47,9 +47,11 @@ pub(super) async fn start_job_from_post(
     let request_id = query.last_value("request_id");
     let start = |call: Value| {
         let kwargs = json!({"params": call["params"], "reason": reason, "request_id": request_id});
-        context.call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
+        context
+            .dispatch_rpc_call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
     };
-    let id = match (start(call).await, hold_call_for_loan(device, task, reason.as_deref())) {
+    let id = match (start(call).await, job_call_for_loan_or_return(device, task, reason.as_deref()))
+    {
         // Fall back to the built-in loan task only if the site has no program of that name.
         (Err(error), Some(call))
             if error.is_no_such() && error.field.as_deref() == Some("program") =>
@@ -86,7 +88,7 @@ fn job_call_for_task(device: &str, task: &str) -> Value {
 
 /// The job call for the task `loan` or `return`, which places or releases a hold (reservation) on
 /// the device.
-fn hold_call_for_loan(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
+fn job_call_for_loan_or_return(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
     match task {
         "loan" => {
             // A hold's reason is limited to one short line. The job's record keeps the full reason.

@@ -1,9 +1,9 @@
 //! Starts a `Front` for a test, and provides a client that sends raw bytes.
 
 use super::service::{PASSWORD, ServiceDouble, ServiceDoubleHandle};
-use crate::Front;
+use crate::ApiServer;
 use crate::http_connection::ConnectionTimeouts;
-use crate::tls_config::{ClientCertMode, TlsState};
+use crate::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -55,10 +55,10 @@ impl FrontTestCa {
 
 /// A running `Front` with its service double and TLS state.
 pub struct RunningFront {
-    pub front: Arc<Front>,
+    pub front: Arc<ApiServer>,
     pub double: Arc<ServiceDouble>,
     pub authority: FrontTestCa,
-    pub tls: Arc<TlsState>,
+    pub tls: Arc<ClientListenerTlsConfig>,
     pub address: SocketAddr,
 }
 
@@ -74,10 +74,11 @@ pub async fn start_with_timers(mode: ClientCertMode, timers: ConnectionTimeouts)
     let authority = FrontTestCa::new();
     let (chain, key) = authority.issue("first", None);
     let ca = [authority.certificate.clone()];
-    let tls = Arc::new(TlsState::new(chain, key, &ca, mode).unwrap());
+    let tls = Arc::new(ClientListenerTlsConfig::new(chain, key, &ca, mode).unwrap());
     let double = ServiceDouble::new();
     let front = Arc::new(
-        Front::with_timeouts(Arc::new(ServiceDoubleHandle(Arc::clone(&double))), timers).unwrap(),
+        ApiServer::with_timeouts(Arc::new(ServiceDoubleHandle(Arc::clone(&double))), timers)
+            .unwrap(),
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -2,8 +2,8 @@
 //! user, and a few methods that expose the behaviour of `Front`.
 
 use crate::service_trait::{
-    AuthMethod, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo, MethodClass,
-    RequestSource, Routing, RpcCallContext, Service,
+    AuthMethod, AuthenticatedCaller, CallDestination, DaemonApiService, Events, LoginError,
+    LoginStatus, MasterInfo, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -19,7 +19,7 @@ pub const PASSWORD: &str = "geheim:ü";
 
 /// State of the service double, which tests set and inspect.
 pub struct ServiceDouble {
-    pub routing: Mutex<Routing>,
+    pub routing: Mutex<CallDestination>,
     pub status: Mutex<LoginStatus>,
     pub revoked: CancellationToken,
     /// Names of the called methods, in the order in which the calls started.
@@ -36,7 +36,7 @@ pub struct ServiceDouble {
 impl ServiceDouble {
     pub fn new() -> Arc<ServiceDouble> {
         Arc::new(ServiceDouble {
-            routing: Mutex::new(Routing::Here),
+            routing: Mutex::new(CallDestination::Here),
             status: Mutex::new(LoginStatus::Valid),
             revoked: CancellationToken::new(),
             started: Mutex::default(),
@@ -54,7 +54,7 @@ impl ServiceDouble {
         self.expires.store(true, Ordering::Relaxed);
     }
 
-    pub fn set_routing(&self, routing: Routing) {
+    pub fn set_routing(&self, routing: CallDestination) {
         *self.routing.lock().unwrap() = routing;
     }
 
@@ -66,16 +66,21 @@ impl ServiceDouble {
 /// Implements `Service` for a shared `ServiceDouble`.
 pub struct ServiceDoubleHandle(pub Arc<ServiceDouble>);
 
-fn caller(user: &str, via: AuthMethod) -> Arc<Caller> {
-    Arc::new(Caller { user: user.to_owned(), via, expires_us: None, credential_revision: 1 })
+fn caller(user: &str, via: AuthMethod) -> Arc<AuthenticatedCaller> {
+    Arc::new(AuthenticatedCaller {
+        user: user.to_owned(),
+        via,
+        expires_us: None,
+        credential_revision: 1,
+    })
 }
 
-impl Service for ServiceDoubleHandle {
+impl DaemonApiService for ServiceDoubleHandle {
     fn node_id(&self) -> u32 {
         11
     }
 
-    fn routing(&self) -> Routing {
+    fn routing(&self) -> CallDestination {
         self.0.routing.lock().unwrap().clone()
     }
 
@@ -94,11 +99,11 @@ impl Service for ServiceDoubleHandle {
         ]
     }
 
-    fn method_class(&self, method: &str) -> MethodClass {
+    fn method_class(&self, method: &str) -> RpcMethodPlacement {
         match method {
-            "job_list" => MethodClass::Here,
-            other if self.method_names().contains(&other) => MethodClass::Master,
-            _ => MethodClass::Unknown,
+            "job_list" => RpcMethodPlacement::Here,
+            other if self.method_names().contains(&other) => RpcMethodPlacement::Master,
+            _ => RpcMethodPlacement::Unknown,
         }
     }
 
@@ -120,37 +125,41 @@ impl Service for ServiceDoubleHandle {
 
     fn login(
         &self,
-        credentials: Credentials,
+        credentials: RequestCredentials,
         _source: RequestSource,
-    ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>> {
+    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
         self.0.logins.fetch_add(1, Ordering::Relaxed);
         let verified = match credentials {
-            Credentials::Basic { user, password }
+            RequestCredentials::Basic { user, password }
                 if user == "admin" && password.as_str() == PASSWORD =>
             {
                 Ok(caller(&user, AuthMethod::Basic))
             }
-            Credentials::Bearer(token) if token.as_str() == "tb1.good" => {
+            RequestCredentials::Bearer(token) if token.as_str() == "tb1.good" => {
                 Ok(caller("bob", AuthMethod::Bearer { token_id: "1".to_owned() }))
             }
-            Credentials::Certificate(certificate)
+            RequestCredentials::Certificate(certificate)
                 if certificate.uris.iter().any(|uri| uri.ends_with("/user/carol")) =>
             {
                 let subject = certificate.subject.clone();
                 Ok(caller("carol", AuthMethod::Certificate { subject }))
             }
-            Credentials::Bearer(token) if token.as_str() == "tb1.busy" => Err(LoginError::NoMaster),
-            Credentials::Unix { uid, pid } => Ok(caller("root", AuthMethod::Unix { uid, pid })),
+            RequestCredentials::Bearer(token) if token.as_str() == "tb1.busy" => {
+                Err(LoginError::NoMaster)
+            }
+            RequestCredentials::Unix { uid, pid } => {
+                Ok(caller("root", AuthMethod::Unix { uid, pid }))
+            }
             _ => Err(LoginError::Wrong),
         };
         async move { verified }.boxed()
     }
 
-    fn login_status(&self, _caller: &Caller) -> LoginStatus {
+    fn login_status(&self, _caller: &AuthenticatedCaller) -> LoginStatus {
         *self.0.status.lock().unwrap()
     }
 
-    fn wait_until_revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
+    fn wait_until_revoked(&self, _caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
         self.0.revoked.clone().cancelled_owned().boxed()
     }
 
@@ -196,7 +205,7 @@ impl Service for ServiceDoubleHandle {
 
     fn subscribe(
         &self,
-        _caller: Arc<Caller>,
+        _caller: Arc<AuthenticatedCaller>,
         filter: Value,
     ) -> BoxFuture<'static, Result<Events, RpcError>> {
         let double = Arc::clone(&self.0);
@@ -217,13 +226,13 @@ impl Service for ServiceDoubleHandle {
 
     fn master(&self) -> Option<MasterInfo> {
         match self.routing() {
-            Routing::NoMaster => None,
+            CallDestination::NoMaster => None,
             _ => Some(MasterInfo { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
         }
     }
 
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
-        let here = self.routing() == Routing::Here;
+        let here = self.routing() == CallDestination::Here;
         async move { here }.boxed()
     }
 
@@ -232,14 +241,14 @@ impl Service for ServiceDoubleHandle {
     }
 
     fn readiness(&self) -> (bool, Value) {
-        (self.routing() != Routing::NoMaster, json!({"applied": 42}))
+        (self.routing() != CallDestination::NoMaster, json!({"applied": 42}))
     }
 
     fn applied_index(&self) -> u64 {
         42
     }
 
-    fn may_read_metrics(&self, caller: &Caller) -> bool {
+    fn may_read_metrics(&self, caller: &AuthenticatedCaller) -> bool {
         caller.user == "admin"
     }
 

@@ -1,14 +1,14 @@
 //! The console's login, which needs both a token in a cookie and the page's key in a header. A page
 //! from another origin cannot send both.
 
-use crate::http_connection::Connection;
+use crate::http_connection::HttpConnection;
 use crate::http_response::{self, HttpResponse};
 use crate::request_body;
-use crate::request_credentials::LoginClaim;
+use crate::request_credentials::UnverifiedCredentials;
 use crate::request_metadata::request_facts;
 use crate::request_router::authenticate;
 use crate::rpc_dispatch::RequestContext;
-use crate::service_trait::{Credentials, LoginError, Service, SessionCredential};
+use crate::service_trait::{DaemonApiService, LoginError, RequestCredentials, SessionCredential};
 use http::header::{COOKIE, HeaderValue, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
@@ -38,7 +38,7 @@ fn session_key_from_header(headers: &HeaderMap) -> Option<Zeroizing<String>> {
 
 fn session_token_from_cookie(
     headers: &HeaderMap,
-    service: &dyn Service,
+    service: &dyn DaemonApiService,
 ) -> Option<Zeroizing<String>> {
     let name = service.console_cookie_name()?;
     // Other programs of the host set cookies too, and not all of those are ASCII.
@@ -49,16 +49,19 @@ fn session_token_from_cookie(
 }
 
 /// Extracts the session credentials, which are the only login accepted below `/console/`.
-pub fn extract_session_credentials(headers: &HeaderMap, service: &dyn Service) -> LoginClaim {
+pub fn extract_session_credentials(
+    headers: &HeaderMap,
+    service: &dyn DaemonApiService,
+) -> UnverifiedCredentials {
     let both = session_token_from_cookie(headers, service).zip(session_key_from_header(headers));
-    both.map_or(LoginClaim::Malformed, |(token, key)| {
-        LoginClaim::Login(Credentials::Session { token, key })
+    both.map_or(UnverifiedCredentials::Malformed, |(token, key)| {
+        UnverifiedCredentials::Login(RequestCredentials::Session { token, key })
     })
 }
 
 fn with_session_cookie(
     mut answer: HttpResponse,
-    service: &dyn Service,
+    service: &dyn DaemonApiService,
     value: &str,
 ) -> HttpResponse {
     let name = service.console_cookie_name().unwrap_or_default();
@@ -70,7 +73,7 @@ fn with_session_cookie(
 
 /// Opens, renews or ends a session.
 pub async fn handle_session(
-    connection: &Connection,
+    connection: &HttpConnection,
     parts: &mut Parts,
     body: &mut Incoming,
 ) -> HttpResponse {
@@ -88,14 +91,14 @@ pub async fn handle_session(
         }
         (&Method::DELETE, ..) => return http_response::unauthorized(None),
         (_, Some(LoginForm { name: Some(user), password, .. }), _) => {
-            SessionCredential::Login(Credentials::Basic {
+            SessionCredential::Login(RequestCredentials::Basic {
                 user,
                 password: Zeroizing::new(password.unwrap_or_default()),
             })
         }
         (_, Some(LoginForm { code: Some(code), .. }), _) => SessionCredential::Code(code),
         (_, Some(_), Some(token)) => {
-            SessionCredential::Login(Credentials::Session { token, key: key.clone() })
+            SessionCredential::Login(RequestCredentials::Session { token, key: key.clone() })
         }
         _ => return http_response::unauthorized(None),
     };
@@ -109,22 +112,23 @@ pub async fn handle_session(
 }
 
 async fn end_session(
-    connection: &Connection,
+    connection: &HttpConnection,
     parts: &Parts,
     token: Zeroizing<String>,
     key: Zeroizing<String>,
 ) -> HttpResponse {
     let (service, params) =
         (connection.shared.service.as_ref(), Params::Positional(vec![token.as_str().into()]));
-    let caller = match authenticate(connection, parts, Credentials::Session { token, key }).await {
-        Ok(caller) => caller,
-        Err(answer) => return answer,
-    };
+    let caller =
+        match authenticate(connection, parts, RequestCredentials::Session { token, key }).await {
+            Ok(caller) => caller,
+            Err(answer) => return answer,
+        };
     let mut facts =
         request_facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
     facts.path = super::RPC.to_owned();
     let ended = RequestContext::new(connection, Some(caller), Arc::new(facts))
-        .call("user_logout", params)
+        .dispatch_rpc_call("user_logout", params)
         .await;
     let answer = ended.map_or_else(
         |error| http_response::unavailable(&error.message),

@@ -24,7 +24,7 @@ fn a_command_outlives_the_daemon_and_runs_once() {
         job: JOB.into(),
         key: "long".into(),
         epoch: 7,
-        state: RecoveredState::Running,
+        state: RecoveredCommandState::Running,
     };
     assert_eq!(found, [expected]);
     runtime().block_on(async {
@@ -35,7 +35,7 @@ fn a_command_outlives_the_daemon_and_runs_once() {
         assert_eq!((end.result, end.output.as_str()), (CommandResult::Ok, "done\n"));
     });
     assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
-    assert_eq!(data.open().1[0].state, RecoveredState::Ended);
+    assert_eq!(data.open().1[0].state, RecoveredCommandState::Ended);
 }
 
 #[tokio::test]
@@ -63,26 +63,41 @@ async fn a_killed_shim_leaves_an_indeterminate_result_and_no_processes() {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
     }
     // The command is never rerun, and a restarted daemon reports the same state.
-    assert!(matches!(host.start(shell("doubt", &script)).await, Err(HostError::Unknown { .. })));
-    assert!(matches!(host.fence(JOB, "doubt", 8, "x").await.unwrap(), FenceResult::Unknown { .. }));
-    assert_eq!(data.open().1[0].state, RecoveredState::Unknown { evidence });
+    assert!(matches!(
+        host.start(shell("doubt", &script)).await,
+        Err(CommandHostError::Unknown { .. })
+    ));
+    assert!(matches!(
+        host.fence(JOB, "doubt", 8, "x").await.unwrap(),
+        CommandFenceResult::Unknown { .. }
+    ));
+    assert_eq!(data.open().1[0].state, RecoveredCommandState::Unknown { evidence });
 }
 
 #[tokio::test]
 async fn a_command_fenced_before_its_start_is_refused_permanently() {
     let data = HostTestDir::new();
     let (host, _) = data.open();
-    assert_eq!(host.fence(JOB, "fenced", 8, "cancelled").await.unwrap(), FenceResult::Refused);
+    assert_eq!(
+        host.fence(JOB, "fenced", 8, "cancelled").await.unwrap(),
+        CommandFenceResult::Refused
+    );
     for host in [host, data.open().0] {
         let refused = host.start(shell("fenced", "true")).await.unwrap_err();
-        assert!(matches!(refused, HostError::Refused { .. }), "{refused}");
+        assert!(matches!(refused, CommandHostError::Refused { .. }), "{refused}");
         assert_eq!(host.wait(JOB, "fenced").await.unwrap().result, CommandResult::Refused);
-        assert_eq!(host.fence(JOB, "fenced", 9, "again").await.unwrap(), FenceResult::Refused);
+        assert_eq!(
+            host.fence(JOB, "fenced", 9, "again").await.unwrap(),
+            CommandFenceResult::Refused
+        );
     }
-    assert_eq!(data.open().1[0].state, RecoveredState::Refused);
+    assert_eq!(data.open().1[0].state, RecoveredCommandState::Refused);
     let (host, _) = data.open();
     let end = run(&host, shell("ended", "true")).await;
-    assert_eq!(host.fence(JOB, "ended", 8, "x").await.unwrap(), FenceResult::Ended(end.into()));
+    assert_eq!(
+        host.fence(JOB, "ended", 8, "x").await.unwrap(),
+        CommandFenceResult::Ended(end.into())
+    );
 }
 
 #[tokio::test]
@@ -93,7 +108,7 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     let dir = data.command_dir("half");
     dir.create().unwrap();
     let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
-    Journal::lock(&dir).unwrap().append(intent.clone()).unwrap();
+    LockedCommandJournal::lock(&dir).unwrap().append(intent.clone()).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::Starting);
     // The shim starts, but no daemon sends it a command.
     let orphan = std::process::Command::new(shim_path())
@@ -106,9 +121,9 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
     // Second case: the next daemon starts before the shim does.
     let intent = JournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
-    Journal::lock(&dir).unwrap().append(intent).unwrap();
+    LockedCommandJournal::lock(&dir).unwrap().append(intent).unwrap();
     let (host, found) = data.open();
-    assert_eq!(found[0].state, RecoveredState::NotStarted);
+    assert_eq!(found[0].state, RecoveredCommandState::NotStarted);
     assert_eq!(run(&host, shell("half", "echo ran")).await.output, "ran\n");
 }
 
@@ -120,7 +135,7 @@ async fn a_stale_intent_is_voided_once_disk_space_is_available() {
     let dir = data.command_dir("half");
     fs::create_dir_all(&dir.folder).unwrap();
     let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
-    Journal::lock(&dir).unwrap().append(intent).unwrap();
+    LockedCommandJournal::lock(&dir).unwrap().append(intent).unwrap();
     let lines = fs::read(dir.journal_path()).unwrap();
     // Replace the journal with a readable file that cannot grow.
     let mut full = fs::File::from(memfd_create("full", MemfdFlags::ALLOW_SEALING).unwrap());
@@ -130,7 +145,7 @@ async fn a_stale_intent_is_voided_once_disk_space_is_available() {
     let path = format!("/proc/self/fd/{}", full.as_raw_fd());
     std::os::unix::fs::symlink(path, dir.journal_path()).unwrap();
     let (host, found) = data.open();
-    assert!(matches!(found[0].state, RecoveredState::Unknown { .. }), "{found:?}");
+    assert!(matches!(found[0].state, RecoveredCommandState::Unknown { .. }), "{found:?}");
     fs::remove_file(dir.journal_path()).unwrap();
     fs::write(dir.journal_path(), lines).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
@@ -148,7 +163,7 @@ async fn a_shim_with_another_boot_id_or_start_time_counts_as_dead() {
     for (key, shim, words) in marks {
         let dir = data.command_dir(key);
         dir.create().unwrap();
-        let mut journal = Journal::lock(&dir).unwrap();
+        let mut journal = LockedCommandJournal::lock(&dir).unwrap();
         let nonce = "n".to_owned();
         let (epoch, digest) = (7, "d".to_owned());
         journal

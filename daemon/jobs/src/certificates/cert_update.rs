@@ -6,12 +6,12 @@ use crate::world_traits::CertificateInput;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "cert_update",
         group: "certificates",
         summary: "Replace the certificate that clients see",
@@ -49,16 +49,16 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",
                 "cert": "-----BEGIN CERTIFICATE-----\n…"}"#],
-        locks: |_, _| vec![Lock::write("ssl")],
-        precheck: check_params,
-        ..Declaration::MODIFY
+        locks: |_, _| vec![JobPathLock::write("ssl")],
+        precheck: refuse_key_in_cert_params,
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(cert_update(run)),
 };
 
 /// Refuses a private key in `cert` or `ca`. Those are stored and shown in plaintext, and many PEM
 /// files also contain the key.
-fn check_params(params: &Params) -> Result<(), RpcError> {
+fn refuse_key_in_cert_params(params: &Params) -> Result<(), RpcError> {
     for name in ["cert", "ca"] {
         let text = params.get(name).and_then(Value::as_str).unwrap_or_default();
         if text.contains("PRIVATE KEY-----") {

@@ -3,11 +3,11 @@
 use super::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::membership::NodeState;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "cluster_info",
         group: "cluster",
         summary: "Show the cluster's master, nodes, revision and health",
@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
             no more failures than one voter fewer, so use it only temporarily. \
             `node_problems` lists the problems that the other nodes report about themselves.",
         everyone: true,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(cluster_info(run)),
 };

@@ -4,16 +4,16 @@
 use crate::Job;
 use serde_json::json;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "level_probe",
         group: "cluster",
         summary: "Show the feature level that introduced this job",
         everyone: true,
         since_level: feature_level::NEXT,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(async move { Ok(json!({"feature_level": run.state().feature_level})) }),
 };

@@ -4,10 +4,10 @@ use crate::cluster::membership_checks;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "master_change",
         group: "cluster",
         summary: "Make another node the master",
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
         )],
         examples: &[r#"{"nids": [12]}"#, r#"{}"#],
         deadline_s: Some(60),
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(master_change(run)),
 };

@@ -13,7 +13,7 @@ use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_proto::RpcError;
 
@@ -40,8 +40,8 @@ pub(crate) const PRIV_NET: Param =
     Param::optional("priv_net", ParamType::Line, "ConfD's name for `address`");
 
 /// The lock that serializes membership changes.
-pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<Lock> {
-    vec![Lock::write("nodes")]
+pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<JobPathLock> {
+    vec![JobPathLock::write("nodes")]
 }
 
 /// Resolves `nid` to exactly one node. Adds the node entries to the job's read set.
@@ -57,7 +57,7 @@ pub(crate) fn resolve_single_node(run: &Run) -> Result<u32, JobError> {
 }
 
 /// The configuration entries of all nodes, by id. Adds them to the job's read set.
-pub(crate) fn node_entries(run: &Run) -> BTreeMap<u32, Value> {
+pub(crate) fn read_and_track_node_entries(run: &Run) -> BTreeMap<u32, Value> {
     run.get_config(&path(&["nodes"]));
     node_selector::node_config_entries(run)
 }

@@ -10,10 +10,10 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::credential_expiry::Now;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::membership::{JoinToken, MemberChange};
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 
 const NID: Param =
@@ -29,7 +29,7 @@ const ROLE: Param =
     Param::optional("role", ParamType::Line, "voter or learner (default: the role in the token)");
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_add",
         group: "cluster",
         summary: "Add a node that has presented a token",
@@ -43,7 +43,7 @@ pub(crate) static JOB: Job = Job {
         params: &[
             NID,
             NAME,
-            ADDRESS.with_substitutes(&["priv_net"]),
+            ADDRESS.with_alternative_params(&["priv_net"]),
             membership_checks::PRIV_NET,
             ROLE,
         ],
@@ -51,7 +51,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(60),
         locks: membership_checks::membership_lock,
         precheck: check_params,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_add(run)),
 };
@@ -59,7 +59,7 @@ pub(crate) static JOB: Job = Job {
 /// The variant of `node_add` that the join endpoint runs. It also takes the token id and the node's
 /// key hash.
 pub static NODE_JOIN: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         params: &[
             NID,
             NAME,
@@ -94,7 +94,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
         ));
     };
     let token = find_valid_join_token(&state, token_id, key_hash, run.principal().now)?;
-    let entries = membership_checks::node_entries(&run);
+    let entries = membership_checks::read_and_track_node_entries(&run);
     let node = choose_node_id(&run, token, &entries)?;
     if let Some(member) = state.members.get(&node) {
         if member.key_hash == key_hash {
@@ -131,7 +131,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
         }),
     )?;
     let (id, key_hash) = (token_id.to_owned(), key_hash.to_owned());
-    run.add_state_write(Write::JoinTokenUsed { id, key_hash: key_hash.clone() });
+    run.add_state_write(PlannedStateWrite::JoinTokenUsed { id, key_hash: key_hash.clone() });
     let raft_id = state.next_raft_id(node);
     run.change_member(MemberChange::Add { node, raft_id, key_hash });
     Ok(json!({"nid": node, "role": role}))
@@ -141,7 +141,7 @@ fn find_valid_join_token<'a>(
     state: &'a State,
     id: &str,
     key_hash: &str,
-    now: Now,
+    now: ClusterAndWallTime,
 ) -> Result<&'a JoinToken, JobError> {
     let token = state.join_tokens.get(id).filter(|token| {
         token.is_valid(now) && token.used_by.as_ref().is_none_or(|user| user == key_hash)

@@ -4,11 +4,11 @@ use crate::cluster::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Declaration, Param};
+use tiebeam_core::job_declaration::{JobDeclaration, Param};
 use tiebeam_core::membership::MemberChange;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_demote",
         group: "cluster",
         summary: "Demote a voter to a learner",
@@ -20,7 +20,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(60),
         locks: membership_checks::membership_lock,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_demote(run)),
 };

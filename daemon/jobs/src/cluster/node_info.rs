@@ -4,10 +4,10 @@ use super::node_state::node_state_name;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_info",
         group: "cluster",
         summary: "Show everything that is known about a node",
@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
             id.",
         params: &[Param::mandatory("nid", ParamType::Nodes, node_selector::REQUIRED_NODES_HELP)],
         examples: &[r#"{"nid": 11}"#, r#"{"nid": ["n11", "n12"]}"#],
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(node_info(run)),
 };

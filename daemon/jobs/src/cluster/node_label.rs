@@ -5,7 +5,7 @@ use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 /// Maximum number of labels per node.
@@ -14,7 +14,7 @@ const LABELS_MAX: usize = 64;
 const BYTES_MAX: usize = 63;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_label",
         group: "cluster",
         summary: "Set and delete labels of a node",
@@ -26,7 +26,7 @@ pub(crate) static JOB: Job = Job {
         params: &[
             membership_checks::NODE_PARAM,
             Param::optional("set", ParamType::Dict, "the labels to set, such as {rack: a}")
-                .with_strings_at(&[""]),
+                .with_string_only_pointers(&[""]),
             Param::optional(
                 "delete",
                 ParamType::Lines,
@@ -40,7 +40,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: membership_checks::membership_lock,
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(node_label(run)),
 };

@@ -3,17 +3,17 @@
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_list",
         group: "cluster",
         summary: "List the nodes of the cluster",
         description: "Returns one entry per node, by node id: `{id, name, address, role, labels, \
             affinity, added}`. Use `node_state` to see whether a node is online.",
         everyone: true,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(node_list(run)),
 };

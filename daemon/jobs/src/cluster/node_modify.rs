@@ -5,7 +5,7 @@ use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 /// The largest affinity (priority as master). Affinity only ranks a handful of nodes, so a small
@@ -13,7 +13,7 @@ use tiebeam_proto::RpcError;
 const AFFINITY_MAX: i64 = 1000;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_modify",
         group: "cluster",
         summary: "Change a node's address or its affinity",
@@ -37,7 +37,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the HOST:PORT at which clients and other nodes reach the node",
             )
-            .with_substitutes(&["priv_net"]),
+            .with_alternative_params(&["priv_net"]),
             membership_checks::PRIV_NET,
         ],
         examples: &[
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: membership_checks::membership_lock,
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(node_modify(run)),
 };
@@ -62,7 +62,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 
 async fn node_modify(run: Run) -> Result<Value, JobError> {
     let node = membership_checks::resolve_single_node(&run)?;
-    let entries = membership_checks::node_entries(&run);
+    let entries = membership_checks::read_and_track_node_entries(&run);
     let at = State::node_path(node);
     if let Some(affinity) = run.int_param("affinity") {
         let can_be_master = |(id, entry): (&u32, &Value)| {

@@ -4,7 +4,7 @@ use crate::cluster::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Declaration, Param};
+use tiebeam_core::job_declaration::{JobDeclaration, Param};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::membership::NodeState;
 
@@ -14,7 +14,7 @@ const POLL_EVERY_MS: u64 = 200;
 const POLLS_MAX: u32 = 300;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_promote",
         group: "cluster",
         summary: "Promote a learner to a voter",
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(120),
         locks: membership_checks::membership_lock,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_promote(run)),
 };

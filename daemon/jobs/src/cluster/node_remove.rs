@@ -5,16 +5,16 @@
 //! reports their outcomes.
 
 use crate::cluster::membership_checks;
-use crate::node_batches::{self, BatchPolicy, NodeResult};
+use crate::node_batches::{self, NodeBatchPolicy, NodeResult};
 use crate::node_selector;
 use crate::world_traits::ChildJob;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::Outcome;
 
 /// The memoization key for the order of removal.
@@ -23,7 +23,7 @@ const ORDER_KEY: &str = "order";
 const CHILD_DEADLINE_S: u64 = 60;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_remove",
         group: "cluster",
         summary: "Remove nodes from the cluster",
@@ -55,14 +55,14 @@ pub(crate) static JOB: Job = Job {
         ],
         deadline_s: Some(900),
         locks,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_remove(run)),
 };
 
 /// Takes the membership lock only for a single node. For several nodes the child jobs take that
 /// lock, so the parent job must not hold it.
-fn locks(state: &State, params: &Params) -> Vec<Lock> {
+fn locks(state: &State, params: &Params) -> Vec<JobPathLock> {
     match node_selector::selects_single_node(params.get("nid")) {
         true => membership_checks::membership_lock(state, params),
         false => Vec::new(),
@@ -97,7 +97,7 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
 async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
     let force = run.bool_param("force", false);
     let nodes = memoized_removal_order(run, force).await?;
-    let one_by_one = BatchPolicy { size: 1, failures_max: 1 };
+    let one_by_one = NodeBatchPolicy { size: 1, failures_max: 1 };
     node_batches::run_in_batches(run, &nodes, one_by_one, |node| {
         let run = run.clone();
         Box::pin(async move { remove_via_child_job(&run, node, force).await })
@@ -113,7 +113,7 @@ async fn memoized_removal_order(run: &Run, force: bool) -> Result<Vec<u32>, JobE
         let nodes = removal_order(run, node_selector::nodes_from_param(run, "nid")?);
         check_quorum_after_removals(run, &nodes, force).await.and(Ok(nodes))
     };
-    run.memoize(ORDER_KEY, order).await
+    run.memoize_across_reruns(ORDER_KEY, order).await
 }
 
 /// Sorts learners first, then offline voters, then online voters, and the master last. Leadership

@@ -9,7 +9,7 @@ use crate::world_traits::DaemonInstance;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::membership::NodeState;
 use tiebeam_proto::Outcome;
 
@@ -19,7 +19,7 @@ const POLL_MS: u64 = 200;
 const CONTACT_POLLS: u32 = 25;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_restart",
         group: "cluster",
         summary: "Restart the daemon on nodes, one by one and the master last",
@@ -43,19 +43,22 @@ pub(crate) static JOB: Job = Job {
         locks: membership_checks::membership_lock,
         precheck: |params| check_param_range(params, "timeout_s", 1..=3600),
         since_level: feature_level::FEEDS,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(node_restart(run)),
 };
 
 async fn node_restart(run: Run) -> Result<Value, JobError> {
-    let instances = run.memoize("runs", current_daemon_instances(&run)).await?;
+    let instances = run.memoize_across_reruns("runs", current_daemon_instances(&run)).await?;
     let mut output = Value::from_iter(
         instances.iter().map(|(node, _)| (node.to_string(), json!({"result": "not_run"}))),
     );
     for (done, (node, old)) in instances.iter().enumerate() {
         run.report_progress(done, instances.len(), &format!("node {node} restarts"));
-        match run.memoize(&format!("restarted {node}"), restart_node(&run, *node, old)).await {
+        match run
+            .memoize_across_reruns(&format!("restarted {node}"), restart_node(&run, *node, old))
+            .await
+        {
             Ok(version) => output[node.to_string()] = json!({"result": "ok", "version": version}),
             Err(error) => {
                 output[node.to_string()]["result"] = json!(error.outcome().name());
@@ -78,7 +81,7 @@ async fn current_daemon_instances(run: &Run) -> Result<Vec<(u32, String)>, JobEr
     nodes.sort_by_key(|node| *node == run.master_node_id());
     for node in nodes {
         let declined = |why: &str| Err(JobError::Declined(format!("node {node} {why}")));
-        match run.cluster().daemon_instance(node, String::new()).await {
+        match run.cluster().query_or_restart_daemon(node, String::new()).await {
             None => return declined("does not answer"),
             Some(DaemonInstance { is_supervised: false, .. }) => {
                 return declined("is not run by systemd; nothing would start it");
@@ -114,7 +117,9 @@ async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobEr
 async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
     let (world, term) = (run.world(), run.raft_term());
     let began_us = run
-        .memoize(&format!("began {node}"), async { Ok(world.clock().cluster_time_us()) })
+        .memoize_across_reruns(&format!("began {node}"), async {
+            Ok(world.clock().cluster_time_us())
+        })
         .await?;
     let timeout_s = run.int_param("timeout_s").map_or(300, i64::unsigned_abs);
     while run.raft_term() == term
@@ -123,14 +128,14 @@ async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobErro
         run.ensure_not_stopped()?;
         match world
             .cluster()
-            .daemon_instance(node, String::new())
+            .query_or_restart_daemon(node, String::new())
             .await
             .filter(|life| life.is_ready)
         {
             Some(instance) if instance.run != old => return Ok(instance.version),
             Some(instance) => {
                 check_majority_during_restart(run, node).await?;
-                world.cluster().daemon_instance(node, instance.run).await;
+                world.cluster().query_or_restart_daemon(node, instance.run).await;
             }
             None => {}
         }

@@ -4,10 +4,10 @@ use crate::cluster::membership_checks;
 use crate::cluster::node_suspend::set_suspended;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, Param};
+use tiebeam_core::job_declaration::{JobDeclaration, Param};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_resume",
         group: "cluster",
         summary: "Let nodes run commands again",
@@ -19,7 +19,7 @@ pub(crate) static JOB: Job = Job {
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": "all"}"#],
         locks: membership_checks::membership_lock,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(node_resume(run)),
 };

@@ -3,11 +3,11 @@
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::membership::NodeState;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_state",
         group: "cluster",
         summary: "Show which nodes are online",
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
             suspended (it is online, but runs no commands). `node_info` reports more about a \
             node.",
         everyone: true,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(node_state(run)),
 };

@@ -6,10 +6,10 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param};
+use tiebeam_core::job_declaration::{JobDeclaration, Param};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_suspend",
         group: "cluster",
         summary: "Stop nodes from running new commands",
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": ["n12", "rack=b"]}"#],
         locks: membership_checks::membership_lock,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(node_suspend(run)),
 };

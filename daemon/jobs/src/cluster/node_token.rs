@@ -5,9 +5,9 @@ use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::membership::JoinToken;
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -25,7 +25,7 @@ const FINGERPRINT_DIGITS: usize = 32;
 const ID_DIGITS: usize = 12;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_token",
         group: "cluster",
         summary: "Create a token that lets one node join",
@@ -54,7 +54,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{}"#, r#"{"nid": 14, "role": "learner", "ttl_s": 600}"#],
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(node_token(run)),
 };
@@ -95,7 +95,7 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
         expires_us: ttl_s.saturating_mul(1_000_000),
         ..JoinToken::default()
     };
-    run.add_state_write(Write::JoinToken { id: id.clone(), token });
+    run.add_state_write(PlannedStateWrite::JoinToken { id: id.clone(), token });
     let lasts_us = i64::try_from(ttl_s).unwrap_or_default().saturating_mul(1_000_000);
     let expires = Time(run.clock().now().0.saturating_add(lasts_us));
     let withheld = json!({"secret": "withheld"});

@@ -6,11 +6,11 @@ use crate::error::check_param_range;
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration};
 use tiebeam_core::membership::NodeState;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_wait_offline",
         group: "cluster",
         summary: "Wait until nodes are offline",
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),
         precheck: |params| check_param_range(params, "timeout", 1..=3600),
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(node_wait_offline(run)),
 };

@@ -5,7 +5,7 @@ use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType};
 use tiebeam_core::membership::NodeState;
 use tiebeam_proto::Outcome;
 
@@ -25,7 +25,7 @@ pub(crate) const PARAMS: &[Param] = &[
 ];
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "node_wait_ready",
         group: "cluster",
         summary: "Wait until nodes are ready",
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
         precheck: |params| check_param_range(params, "timeout", 1..=3600),
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(node_wait_ready(run)),
 };

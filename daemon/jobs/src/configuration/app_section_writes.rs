@@ -10,21 +10,23 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config_tree::{SEALED, sealed_digest};
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::{Path, State, Tree, config_sections, config_transaction, config_validation};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{
+    ConfigPath, ConfigTree, State, config_sections, config_transaction, config_validation,
+};
 use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// The write lock of a job that changes `path`.
-pub(crate) fn path_write_lock(_: &State, params: &Params) -> Vec<Lock> {
-    vec![Lock::write(params.get("path").and_then(Value::as_str).unwrap_or_default())]
+pub(crate) fn path_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
+    vec![JobPathLock::write(params.get("path").and_then(Value::as_str).unwrap_or_default())]
 }
 
 /// Refuses a path outside the `app` section. The error's hint names the jobs that can change that
 /// path's section.
 pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
-    let path = Path::parse(text).unwrap_or_default();
+    let path = ConfigPath::parse(text).unwrap_or_default();
     if path.section() == "app" {
         return Ok(());
     }
@@ -38,12 +40,12 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
 /// The names of the parameters to redact in the job's record. Returns `["value"]` if a schema marks
 /// any part of the value as secret.
 pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
-    let path = params.get("path").and_then(Value::as_str).map(Path::parse);
+    let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
     let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
     // Also hide the value if this job may have to wait for a schema change. The record is written
     // at submission, and the new schema may mark part of the value as secret.
     let may_await_schema = || {
-        state.has_lock_conflict(&[Lock::read("schemas")])
+        state.has_lock_conflict(&[JobPathLock::read("schemas")])
             && state.has_lock_conflict(&path_write_lock(state, params))
     };
     let secret = !secret_paths(&state.config, &path, value).is_empty() || may_await_schema();
@@ -52,9 +54,9 @@ pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static s
 
 /// Returns a conflict error if the `expect_revision` parameter differs from the config revision of
 /// the last change at `path`.
-pub(crate) fn check_expected_revision(run: &Run, path: &Path) -> Result<(), JobError> {
+pub(crate) fn check_expected_revision(run: &Run, path: &ConfigPath) -> Result<(), JobError> {
     let Some(expected) = run.int_param("expect_revision") else { return Ok(()) };
-    let found = run.revision_at(path).unwrap_or(0);
+    let found = run.last_change_revision(path).unwrap_or(0);
     if u64::try_from(expected) == Ok(found) {
         return Ok(());
     }
@@ -72,12 +74,12 @@ pub(crate) fn refuse_reserved_key(value: &Value) -> Result<(), JobError> {
 
 /// The path of the child `name` of `at`. Refuses a name that is invalid in a path, so that every
 /// path in a plan can be parsed again.
-pub(crate) fn child_path(at: &Path, name: &str) -> Result<Path, JobError> {
+pub(crate) fn child_path(at: &ConfigPath, name: &str) -> Result<ConfigPath, JobError> {
     if name.is_empty() {
         return Err(JobError::failed(format!("a name below {at} is empty")));
     }
     let below = at.child(name);
-    Path::parse(below.as_str())
+    ConfigPath::parse(below.as_str())
         .map_err(|why| JobError::failed(format!("a name below {at} cannot be used: {why}")))
 }
 
@@ -85,13 +87,13 @@ pub(crate) fn child_path(at: &Path, name: &str) -> Result<Path, JobError> {
 /// holds the commitment (hash) of the current secret leaves that secret unchanged.
 pub(crate) fn write_value_sealing_secrets(
     run: &Run,
-    path: &Path,
+    path: &ConfigPath,
     value: Value,
 ) -> Result<(), JobError> {
     check_path_lengths(path.as_str().len(), &value)?;
     // Record a read of the schemas. Otherwise a plan made before a schema marked a field as secret
     // would store it in plaintext.
-    run.revision_at(&Path::root().child("schemas"));
+    run.last_change_revision(&ConfigPath::root().child("schemas"));
     let config = run.config();
     let marked = secret_paths(&config, path, &value);
     let mut paths = marked.clone();
@@ -117,12 +119,12 @@ pub(crate) fn write_value_sealing_secrets(
             }
         }
     }
-    let paths: Vec<Path> = sealed.iter().map(|(place, ..)| place.clone()).collect();
+    let paths: Vec<ConfigPath> = sealed.iter().map(|(place, ..)| place.clone()).collect();
     run.set_config(path, without_secrets(&value, path, &paths))?;
     for (at, existing, given) in sealed {
         match existing {
             Some(leaf) => {
-                run.revision_at(&at);
+                run.last_change_revision(&at);
                 run.set_config(&at, leaf)?;
             }
             None => run.set_secret(&at, &given)?,
@@ -143,12 +145,12 @@ fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
     members.try_for_each(|(name, value)| check_path_lengths(bytes + 1 + name.len(), value))
 }
 
-fn validate_secret_path(path: &Path) -> Result<Path, JobError> {
-    Path::parse(path.as_str())
+fn validate_secret_path(path: &ConfigPath) -> Result<ConfigPath, JobError> {
+    ConfigPath::parse(path.as_str())
         .map_err(|why| JobError::failed(format!("a secret cannot be stored at that path: {why}")))
 }
 
-fn wrong_commitment_error(path: &Path) -> JobError {
+fn wrong_commitment_error(path: &ConfigPath) -> JobError {
     JobError::failed(format!(
         "the value at {path} is the commitment of another secret: give the secret itself, or \
          leave it out"
@@ -162,7 +164,7 @@ pub(crate) fn commitment_digest(value: &Value) -> Option<&str> {
     object.get("secret")?.as_str().filter(|text| text.starts_with("sha256:"))
 }
 
-fn collect_commitment_paths(at: &Path, value: &Value, out: &mut Vec<Path>) {
+fn collect_commitment_paths(at: &ConfigPath, value: &Value, out: &mut Vec<ConfigPath>) {
     if commitment_digest(value).is_some() {
         out.push(at.clone());
     } else if let Some(object) = value.as_object() {
@@ -173,7 +175,11 @@ fn collect_commitment_paths(at: &Path, value: &Value, out: &mut Vec<Path>) {
 }
 
 /// The paths that schemas would mark as secret if `value` were written at `path`.
-pub(crate) fn secret_paths(config: &Tree, path: &Path, value: &Value) -> Vec<Path> {
+pub(crate) fn secret_paths(
+    config: &ConfigTree,
+    path: &ConfigPath,
+    value: &Value,
+) -> Vec<ConfigPath> {
     let mut paths = Vec::new();
     for (covered, schema) in config_validation::overlapping_schemas(config, path) {
         let rebased = rebase_value(&covered, path, value);
@@ -183,15 +189,15 @@ pub(crate) fn secret_paths(config: &Tree, path: &Path, value: &Value) -> Vec<Pat
 }
 
 /// Removes every path that lies below another path in the list.
-fn outermost_paths(places: Vec<Path>) -> Vec<Path> {
-    let places: BTreeSet<Path> = places.into_iter().collect();
-    let covered = |place: &Path| places.iter().any(|p| p != place && p.covers(place));
+fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
+    let places: BTreeSet<ConfigPath> = places.into_iter().collect();
+    let covered = |place: &ConfigPath| places.iter().any(|p| p != place && p.covers(place));
     places.iter().filter(|place| !covered(place)).cloned().collect()
 }
 
 /// Re-roots `value` from `path` to `covered`, by wrapping it in the maps between them or by
 /// descending into it.
-fn rebase_value(covered: &Path, path: &Path, value: &Value) -> Value {
+fn rebase_value(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
     if path.covers(covered) {
         return value_at(value, path, covered).unwrap_or(Value::Null);
     }
@@ -200,7 +206,7 @@ fn rebase_value(covered: &Path, path: &Path, value: &Value) -> Value {
 }
 
 /// The part of `value` at `target`, given that `value` is rooted at `path`.
-pub(crate) fn value_at(value: &Value, path: &Path, target: &Path) -> Option<Value> {
+pub(crate) fn value_at(value: &Value, path: &ConfigPath, target: &ConfigPath) -> Option<Value> {
     if target.covers(path) {
         return Some(value.clone());
     }
@@ -209,7 +215,7 @@ pub(crate) fn value_at(value: &Value, path: &Path, target: &Path) -> Option<Valu
 
 /// Returns `value` without the fields at `secrets`. If the entire value is secret, returns null as
 /// a temporary placeholder.
-pub(crate) fn without_secrets(value: &Value, path: &Path, secrets: &[Path]) -> Value {
+pub(crate) fn without_secrets(value: &Value, path: &ConfigPath, secrets: &[ConfigPath]) -> Value {
     let mut value = value.clone();
     for place in secrets {
         let names: Vec<_> = place.segments().skip(path.depth()).collect();

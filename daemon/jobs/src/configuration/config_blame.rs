@@ -3,15 +3,15 @@
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::Path;
-use tiebeam_core::config_tree::Node;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::ConfigPath;
+use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 /// Maximum number of values in the job's output, which is limited because the history stores it.
 const VALUES_MAX: usize = 5_000;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_blame",
         group: "configuration",
         summary: "Show which job last wrote each value",
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
             "the path to show, such as app/web, or an empty string for everything",
         )],
         examples: &[r#"{"path": "app/web"}"#, r#"{"path": "users/alice"}"#],
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_blame(run)),
 };
@@ -55,7 +55,7 @@ async fn config_blame(run: Run) -> Result<Value, JobError> {
 
 /// Collects the path and revision of each value and empty map below `node`. Stops once `VALUES_MAX`
 /// is exceeded.
-fn collect_leaves(node: &Node, at: &Path, out: &mut Vec<(Path, u64)>) {
+fn collect_leaves(node: &ConfigNode, at: &ConfigPath, out: &mut Vec<(ConfigPath, u64)>) {
     match node.as_map().filter(|map| !map.is_empty()) {
         _ if out.len() > VALUES_MAX => {}
         None => out.push((at.clone(), node.revision())),

@@ -5,10 +5,10 @@ use crate::configuration::app_section_writes::{
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_delete",
         group: "configuration",
         summary: "Delete a path from the `app` section of the configuration",
@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"path": "app/web/port"}"#],
         locks: path_write_lock,
         precheck: check_app_path,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_delete(run)),
 };

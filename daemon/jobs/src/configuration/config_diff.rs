@@ -5,11 +5,11 @@ use crate::configuration::app_section_writes::commitment_digest;
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::{Path, Tree, config_tree, tree_diff};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::{ConfigPath, ConfigTree, config_tree, tree_diff};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_diff",
         group: "configuration",
         summary: "Show what changed between two revisions",
@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
             check_param_range(params, "from", 1..=i64::MAX)?;
             check_param_range(params, "to", 1..=i64::MAX)
         },
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_diff(run)),
 };
@@ -34,28 +34,28 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     let revision = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
     let old = normalize_secrets(&config_at_revision(&run, revision("from"))?)?;
     let new = normalize_secrets(&config_at_revision(&run, revision("to"))?)?;
-    Ok(json!(tree_diff::diff_trees(&old, &new, &Path::root())))
+    Ok(json!(tree_diff::diff_trees(&old, &new, &ConfigPath::root())))
 }
 
 /// Replaces each secret in the tree with a leaf that holds only the secret's commitment (hash).
 /// This makes the current configuration, whose secrets are encrypted, comparable with a
 /// configuration from the history, whose secrets are commitment maps.
-fn normalize_secrets(from: &Tree) -> Result<Tree, JobError> {
-    Ok(Tree::new().set(
-        &Path::root(),
-        &commitments_to_leaves(from.root().to_redacted_value()),
+fn normalize_secrets(from: &ConfigTree) -> Result<ConfigTree, JobError> {
+    Ok(ConfigTree::new().set(
+        &ConfigPath::root(),
+        &commitments_to_secret_leaves(from.root().to_redacted_value()),
         0,
     )?)
 }
 
-fn commitments_to_leaves(value: Value) -> Value {
+fn commitments_to_secret_leaves(value: Value) -> Value {
     if let Some(digest) = commitment_digest(&value) {
         return config_tree::encode_sealed_secret("", digest);
     }
     match value {
         Value::Object(object) => {
             let children =
-                object.into_iter().map(|(name, value)| (name, commitments_to_leaves(value)));
+                object.into_iter().map(|(name, value)| (name, commitments_to_secret_leaves(value)));
             Value::Object(children.collect())
         }
         other => other,

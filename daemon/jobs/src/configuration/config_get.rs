@@ -3,11 +3,11 @@
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::{Path, Tree};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::{ConfigPath, ConfigTree};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_get",
         group: "configuration",
         summary: "Show the configuration or a part of it",
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
         precheck: |params| check_param_range(params, "revision", 1..=i64::MAX),
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_get(run)),
 };
@@ -43,7 +43,7 @@ async fn config_get(run: Run) -> Result<Value, JobError> {
 
 /// The current configuration, or the configuration at a retained revision. An older revision has
 /// hashes (commitments) in place of secrets.
-pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
+pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<ConfigTree, JobError> {
     let newest = run.state().revision;
     match revision {
         Some(wanted) if wanted > newest => {
@@ -56,12 +56,15 @@ pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<Tre
 }
 
 /// The configuration as plain values for a rollback, with digests in the place of secrets.
-pub(crate) fn plain_config_at_revision(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
+pub(crate) fn plain_config_at_revision(
+    run: &Run,
+    revision: Option<u64>,
+) -> Result<ConfigTree, JobError> {
     let values = config_at_revision(run, revision)?.root().to_redacted_value();
-    Ok(Tree::new().set(&Path::root(), &values, 0)?)
+    Ok(ConfigTree::new().set(&ConfigPath::root(), &values, 0)?)
 }
 
-fn missing_path_error(path: &Path, revision: Option<u64>) -> JobError {
+fn missing_path_error(path: &ConfigPath, revision: Option<u64>) -> JobError {
     let at = revision.map(|number| format!(" at revision {number}")).unwrap_or_default();
     JobError::Failed(format!("there is nothing at {path}{at}; config_log shows its changes"))
 }

@@ -1,12 +1,12 @@
 //! `config_log`: lists revisions with author, time and reason.
 
 use crate::error::{check_param_range, invalid_param};
-use crate::reader::{ChangeQuery, HistoryReader, ScanCoverage};
+use crate::reader::{ConfigChangeQuery, HistoryReader, HistoryScanCoverage};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::{Path, State};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
 use tiebeam_proto::{RpcError, time::Time};
@@ -15,7 +15,7 @@ use tiebeam_proto::{RpcError, time::Time};
 const SUMMARY_PATHS: usize = 3;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_log",
         group: "configuration",
         summary: "List configuration changes, newest first",
@@ -48,34 +48,34 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check_params,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
-    run: |run| run.read_history(config_log),
+    run: |run| run.run_blocking_with_history(config_log),
 };
 
 #[derive(Clone, Copy)]
-enum Since {
+enum ConfigLogStart {
     Revision(u64),
     Time(Time),
 }
 
-impl Since {
-    fn parse(text: &str) -> Option<Since> {
-        let revision = text.parse().ok().map(Since::Revision);
-        revision.or_else(|| Time::parse(text).map(Since::Time))
+impl ConfigLogStart {
+    fn parse(text: &str) -> Option<ConfigLogStart> {
+        let revision = text.parse().ok().map(ConfigLogStart::Revision);
+        revision.or_else(|| Time::parse(text).map(ConfigLogStart::Time))
     }
 
     fn includes(self, revision: u64, time: Option<Time>) -> bool {
         match self {
-            Since::Revision(first) => revision >= first,
-            Since::Time(first) => time.is_none_or(|time| time >= first),
+            ConfigLogStart::Revision(first) => revision >= first,
+            ConfigLogStart::Time(first) => time.is_none_or(|time| time >= first),
         }
     }
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let since = params.get("since").and_then(Value::as_str);
-    if since.is_some_and(|text| Since::parse(text).is_none()) {
+    if since.is_some_and(|text| ConfigLogStart::parse(text).is_none()) {
         let error = invalid_param("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
     }
@@ -86,16 +86,19 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let limit = run.int_param("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(50);
-    let since = run.str_param("since").and_then(Since::parse).unwrap_or(Since::Revision(0));
+    let since = run
+        .str_param("since")
+        .and_then(ConfigLogStart::parse)
+        .unwrap_or(ConfigLogStart::Revision(0));
     let before = run.int_param("before").map(|revision| revision.unsigned_abs() - 1);
-    let mut query = ChangeQuery {
+    let mut query = ConfigChangeQuery {
         path: path.clone(),
         last_revision: run.state().config.revision_at(&path).into_iter().chain(before).min(),
-        ..ChangeQuery::default()
+        ..ConfigChangeQuery::default()
     };
     match since {
-        Since::Revision(first) => query.first_revision = first,
-        Since::Time(first) => query.since = Some(first),
+        ConfigLogStart::Revision(first) => query.first_revision = first,
+        ConfigLogStart::Time(first) => query.since = Some(first),
     }
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {
@@ -107,7 +110,7 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         }
         if lines.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    if let ScanCoverage::Limit { revision: Some(revision), .. } = coverage {
+    if let HistoryScanCoverage::Limit { revision: Some(revision), .. } = coverage {
         run.warn(format!("looked back to revision {revision} only; go on with before: {revision}"));
         return Ok(json!(lines));
     }
@@ -149,7 +152,7 @@ fn summarize_changes(changes: &[Change]) -> String {
 
 /// The `config_log` entry for config revision 1, if that revision affects `path`. Revision 1 has no
 /// job record, because `init` created it.
-fn initial_revision_entry(state: &State, path: &Path) -> Option<(Option<Time>, Value)> {
+fn initial_revision_entry(state: &State, path: &ConfigPath) -> Option<(Option<Time>, Value)> {
     let old = state.config.revision_at(path) == Some(1);
     let made = ["cluster", "groups", "users", "nodes", "app"].contains(&path.section());
     if !(path.is_root() || old || (made && path.depth() == 1)) {

@@ -7,12 +7,12 @@ use crate::configuration::app_section_writes::{
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::{Path, config_tree};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::{ConfigPath, config_tree};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_merge",
         group: "configuration",
         summary: "Merge a map into the `app` section of the configuration",
@@ -50,7 +50,7 @@ pub(crate) static JOB: Job = Job {
         locks: path_write_lock,
         extra_secrets: params_to_redact,
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_merge(run)),
 };
@@ -74,7 +74,12 @@ async fn config_merge(run: Run) -> Result<Value, JobError> {
 
 /// Applies the patch, recursing only into existing maps. Each write is then as small as the patch,
 /// and secrets that the patch does not name are never rewritten.
-fn apply_patch(run: &Run, at: &Path, patch: &Value, keep_nulls: bool) -> Result<(), JobError> {
+fn apply_patch(
+    run: &Run,
+    at: &ConfigPath,
+    patch: &Value,
+    keep_nulls: bool,
+) -> Result<(), JobError> {
     let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
     let object = patch.as_object().filter(|_| is_map && commitment_digest(patch).is_none());
     let Some(object) = object else {

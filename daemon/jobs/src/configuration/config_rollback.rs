@@ -8,14 +8,14 @@ use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::config_sections::{self, Rollback, SECTIONS};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::{Path, State};
+use tiebeam_core::config_sections::{self, ConfigRollbackRule, SECTIONS};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_rollback",
         group: "configuration",
         summary: "Create a new revision with the content of an old one",
@@ -41,40 +41,40 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"revision": 17, "path": "app/web"}"#, r#"{"revision": 17}"#],
         locks,
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_rollback(run)),
 };
 
 /// Locks only the sections that are rolled back. A lock on the whole configuration would wait for
 /// every running service restart, and meanwhile block all other changes.
-fn locks(_: &State, params: &Params) -> Vec<Lock> {
+fn locks(_: &State, params: &Params) -> Vec<JobPathLock> {
     match params.get("path").and_then(Value::as_str).unwrap_or_default() {
         "" => config_sections::restorable_sections()
-            .map(|(section, _)| Lock::write(section))
+            .map(|(section, _)| JobPathLock::write(section))
             .collect(),
-        path => vec![Lock::write(path)],
+        path => vec![JobPathLock::write(path)],
     }
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     check_param_range(params, "revision", 1..=i64::MAX)?;
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
-    let path = Path::parse(text).unwrap_or_default();
+    let path = ConfigPath::parse(text).unwrap_or_default();
     let names: Vec<_> = path.segments().collect();
     let rollback = config_sections::find_section(path.section()).map(|section| section.rollback);
     match (path.section(), names.get(1)) {
         ("", _) => Ok(()),
-        _ if rollback == Some(Rollback::Membership) => {
+        _ if rollback == Some(ConfigRollbackRule::Membership) => {
             let text = "nodes and the cluster's identity are not rolled back";
             let error = RpcError::new(ErrorCode::Forbidden, text).field("path");
             Err(error.hint("use the jobs of the group cluster"))
         }
-        _ if rollback == Some(Rollback::Devices) => {
+        _ if rollback == Some(ConfigRollbackRule::Devices) => {
             let error = invalid_param("path", "devices and what they use are not rolled back");
             Err(error.hint("device_import takes the `devices` of an older revision as yaml"))
         }
-        (section, _) if rollback == Some(Rollback::External) => {
+        (section, _) if rollback == Some(ConfigRollbackRule::External) => {
             Err(invalid_param("path", format!("{section} is not rolled back; use its own jobs")))
         }
         ("ssl", Some(name)) if rollback_rules::CERTIFICATE_KEYS.contains(&&**name) => {
@@ -116,8 +116,9 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
         )?;
     }
     if wanted.is_root() {
-        let fixed =
-            SECTIONS.iter().filter(|section| !matches!(section.rollback, Rollback::With(_)));
+        let fixed = SECTIONS
+            .iter()
+            .filter(|section| !matches!(section.rollback, ConfigRollbackRule::With(_)));
         for section in fixed.map(|section| path(&[section.name])) {
             if run.state().config.redacted_value(&section) != old.redacted_value(&section) {
                 skipped.push(format!("{section}: is not rolled back"));

@@ -6,13 +6,13 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::sealed_digest;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::{Path, Tree, config_validation};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{ConfigPath, ConfigTree, config_validation};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_schema_set",
         group: "configuration",
         summary: "Set the schema for a path in the `app` section",
@@ -44,10 +44,10 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: |_, params| {
             let covered = params.get("path").and_then(Value::as_str).unwrap_or_default();
-            vec![Lock::read(covered), Lock::write("schemas")]
+            vec![JobPathLock::read(covered), JobPathLock::write("schemas")]
         },
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_schema_set(run)),
 };
@@ -96,7 +96,11 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
 
 /// The config paths that currently hold a plaintext value although the schema `wanted` marks them
 /// as secret. `covered` is the path that the schema applies to.
-pub(crate) fn plaintext_secret_paths(config: &Tree, covered: &Path, wanted: &Value) -> Vec<Path> {
+pub(crate) fn plaintext_secret_paths(
+    config: &ConfigTree,
+    covered: &ConfigPath,
+    wanted: &Value,
+) -> Vec<ConfigPath> {
     let Some(value) = config.redacted_value(covered) else { return Vec::new() };
     let mut places = Vec::new();
     config_validation::collect_secret_paths(wanted, &value, covered, &mut places);

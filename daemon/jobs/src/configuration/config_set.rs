@@ -6,10 +6,10 @@ use crate::configuration::app_section_writes::{
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_set",
         group: "configuration",
         summary: "Set a value in the `app` section of the configuration",
@@ -40,7 +40,7 @@ pub(crate) static JOB: Job = Job {
         locks: path_write_lock,
         extra_secrets: params_to_redact,
         precheck: check_app_path,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_set(run)),
 };

@@ -8,13 +8,13 @@ use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::{Path, config_sections, feature_level, tree_diff};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{ConfigPath, config_sections, feature_level, tree_diff};
 use tiebeam_proto::record::Change;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_undo",
         group: "configuration",
         summary: "Undo one revision and keep later changes",
@@ -31,12 +31,12 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
             config_sections::restorable_sections()
-                .map(|(section, _)| Lock::write(section))
+                .map(|(section, _)| JobPathLock::write(section))
                 .collect()
         },
         precheck: |params| check_param_range(params, "revision", 1..=i64::MAX),
         since_level: feature_level::PER_NODE,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(config_undo(run)),
 };
@@ -62,7 +62,8 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
             return Err(JobError::Declined(why));
         }
         if run.state().config.redacted_value(&at) != after.redacted_value(&at) {
-            let later = run.revision_at(&at).map(|later| format!(", last in revision {later}"));
+            let later =
+                run.last_change_revision(&at).map(|later| format!(", last in revision {later}"));
             let text = format!("{at} was changed again since{}", later.unwrap_or_default());
             return Err(JobError::Conflict(text));
         }
@@ -78,9 +79,9 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
 
 /// The paths to revert, in the order of the sections. A user and a certificate are reverted only as
 /// a whole.
-fn paths_to_revert(changes: &[Change]) -> Vec<Path> {
-    let changed = changes.iter().map(|change| Path::from_unchecked(&change.path));
-    let revert_unit = |at: Path| -> Path {
+fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
+    let changed = changes.iter().map(|change| ConfigPath::from_unchecked(&change.path));
+    let revert_unit = |at: ConfigPath| -> ConfigPath {
         let names: Vec<_> = at.segments().collect();
         match (at.section(), names.get(1)) {
             ("users", Some(name)) => path(&["users", name]),
@@ -90,12 +91,12 @@ fn paths_to_revert(changes: &[Change]) -> Vec<Path> {
             _ => at.clone(),
         }
     };
-    let wanted: BTreeSet<Path> = changed.map(revert_unit).collect();
-    let order = |at: &Path| {
+    let wanted: BTreeSet<ConfigPath> = changed.map(revert_unit).collect();
+    let order = |at: &ConfigPath| {
         config_sections::restorable_sections().position(|(section, _)| section == at.section())
     };
-    let inner = |at: &Path| wanted.iter().any(|other| other != at && other.covers(at));
-    let mut paths: Vec<Path> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
+    let inner = |at: &ConfigPath| wanted.iter().any(|other| other != at && other.covers(at));
+    let mut paths: Vec<ConfigPath> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
     paths.sort_by_key(order);
     paths
 }

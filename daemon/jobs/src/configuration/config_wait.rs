@@ -5,11 +5,11 @@ use crate::node_selector;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType};
 use tiebeam_proto::Outcome;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "config_wait",
         group: "configuration",
         summary: "Wait until nodes have published a revision",
@@ -37,7 +37,7 @@ pub(crate) static JOB: Job = Job {
             check_param_range(params, "revision", 1..=i64::MAX)?;
             check_param_range(params, "timeout_s", 1..=3600)
         },
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(config_wait(run)),
 };

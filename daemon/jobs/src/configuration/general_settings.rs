@@ -4,12 +4,12 @@ use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::general_settings::{Setting, SettingError};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "general_settings",
         group: "configuration",
         summary: "Change general settings",
@@ -28,10 +28,13 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: |_, params| {
             let wanted = parse_setting_changes(params).unwrap_or_default();
-            wanted.iter().map(|(setting, _)| Lock::write(setting.config_path().as_str())).collect()
+            wanted
+                .iter()
+                .map(|(setting, _)| JobPathLock::write(setting.config_path().as_str()))
+                .collect()
         },
         precheck: |params| parse_setting_changes(params).map(drop),
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(general_settings(run)),
 };

@@ -7,7 +7,7 @@
 
 use crate::configuration::app_section_writes::commitment_digest;
 use serde_json::{Map, Value, json};
-use tiebeam_core::Path;
+use tiebeam_core::ConfigPath;
 use tiebeam_core::config_tree::sealed_digest;
 
 /// The keys of the `ssl` section that form one certificate and are restored only together.
@@ -16,7 +16,7 @@ pub(crate) const CERTIFICATE_KEYS: [&str; 3] = ["certificate", "authority", "key
 /// Computes the value that a rollback writes at the path `at`. `None` means that the path is
 /// deleted.
 pub(crate) fn value_after_rollback(
-    at: &Path,
+    at: &ConfigPath,
     then: Option<&Value>,
     now: Option<&Value>,
     left_out: &mut Vec<String>,
@@ -53,7 +53,7 @@ pub(crate) fn value_after_rollback(
 /// Computes the `ssl` section that a rollback writes. An old certificate is restored only if its
 /// private key is still the current key.
 pub(crate) fn ssl_after_rollback(
-    at: &Path,
+    at: &ConfigPath,
     then: Option<&Value>,
     now: Option<&Value>,
     left_out: &mut Vec<String>,
@@ -81,7 +81,7 @@ pub(crate) fn ssl_after_rollback(
 /// Computes the user entry that a rollback writes. The entry grants no access that has been
 /// revoked. A deleted user is restored with login disabled, and removed ssh keys stay removed.
 pub(crate) fn user_after_rollback(
-    at: &Path,
+    at: &ConfigPath,
     then: &Value,
     now: Option<&Value>,
     left_out: &mut Vec<String>,

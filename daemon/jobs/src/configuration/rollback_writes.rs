@@ -11,8 +11,8 @@ use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::sealed_digest;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::Write;
-use tiebeam_core::{Path, config_validation};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::{ConfigPath, config_validation};
 
 /// Explains why the caller lacks the right to run one of `jobs`. Returns `None` if the caller may
 /// run them all.
@@ -36,14 +36,14 @@ pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value,
 /// A final safety check. Fails if any schema in the resulting configuration marks a plaintext value
 /// as secret.
 fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
-    run.revision_at(&path(&["schemas"]));
+    run.last_change_revision(&path(&["schemas"]));
     let config = run.config();
-    let before = config_validation::overlapping_schemas(&run.state().config, &Path::root());
-    for (covered, schema) in config_validation::overlapping_schemas(&config, &Path::root()) {
+    let before = config_validation::overlapping_schemas(&run.state().config, &ConfigPath::root());
+    for (covered, schema) in config_validation::overlapping_schemas(&config, &ConfigPath::root()) {
         if !before.iter().any(|(at, known)| *at == covered && *known == schema) {
             // Add the schema's path to the job's read set, because another job could meanwhile
             // store a plaintext value that the restored schema marks as secret.
-            run.revision_at(&covered);
+            run.last_change_revision(&covered);
         }
         if let Some(place) = plaintext_secret_paths(&config, &covered, &schema).first() {
             let text = format!("{place} is in clear and would be marked as secret by a schema");
@@ -57,7 +57,7 @@ fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
 /// `old`. Values that are not restored are reported in `left_out`.
 pub(crate) fn restore_config_path(
     run: &Run,
-    at: &Path,
+    at: &ConfigPath,
     old: Option<&Value>,
     left_out: &mut Vec<String>,
 ) -> Result<(), JobError> {
@@ -85,7 +85,7 @@ pub(crate) fn restore_config_path(
 /// secret.
 fn strip_newly_secret_fields(
     run: &Run,
-    at: &Path,
+    at: &ConfigPath,
     value: Value,
     left_out: &mut Vec<String>,
 ) -> Option<Value> {
@@ -102,7 +102,7 @@ fn strip_newly_secret_fields(
 
 fn restore_users(
     run: &Run,
-    at: &Path,
+    at: &ConfigPath,
     then: Option<&Value>,
     now: Option<&Value>,
     left_out: &mut Vec<String>,
@@ -117,7 +117,7 @@ fn restore_users(
     let (then, now) = (named(then), named(now));
     for name in now.keys().filter(|name| !then.contains_key(*name)) {
         run.remove_config(&path(&["users", name]))?;
-        run.add_state_write(Write::CredentialRemove { user: name.clone() });
+        run.add_state_write(PlannedStateWrite::CredentialRemove { user: name.clone() });
     }
     for (name, then) in &then {
         let at = path(&["users", name]);

@@ -5,11 +5,11 @@ use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::general_settings::SETTINGS;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "settings_list",
         group: "configuration",
         summary: "List the general settings",
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         )],
         examples: &["{}", r#"{"sections": ["jobs"]}"#],
         precheck: check_params,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(settings_list(run)),
 };

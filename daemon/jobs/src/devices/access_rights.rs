@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::device_action::DeviceScope;
+use tiebeam_core::device_action::JobDeviceAuthorization;
 use tiebeam_core::device_permit::Permit;
 use tiebeam_core::job_declaration::{Params, Principal};
 use tiebeam_devices::device_selector::DeviceSelector;
@@ -17,18 +17,18 @@ pub(crate) const VIEWER_GROUPS: &[&str] = &["root", "exaadm", "monitor"];
 type PermitDevices = Arc<BTreeSet<String>>;
 
 /// The valid permits of one caller, each with its id and the devices that it currently selects.
-pub(crate) struct DeviceRights<'a> {
+pub(crate) struct CallerDevicePermits<'a> {
     permits: Vec<(u64, &'a Permit, PermitDevices)>,
     sees_all: bool,
 }
 
-impl<'a> DeviceRights<'a> {
+impl<'a> CallerDevicePermits<'a> {
     /// Resolves the selectors of the caller's permits against `registry`.
     pub fn for_caller(
         state: &'a State,
         caller: Principal<'_>,
         registry: &DeviceRegistry,
-    ) -> DeviceRights<'a> {
+    ) -> CallerDevicePermits<'a> {
         let selector = LazyCell::new(|| {
             let mut selector = DeviceSelector::new(&registry.devices);
             selector.skips_unknown = true;
@@ -41,7 +41,7 @@ impl<'a> DeviceRights<'a> {
             chosen.entry(&permit.devices).or_insert_with(choose).clone()
         };
         let permits = state.valid_user_permits(caller.user, caller.now);
-        DeviceRights {
+        CallerDevicePermits {
             permits: permits.map(|(id, permit)| (*id, permit, named(permit))).collect(),
             sees_all: caller.user == "root" || state.is_in_any_group(caller.user, VIEWER_GROUPS),
         }
@@ -75,7 +75,7 @@ impl<'a> DeviceRights<'a> {
 /// The device registry, filtered to the devices that the caller may see.
 pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRegistry {
     let registry = DeviceRegistry::from_config(&state.config);
-    DeviceRights::for_caller(state, caller, &registry).filter_visible(registry)
+    CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry)
 }
 
 /// The permit scope of a read-only device job. Any of the caller's permits allows such a job, which
@@ -84,7 +84,7 @@ pub(crate) fn read_only_permit_scope(
     state: &State,
     caller: Principal<'_>,
     _: &Params,
-) -> DeviceScope {
+) -> JobDeviceAuthorization {
     let permits = state.valid_user_permits(caller.user, caller.now).map(|(id, _)| *id).collect();
-    DeviceScope { permits, ..DeviceScope::default() }
+    JobDeviceAuthorization { permits, ..JobDeviceAuthorization::default() }
 }

@@ -1,16 +1,16 @@
 //! `credential_remove`: deletes a credential.
 
-use super::registry_edit::{self, EditSummary};
+use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "credential_remove",
         group: "devices",
         summary: "Delete a credential for BMCs, ssh or programs",
@@ -27,12 +27,12 @@ pub(crate) static JOB: Job = Job {
 fn remove_credential(
     registry: &mut DeviceRegistry,
     params: &Params,
-) -> Result<EditSummary, RpcError> {
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let name = shared_params::str_param(params, "name");
     find_entry(&registry.credentials, ("name", "credential"), name)?;
     registry.credentials.remove(name);
     registry_edit::check_no_dangling_references(registry)?;
-    Ok(EditSummary::from_names([name]))
+    Ok(DeviceRegistryEditSummary::from_names([name]))
 }
 
 async fn credential_remove(run: Run) -> Result<Value, JobError> {

@@ -1,11 +1,11 @@
 //! `credential_set`: stores a credential for BMCs, ssh or programs.
 
-use super::registry_edit::{self, EditSummary};
+use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::probe_protocol::DeviceCredential;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -15,7 +15,7 @@ use tiebeam_proto::RpcError;
 const IPMI_BYTES_MAX: (usize, usize) = (16, 20);
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "credential_set",
         group: "devices",
         summary: "Store a credential for BMCs, ssh or programs",
@@ -40,7 +40,10 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(credential_set(run)),
 };
 
-fn set_credential(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
+fn set_credential(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let [name, user, secret] =
         ["name", "user", "secret"].map(|key| shared_params::str_param(params, key));
     let ipmi = params.get("ipmi") == Some(&Value::Bool(true));
@@ -57,7 +60,7 @@ fn set_credential(registry: &mut DeviceRegistry, params: &Params) -> Result<Edit
     registry
         .credentials
         .insert(name.to_owned(), DeviceCredential { ipmi, ..DeviceCredential::default() });
-    Ok(EditSummary::from_names([name]))
+    Ok(DeviceRegistryEditSummary::from_names([name]))
 }
 
 async fn credential_set(run: Run) -> Result<Value, JobError> {

@@ -1,11 +1,11 @@
 //! `device_define`: stores a device profile, a program or an advice rule.
 
-use super::registry_edit::{self, EditSummary};
+use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::{shared_params, status_advice};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_devices::advice_rule::AdviceRule;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_devices::advice_rule::DeviceAdviceRule;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
 use tiebeam_proto::RpcError;
@@ -15,7 +15,7 @@ pub(super) const WHAT_PARAM: Param =
     Param::mandatory("what", ParamType::Line, "the kind of definition: profile, program or advice");
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_define",
         group: "devices",
         summary: "Store a device profile, a program or an advice rule",
@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
                 "the name of the definition: letters, digits, `-` and `_`",
             ),
             Param::mandatory("as", ParamType::Dict, "the fields of the definition")
-                .with_strings_at(&STRING_FIELDS),
+                .with_string_only_pointers(&STRING_FIELDS),
         ],
         examples: &[
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,
@@ -66,18 +66,18 @@ async fn device_define(run: Run) -> Result<Value, JobError> {
 fn store_definition(
     registry: &mut DeviceRegistry,
     params: &Params,
-) -> Result<EditSummary, RpcError> {
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let name = shared_params::str_param(params, "name");
     check_name("name", name)?;
     let mut fields = params.get("as").cloned().unwrap_or_default();
     stringify_scalars(&mut fields);
     if definition_section(params)? == "advice" {
         status_advice::recommended_action_params(
-            &AdviceRule::parse(registry, name, &fields)?,
+            &DeviceAdviceRule::parse(registry, name, &fields)?,
             "any",
         )?;
     }
     registry_edit::section_entries(registry, definition_section(params)?)
         .insert(name.to_owned(), fields);
-    Ok(EditSummary::from_names([name]))
+    Ok(DeviceRegistryEditSummary::from_names([name]))
 }

@@ -1,20 +1,20 @@
 //! `device_discover`: scans network addresses for Redfish BMCs.
 
-use super::register_discovered::{DiscoveredSystem, Discovery};
-use super::result_summary::ResultSummary;
+use super::register_discovered::{DeviceDiscoveryOutput, DiscoveredSystem};
+use super::result_summary::DeviceResultSummary;
 use super::{probe_requests, register_discovered, shared_params};
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, Device, ProbeTarget};
-use tiebeam_devices::network_address::{self, Address};
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::network_address::{self, ValidatedNetworkAddress};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
@@ -25,7 +25,7 @@ const CREDENTIALS_MAX: usize = 3;
 const ADDRESS_TIMEOUT_S: u64 = 120;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_discover",
         group: "devices",
         summary: "Scan addresses for Redfish BMCs",
@@ -79,12 +79,12 @@ pub(crate) static JOB: Job = Job {
         },
         state_check: |state, _, params| check_params(state, params),
         since_level: feature_level::DEVICES,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(device_discover(run)),
 };
 
-fn parse_addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
+fn parse_addresses(params: &Params) -> Result<Vec<ValidatedNetworkAddress>, RpcError> {
     let all =
         network_address::expand_addresses(&shared_params::string_list_param(params, "addresses"));
     let all = all.map_err(|why| RpcError::invalid("addresses", why))?;
@@ -131,20 +131,20 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     }
     // Memoize the scan. The job function runs again if the device registry changes meanwhile, and
     // must not send the passwords again.
-    let mut output = run.memoize("found", scan_addresses(run.clone())).await?;
-    run.acquire_lock(Lock::write("devices")).await?;
+    let mut output = run.memoize_across_reruns("found", scan_addresses(run.clone())).await?;
+    run.acquire_lock(JobPathLock::write("devices")).await?;
     register_discovered::register_systems(&run, &mut output)?;
     Ok(json!(output))
 }
 
-async fn scan_addresses(run: Run) -> Result<Discovery, JobError> {
+async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let devices = devices_with_resolved_ips(&run, &registry).await?;
     let addresses = parse_addresses(run.params())?;
     let credentials = run.list_param("credentials");
     let count = addresses.len();
     let logins = registry.select_credentials(&credentials);
-    let question = SurveyKind::Discover(credentials);
+    let question = ProbeRequestKind::Discover(credentials);
     let base =
         DeviceSurvey { question, logins, timeout_s: ADDRESS_TIMEOUT_S, ..DeviceSurvey::default() };
     let at_once = run.int_param("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
@@ -158,7 +158,7 @@ async fn scan_addresses(run: Run) -> Result<Discovery, JobError> {
         let percent = u8::try_from(100 * findings.len() / count).unwrap_or(100);
         run.world().report_progress(percent, &format!("{} of {count} addresses", findings.len()));
     }
-    let mut tally = ResultSummary::default();
+    let mut tally = DeviceResultSummary::default();
     let mut rows = Vec::new();
     for (address, finding) in &findings {
         if !tally.add_failures(address, finding.failures()) {
@@ -171,7 +171,7 @@ async fn scan_addresses(run: Run) -> Result<Discovery, JobError> {
             );
         }
     }
-    Ok(Discovery {
+    Ok(DeviceDiscoveryOutput {
         summary: tally.format_counts(),
         systems: rows,
         added: None,
@@ -196,7 +196,7 @@ async fn devices_with_resolved_ips(
     };
     let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
     let base = DeviceSurvey {
-        question: SurveyKind::Machine,
+        question: ProbeRequestKind::Machine,
         timeout_s: ADDRESS_TIMEOUT_S,
         ..DeviceSurvey::default()
     };
@@ -217,7 +217,7 @@ async fn probe_address(
     base: &DeviceSurvey,
     target: ProbeTarget,
 ) -> Result<BTreeMap<String, DeviceReport>, JobError> {
-    let survey = DeviceSurvey { targets: vec![(target, vec![Check::Bmc])], ..base.clone() };
+    let survey = DeviceSurvey { targets: vec![(target, vec![DeviceCheck::Bmc])], ..base.clone() };
     probe_requests::send_probe_request(run, &run.list_param("via"), survey)
         .await
         .map_err(|failure| JobError::Failed(failure.why))
@@ -225,7 +225,7 @@ async fn probe_address(
 
 /// Builds the probe target for a scanned address. If a device is registered at that address, the
 /// target carries the device's pinned BMC key.
-fn build_probe_target(address: Address, devices: &[Device]) -> ProbeTarget {
+fn build_probe_target(address: ValidatedNetworkAddress, devices: &[Device]) -> ProbeTarget {
     let mut target = ProbeTarget { name: address.to_string(), ..ProbeTarget::default() };
     let address = address.with_default_port(Some(BmcProtocol::Redfish.default_port()));
     let is_there =
@@ -241,7 +241,7 @@ fn build_discovered_system(
     system: &BmcSystem,
     devices: &[Device],
 ) -> DiscoveredSystem {
-    let here = Address::parse(address)
+    let here = ValidatedNetworkAddress::parse(address)
         .ok()
         .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
     let is_same_device = |known: &&ProbeTarget| {

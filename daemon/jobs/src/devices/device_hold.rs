@@ -1,21 +1,21 @@
 //! `device_hold`: blocks other users' actions on devices.
 
-use super::result_summary::ResultSummary;
+use super::result_summary::DeviceResultSummary;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::Hold;
+use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_hold",
         group: "devices",
         summary: "Block other users' actions on devices",
@@ -30,28 +30,28 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
-        locks: |_, _| vec![Lock::write("devices")],
+        locks: |_, _| vec![JobPathLock::write("devices")],
         precheck: |params| match shared_params::str_param(params, "why").trim().len() {
             1..=HOLD_WHY_BYTES_MAX => Ok(()),
             _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
         },
         state_check: shared_params::check_device_selectors,
         since_level: feature_level::ACTS,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(device_hold(run)),
 };
 
 async fn device_hold(run: Run) -> Result<Value, JobError> {
-    run.revision_at(&path(&["devices"]));
+    run.last_change_revision(&path(&["devices"]));
     let why = shared_params::str_param(run.params(), "why").trim().to_owned();
-    let hold = Hold { by: run.caller().to_owned(), why, ..Hold::default() };
-    let mut tally = ResultSummary::default();
+    let hold = DeviceHold { by: run.caller().to_owned(), why, ..DeviceHold::default() };
+    let mut tally = DeviceResultSummary::default();
     for Device { target, .. } in shared_params::selected_devices(
         &DeviceRegistry::from_config(&run.state().config),
         run.params(),
     )? {
-        let held = Hold::for_device(&run.state().config, &target.name);
+        let held = DeviceHold::for_device(&run.state().config, &target.name);
         if let Some(other) = held.filter(|other| !other.allows_action(&hold.by, None)) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));

@@ -1,19 +1,21 @@
 //! `device_import`: registers the machines of an inventory file.
 
-use super::registry_edit::{self, EditSummary};
+use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params;
 use crate::Job;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::device_selector::{DeviceSelector, json_array_strings};
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::inventory::{self, Inventory, device_fields::merge_missing_fields};
+use tiebeam_devices::inventory::{
+    self, ParsedDeviceInventory, device_fields::merge_missing_fields,
+};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_import",
         group: "devices",
         summary: "Register the machines of an inventory file",
@@ -70,9 +72,12 @@ fn use_stored_name(known: &DeviceSelector<'_>, name: String, mut fields: Value) 
     (own.to_owned(), fields)
 }
 
-fn import_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
+fn import_devices(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let format = params.get("format").and_then(Value::as_str);
-    let Inventory { devices: mut listed, lines, mut warnings, .. } =
+    let ParsedDeviceInventory { devices: mut listed, lines, mut warnings, .. } =
         inventory::parse_inventory(format, shared_params::str_param(params, "text"))?;
     if params.contains_key("only") {
         let mut selector = DeviceSelector::new(&listed);
@@ -105,5 +110,9 @@ fn import_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<Edit
         )
     };
     warnings.extend(conflicts.into_iter().map(warning));
-    Ok(EditSummary { warnings, lines, ..EditSummary::from_names(names) })
+    Ok(DeviceRegistryEditSummary {
+        warnings,
+        lines,
+        ..DeviceRegistryEditSummary::from_names(names)
+    })
 }

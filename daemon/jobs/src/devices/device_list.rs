@@ -6,13 +6,13 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_list",
         group: "devices",
         summary: "List the registered devices, or their groups",
@@ -31,7 +31,7 @@ pub(crate) static JOB: Job = Job {
         state_check: shared_params::check_device_selectors,
         scope: Some(access_rights::read_only_permit_scope),
         since_level: feature_level::DEVICES,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(device_list(run)),
 };

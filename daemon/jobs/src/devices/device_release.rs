@@ -1,17 +1,17 @@
 //! `device_release`: releases the holds (reservations) on devices.
 
-use super::result_summary::ResultSummary;
+use super::result_summary::DeviceResultSummary;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::Declaration;
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_release",
         group: "devices",
         summary: "Release the holds on devices",
@@ -19,17 +19,17 @@ pub(crate) static JOB: Job = Job {
             lists `{released, kept, summary}`.",
         params: &[DEVICES],
         examples: &[r#"{"devices": "n0017"}"#],
-        locks: |_, _| vec![Lock::write("devices")],
+        locks: |_, _| vec![JobPathLock::write("devices")],
         state_check: shared_params::check_device_selectors,
         since_level: feature_level::ACTS,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(device_release(run)),
 };
 
 async fn device_release(run: Run) -> Result<Value, JobError> {
-    run.revision_at(&path(&["devices"]));
-    let mut tally = ResultSummary::default();
+    run.last_change_revision(&path(&["devices"]));
+    let mut tally = DeviceResultSummary::default();
     for device in shared_params::selected_devices(
         &DeviceRegistry::from_config(&run.state().config),
         run.params(),

@@ -1,15 +1,15 @@
 //! `device_remove`: unregisters devices.
 
-use super::registry_edit::{self, EditSummary};
+use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
-use tiebeam_core::job_declaration::{Declaration, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_devices::device_selector::DeviceSelector;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_remove",
         group: "devices",
         summary: "Remove devices from the registry",
@@ -23,7 +23,10 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(registry_edit::apply_and_write_edit(run, "devices", remove_devices)),
 };
 
-fn remove_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
+fn remove_devices(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let names = DeviceSelector::new(&registry.devices)
         .select_device_names(&shared_params::device_selectors(params))?;
     if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
@@ -31,5 +34,5 @@ fn remove_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<Edit
         return Err(RpcError::invalid("devices", format!("a job holds {name}; see device_return")));
     }
     registry.devices.retain(|name, _| !names.contains(name));
-    Ok(EditSummary::from_names(names))
+    Ok(DeviceRegistryEditSummary::from_names(names))
 }

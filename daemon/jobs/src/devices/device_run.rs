@@ -4,10 +4,10 @@ use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_run",
         group: "devices",
         summary: "Run a program for devices, such as a reimage, loan or return",

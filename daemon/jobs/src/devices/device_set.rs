@@ -1,17 +1,17 @@
 //! `device_set`: registers devices, or changes their fields.
 
-use super::registry_edit::{self, EditSummary};
+use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
 use serde_json::Value;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::device_selector::DeviceSelector;
 use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_set",
         group: "devices",
         summary: "Register devices, or change their fields",
@@ -31,20 +31,25 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the BMC settings: {kind, address, credential, system, authority, answer_s}",
             )
-            .with_strings_at(&["/address", "/credential", "/system"]),
+            .with_string_only_pointers(&["/address", "/credential", "/system"]),
             Param::optional(
                 "ssh",
                 ParamType::Dict,
                 "the ssh settings: {user, port, credential, reboot, boot_id}",
             )
-            .with_strings_at(&["/boot_id", "/credential", "/reboot", "/user"]),
+            .with_string_only_pointers(&[
+                "/boot_id",
+                "/credential",
+                "/reboot",
+                "/user",
+            ]),
             Param::optional("groups", ParamType::Lines, "the groups that the device is in"),
             Param::optional(
                 "labels",
                 ParamType::Dict,
                 "labels with string values, such as {rack: r12}",
             )
-            .with_strings_at(&[""]),
+            .with_string_only_pointers(&[""]),
             Param::optional("also", ParamType::Lines, "other names of the device"),
             Param::optional(
                 "node",
@@ -97,7 +102,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the settings of a device that has outlets: {kind, credential, port, oid, …}",
             )
-            .with_strings_at(&["/credential"]),
+            .with_string_only_pointers(&["/credential"]),
             Param::optional(
                 "host",
                 ParamType::Line,
@@ -132,7 +137,7 @@ pub(crate) static JOB: Job = Job {
 fn set_device_fields(
     registry: &mut DeviceRegistry,
     params: &Params,
-) -> Result<EditSummary, RpcError> {
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let is_field = |name: &&str| !["devices", "unset"].contains(name);
     let fields = params.iter().filter(|(name, _)| is_field(&name.as_str()));
     let mut patch = Value::from_iter(fields.map(|(name, value)| (name.clone(), value.clone())));
@@ -154,5 +159,5 @@ fn set_device_fields(
         let rest = merge_patch(registry.devices.remove(name), &removal);
         registry.devices.insert(name.clone(), merge_patch(Some(rest), &patch));
     }
-    Ok(EditSummary::from_names(names))
+    Ok(DeviceRegistryEditSummary::from_names(names))
 }

@@ -8,15 +8,15 @@ use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::CheckFailure;
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::DeviceCheckFailure;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelector, SINFO};
 use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::StatusQuery;
+use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::RpcError;
 
 /// Default timeout in seconds for a device probe that needs neither an ssh login nor a program.
@@ -25,7 +25,7 @@ const QUICK_TIMEOUT_S: i64 = 20;
 const SLOW_TIMEOUT_S: i64 = 55;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_status",
         group: "devices",
         summary: "Probe devices and list them in one table, worst first",
@@ -69,14 +69,17 @@ pub(crate) static JOB: Job = Job {
         state_check: check_params,
         scope: Some(access_rights::read_only_permit_scope),
         since_level: feature_level::DEVICES,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(device_status(run)),
 };
 
-fn parse_status_query(registry: &DeviceRegistry, params: &Params) -> Result<StatusQuery, RpcError> {
+fn parse_status_query(
+    registry: &DeviceRegistry,
+    params: &Params,
+) -> Result<DeviceStatusQuery, RpcError> {
     let filter = params.get("where").unwrap_or(&Value::Null);
-    StatusQuery::parse(registry, &shared_params::string_list_param(params, "checks"), filter)
+    DeviceStatusQuery::parse(registry, &shared_params::string_list_param(params, "checks"), filter)
 }
 
 fn select_device_names(
@@ -98,12 +101,14 @@ fn check_params(state: &State, caller: Principal<'_>, params: &Params) -> Result
 /// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
 /// rather than an empty table.
 fn drained_devices(
-    reports: &BTreeMap<String, Result<DeviceReport, CheckFailure>>,
+    reports: &BTreeMap<String, Result<DeviceReport, DeviceCheckFailure>>,
 ) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
     for (name, finding) in reports {
         let finding = finding.as_ref().map_err(|failure| JobError::failed(&failure.why))?;
-        names.extend(finding.check_value(&Check::Reason).is_string().then_some(name.as_str()));
+        names.extend(
+            finding.value_of_check(&DeviceCheck::Reason).is_string().then_some(name.as_str()),
+        );
     }
     Ok(names)
 }
@@ -131,7 +136,8 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     let devices: Vec<Device> =
         names.iter().map(|n| registry.resolve_device(n)).collect::<Result<_, _>>()?;
     let columns = query.checks_to_run(&devices);
-    let is_slow = |c: &Check| c.uses_ssh() || matches!(c, Check::State | Check::Program(_));
+    let is_slow =
+        |c: &DeviceCheck| c.uses_ssh() || matches!(c, DeviceCheck::State | DeviceCheck::Program(_));
     let base = limits(if columns.iter().any(is_slow) { SLOW_TIMEOUT_S } else { QUICK_TIMEOUT_S });
     let findings =
         probe_requests::collect_status_reports(&run, &registry, (&query, &devices), &base, reports)

@@ -4,17 +4,17 @@
 //! If an entry that the job read has changed by the time it ends, the job probes again.
 
 use super::probe_requests;
-use super::result_summary::ResultSummary;
+use super::result_summary::DeviceResultSummary;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_devices::check_kind::Check;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -22,7 +22,7 @@ use tiebeam_proto::Outcome;
 const POLL_TIMEOUT_S: u64 = 900;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_trust",
         group: "devices",
         summary: "Pin BMC certificates and ssh host keys",
@@ -42,7 +42,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"devices": "all"}"#],
         state_check: shared_params::check_device_selectors,
         since_level: feature_level::DEVICES,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(device_trust(run)),
 };
@@ -56,14 +56,14 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
         }
     }
     let base = DeviceSurvey {
-        question: SurveyKind::Trust,
+        question: ProbeRequestKind::Trust,
         timeout_s: POLL_TIMEOUT_S,
         ..DeviceSurvey::default()
     };
-    let checks = |_: &Device| vec![Check::Bmc];
+    let checks = |_: &Device| vec![DeviceCheck::Bmc];
     let findings = probe_requests::probe_devices(&run, &registry, &devices, &base, &checks).await;
-    run.revision_at(&path(&["profiles"]));
-    let mut tally = ResultSummary::default();
+    run.last_change_revision(&path(&["profiles"]));
+    let mut tally = DeviceResultSummary::default();
     let mut has_worked = findings.is_empty();
     for (name, finding) in &findings {
         let is_new = store_keys_and_identity(&run, &registry, name, finding)?;
@@ -107,7 +107,7 @@ fn store_keys_and_identity(
         return Ok(false);
     }
     let at = path(&["devices", name]);
-    run.revision_at(&at);
+    run.last_change_revision(&at);
     run.set_config(&at, entry)?;
     Ok(true)
 }

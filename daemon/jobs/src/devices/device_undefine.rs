@@ -1,16 +1,16 @@
 //! `device_undefine`: removes a device profile, a program or an advice rule.
 
 use super::device_define::{WHAT_PARAM, definition_section};
-use super::registry_edit::{self, EditSummary};
+use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_undefine",
         group: "devices",
         summary: "Remove a profile, a program or an advice rule",
@@ -38,11 +38,11 @@ async fn device_undefine(run: Run) -> Result<Value, JobError> {
 fn remove_definition(
     registry: &mut DeviceRegistry,
     params: &Params,
-) -> Result<EditSummary, RpcError> {
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let name = shared_params::str_param(params, "name");
     let entries = registry_edit::section_entries(registry, definition_section(params)?);
     find_entry(entries, ("name", shared_params::str_param(params, "what")), name)?;
     entries.remove(name);
     registry_edit::check_no_dangling_references(registry)?;
-    Ok(EditSummary::from_names([name]))
+    Ok(DeviceRegistryEditSummary::from_names([name]))
 }

@@ -1,15 +1,15 @@
 //! `permit_issue`: grants a user or group the right to run specific actions on specific devices.
 
-use super::action::action_params::ActionKind;
+use super::action::action_params::DeviceActionKind;
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::device_permit::Permit;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_selector;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -23,7 +23,7 @@ const PERMITS_MAX: usize = 1000;
 const TTL_S_MAX: i64 = 315_360_000;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "permit_issue",
         group: "devices",
         summary: "Allow a user or group to run certain actions on certain devices",
@@ -48,7 +48,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
         ],
-        locks: |_, _| vec![Lock::write("permits")],
+        locks: |_, _| vec![JobPathLock::write("permits")],
         precheck: |params| {
             check_param_range(params, "ttl_s", 1..=TTL_S_MAX).and(check_param_range(
                 params,
@@ -58,7 +58,7 @@ pub(crate) static JOB: Job = Job {
         },
         state_check: |state, caller, params| parse_permit(state, caller, params).map(drop),
         since_level: feature_level::ACTS,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(permit_issue(run)),
 };
@@ -84,7 +84,7 @@ fn parse_permit(state: &State, caller: Principal<'_>, params: &Params) -> Result
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
-        Some(("device_power", to)) => ActionKind::from_power_name(to).is_some(),
+        Some(("device_power", to)) => DeviceActionKind::from_power_name(to).is_some(),
         Some(("device_run", program)) => registry.find_action_program("may", program).is_ok(),
         _ => {
             ACTIONS_HELP.split([',', '[']).any(|job| job.trim() == may)
@@ -99,7 +99,7 @@ fn parse_permit(state: &State, caller: Principal<'_>, params: &Params) -> Result
 }
 
 /// The memory that a permit's `devices` and `may` lists occupy in the replicated state, in bytes.
-fn permit_bytes(permit: &Permit) -> usize {
+fn permit_memory_bytes(permit: &Permit) -> usize {
     permit.devices.iter().chain(&permit.may).map(|text| size_of::<String>() + text.len()).sum()
 }
 
@@ -111,7 +111,7 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Declined(format!("there are {PERMITS_MAX} permits; revoke some")));
     }
     let mut permit = parse_permit(&state, caller, run.params())?;
-    if valid().chain([&permit]).map(permit_bytes).sum::<usize>() > PERMITS_BYTES_MAX {
+    if valid().chain([&permit]).map(permit_memory_bytes).sum::<usize>() > PERMITS_BYTES_MAX {
         return Err(JobError::Declined(format!(
             "all permits together may list {PERMITS_BYTES_MAX} bytes of `devices` and `may`; name \
              a group or a range, or revoke some"
@@ -121,6 +121,6 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
         permit.expires_us.map(|us| Time(run.clock().now().0.saturating_add_unsigned(us)));
     let id = state.permits.last + 1;
     let output = permit_to_json((&id, &permit));
-    run.add_state_write(Write::Permit { id, permit: Box::new(permit) });
+    run.add_state_write(PlannedStateWrite::Permit { id, permit: Box::new(permit) });
     Ok(output)
 }

@@ -4,10 +4,10 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::device_permit::Permit;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Principal};
+use tiebeam_core::job_declaration::{JobDeclaration, Principal};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "permit_list",
         group: "devices",
         summary: "List the permits that are valid",
@@ -17,7 +17,7 @@ pub(crate) static JOB: Job = Job {
         groups: &[],
         everyone: true,
         since_level: feature_level::ACTS,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(permit_list(run)),
 };
@@ -35,7 +35,7 @@ pub(super) fn permit_to_json(
 async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let Principal { user, now } = run.principal();
-    if !state.is_permit_issuer(user) {
+    if !state.may_issue_permits(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }
     Ok(state

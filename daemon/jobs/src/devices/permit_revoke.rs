@@ -4,12 +4,12 @@ use super::permit_list::permit_to_json;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "permit_revoke",
         group: "devices",
         summary: "Revoke a permit",
@@ -22,9 +22,9 @@ pub(crate) static JOB: Job = Job {
             "the number of the permit, as listed by permit_list",
         )],
         examples: &[r#"{"permit": 7}"#],
-        locks: |_, _| vec![Lock::write("permits")],
+        locks: |_, _| vec![JobPathLock::write("permits")],
         since_level: feature_level::ACTS,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(permit_revoke(run)),
 };
@@ -34,6 +34,6 @@ async fn permit_revoke(run: Run) -> Result<Value, JobError> {
     let id =
         run.param("permit").and_then(Value::as_u64).filter(|id| (1..=permits.last).contains(id));
     let id = id.ok_or_else(|| JobError::failed("there is no such `permit`; see permit_list"))?;
-    run.add_state_write(Write::PermitRevoke { id });
+    run.add_state_write(PlannedStateWrite::PermitRevoke { id });
     Ok(permits.issued.get_key_value(&id).map(permit_to_json).unwrap_or_default())
 }

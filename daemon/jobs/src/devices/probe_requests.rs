@@ -5,34 +5,37 @@ use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::membership::NodeState;
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind, SurveyResult};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::StatusQuery;
+use tiebeam_devices::status_table::DeviceStatusQuery;
 
 /// Maximum number of devices in one request to a node. The size of a request body is limited.
 const TARGETS_MAX: usize = 1000;
 
 /// Returns the online nodes among `via`, with the master first. `via` selects the cluster nodes
 /// that can reach a device, and an empty `via` selects only the master.
-pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
+pub(crate) fn online_nodes_reaching_device(
+    run: &Run,
+    via: &[String],
+) -> Result<Vec<u32>, DeviceCheckFailure> {
     let (master, _) = run.cluster().master_and_term();
     if via.is_empty() {
         return Ok(vec![master]);
     }
     let named = node_selector::nodes_from_selectors(run, "via", &json!(via));
     let mut nodes =
-        named.map_err(|error| CheckFailureKind::Failed.into_failure(error.to_string()))?;
+        named.map_err(|error| DeviceCheckFailureKind::Failed.into_failure(error.to_string()))?;
     nodes.retain(|node| run.cluster().node_state(*node) == NodeState::Online);
     nodes.sort_by_key(|node| *node != master);
     Ok(nodes)
 }
 
 /// The check failure for a device when all cluster nodes that can reach it are offline.
-fn no_node_online_failure() -> CheckFailure {
-    CheckFailureKind::Failed.into_failure("no node of `via` is online")
+fn no_node_online_failure() -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Failed.into_failure("no node of `via` is online")
 }
 
 /// Sends the probe request to each online node in `via` in turn, until one node can run it.
@@ -49,11 +52,11 @@ pub(crate) async fn send_probe_returning_node(
     run: &Run,
     via: &[String],
     survey: DeviceSurvey,
-) -> Result<(u32, BTreeMap<String, DeviceReport>), CheckFailure> {
+) -> Result<(u32, BTreeMap<String, DeviceReport>), DeviceCheckFailure> {
     let mut first_failure = None;
-    for node in online_via_nodes(run, via)? {
-        match run.devices().send_probe_request(node, survey.clone()).await {
-            Err(failure) if failure.fault == CheckFailureKind::Failed => {
+    for node in online_nodes_reaching_device(run, via)? {
+        match run.device_requests().send_probe_request(node, survey.clone()).await {
+            Err(failure) if failure.fault == DeviceCheckFailureKind::Failed => {
                 first_failure.get_or_insert(failure);
             }
             answer => return Ok((node, answer?)),
@@ -76,12 +79,12 @@ pub(crate) fn build_probe_request(
     registry: &DeviceRegistry,
     devices: &[&Device],
     base: &DeviceSurvey,
-    checks: impl Fn(&Device) -> Vec<Check>,
+    checks: impl Fn(&Device) -> Vec<DeviceCheck>,
 ) -> DeviceSurvey {
     let mut survey = base.clone();
     survey.targets = devices.iter().map(|device| (device.target.clone(), checks(device))).collect();
     for check in survey.targets.iter().flat_map(|(_, checks)| checks) {
-        if let Check::Program(name) = check
+        if let DeviceCheck::Program(name) = check
             && !survey.programs.contains_key(name)
         {
             survey
@@ -102,7 +105,7 @@ pub(crate) async fn probe_devices(
     registry: &DeviceRegistry,
     devices: &[Device],
     base: &DeviceSurvey,
-    checks: &(impl Fn(&Device) -> Vec<Check> + Sync),
+    checks: &(impl Fn(&Device) -> Vec<DeviceCheck> + Sync),
 ) -> BTreeMap<String, DeviceReport> {
     let groups = group_by_proxy_nodes(devices.iter());
     let mut requests = Vec::new();
@@ -131,12 +134,12 @@ pub(crate) async fn probe_devices(
 pub(crate) async fn collect_status_reports(
     run: &Run,
     registry: &DeviceRegistry,
-    (query, chosen): (&StatusQuery, &[Device]),
+    (query, chosen): (&DeviceStatusQuery, &[Device]),
     base: &DeviceSurvey,
-    reports: BTreeMap<String, Result<DeviceReport, CheckFailure>>,
+    reports: BTreeMap<String, Result<DeviceReport, DeviceCheckFailure>>,
 ) -> BTreeMap<String, DeviceReport> {
-    let slurm_checks: Vec<Check> =
-        query.checks_to_run(chosen).into_iter().filter(Check::uses_slurm).collect();
+    let slurm_checks: Vec<DeviceCheck> =
+        query.checks_to_run(chosen).into_iter().filter(DeviceCheck::uses_slurm).collect();
     let unasked = if slurm_checks.is_empty() || !reports.is_empty() { &[] } else { chosen };
     let checks = |device: &Device| query.checks_to_run(std::slice::from_ref(device));
     let probes = probe_devices(run, registry, chosen, base, &checks);
@@ -161,10 +164,10 @@ pub(crate) async fn query_slurm(
     run: &Run,
     devices: &[Device],
     base: &DeviceSurvey,
-) -> BTreeMap<String, Result<DeviceReport, CheckFailure>> {
+) -> BTreeMap<String, Result<DeviceReport, DeviceCheckFailure>> {
     let groups =
         group_by_proxy_nodes(devices.iter().filter(|device| device.entry.scheduler.is_some()));
-    let survey = DeviceSurvey { question: SurveyKind::Slurm, ..base.clone() };
+    let survey = DeviceSurvey { question: ProbeRequestKind::Slurm, ..base.clone() };
     let mut requests = Vec::new();
     for via in groups.keys() {
         requests.push(async {
@@ -173,16 +176,17 @@ pub(crate) async fn query_slurm(
     }
     let answers = join_all(requests).await;
     let unknown = DeviceReport::with_all_checks_failed(
-        &[Check::Slurm],
-        &CheckFailureKind::Failed.into_failure("Slurm has no such node"),
+        &[DeviceCheck::Slurm],
+        &DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"),
     );
     let mut reports = BTreeMap::new();
     for (devices, answer) in groups.values().zip(answers) {
         for Device { entry, target } in devices {
             let mut names = [&target.name].into_iter().chain(&entry.also);
             let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
-            let found =
-                found.map(|found| found.unwrap_or(&unknown).clone()).map_err(CheckFailure::clone);
+            let found = found
+                .map(|found| found.unwrap_or(&unknown).clone())
+                .map_err(DeviceCheckFailure::clone);
             reports.insert(target.name.clone(), found);
         }
     }

@@ -8,13 +8,13 @@ use tiebeam_core::config_tree::merge_patch;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::device_selector::DeviceSelector;
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::network_address::Address;
+use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// The output of `device_discover`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Discovery {
+pub(super) struct DeviceDiscoveryOutput {
     pub summary: String,
     pub systems: Vec<DiscoveredSystem>,
     /// The names of the newly registered devices, as a compressed host list.
@@ -39,8 +39,11 @@ pub(super) struct DiscoveredSystem {
 }
 
 /// Registers each discovered system that is not a device yet.
-pub(super) fn register_systems(run: &Run, output: &mut Discovery) -> Result<(), JobError> {
-    run.revision_at(&path(&["devices"]));
+pub(super) fn register_systems(
+    run: &Run,
+    output: &mut DeviceDiscoveryOutput,
+) -> Result<(), JobError> {
+    run.last_change_revision(&path(&["devices"]));
     let mut registry = DeviceRegistry::from_config(&run.state().config);
     let rows = output.systems.clone();
     let mut added = Vec::new();
@@ -88,7 +91,7 @@ pub(super) fn register_systems(run: &Run, output: &mut Discovery) -> Result<(), 
 /// Builds a device name from the template. A placeholder that the BMC's data cannot fill is left
 /// in, which makes the name invalid.
 fn expand_name_template(template: &str, row: &DiscoveredSystem, system: Option<&str>) -> String {
-    let address = Address::parse(&row.address).unwrap_or_default();
+    let address = ValidatedNetworkAddress::parse(&row.address).unwrap_or_default();
     let name = template.replace("{ip}", &address.host.replace(':', "-"));
     let name = name.replace("{serial}", row.details.is.serial.as_deref().unwrap_or("{serial}"));
     system.map_or(name.clone(), |system| format!("{name}-{system}"))

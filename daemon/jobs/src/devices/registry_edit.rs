@@ -1,18 +1,18 @@
 //! Applies edits to the device registry. An edit is tried on a copy at submission, so that an
 //! invalid call creates no job. The job function applies the edit again and writes the difference.
 
-use super::result_summary::ResultSummary;
+use super::result_summary::DeviceResultSummary;
 use super::shared_params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_sections;
-use tiebeam_core::job_declaration::{Declaration, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::{EvacuationStep, Hold};
-use tiebeam_devices::inventory::DeviceLines;
+use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
+use tiebeam_devices::inventory::InventoryLineByDevice;
 use tiebeam_devices::registry::{DeviceRegistry, RegistrySection};
 use tiebeam_proto::RpcError;
 
@@ -27,38 +27,44 @@ const NEWER_FIELDS: [(&str, u32); 5] = [
 ];
 
 #[derive(Default)]
-pub(crate) struct EditSummary {
+pub(crate) struct DeviceRegistryEditSummary {
     /// The names of the entries that the edit affects.
     pub names: Vec<String>,
     /// Warnings to add to the job's result.
     pub warnings: Vec<String>,
     /// The line numbers of an imported file, for error messages.
-    pub lines: DeviceLines,
+    pub lines: InventoryLineByDevice,
 }
 
-impl EditSummary {
+impl DeviceRegistryEditSummary {
     /// Creates a summary of an edit that affects the named registry entries.
-    pub fn from_names(names: impl IntoIterator<Item = impl Into<String>>) -> EditSummary {
-        EditSummary { names: names.into_iter().map(Into::into).collect(), ..EditSummary::default() }
+    pub fn from_names(
+        names: impl IntoIterator<Item = impl Into<String>>,
+    ) -> DeviceRegistryEditSummary {
+        DeviceRegistryEditSummary {
+            names: names.into_iter().map(Into::into).collect(),
+            ..DeviceRegistryEditSummary::default()
+        }
     }
 }
 
 /// A function that applies a job's parameters to a copy of the registry.
-pub(crate) type RegistryEdit = fn(&mut DeviceRegistry, &Params) -> Result<EditSummary, RpcError>;
+pub(crate) type RegistryEdit =
+    fn(&mut DeviceRegistry, &Params) -> Result<DeviceRegistryEditSummary, RpcError>;
 
 /// The declaration fields shared by the jobs that edit the device registry. Each job locks all
 /// device sections, because validation rules span the sections and an edit takes only milliseconds.
-pub(crate) const DECLARATION: Declaration = Declaration {
-    locks: |_, _| config_sections::device_sections().map(Lock::write).collect(),
+pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
+    locks: |_, _| config_sections::device_sections().map(JobPathLock::write).collect(),
     since_level: feature_level::DEVICES,
-    ..Declaration::MODIFY
+    ..JobDeclaration::MODIFY
 };
 
 fn edit_registry_copy(
     state: &State,
     params: &Params,
     edit: RegistryEdit,
-) -> Result<(DeviceRegistry, EditSummary), RpcError> {
+) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), RpcError> {
     match try_single_device_edit(state, params, edit) {
         Some(edited) => Ok(edited),
         None => apply_and_validate(DeviceRegistry::from_config(&state.config), state, params, edit),
@@ -71,14 +77,14 @@ fn try_single_device_edit(
     state: &State,
     params: &Params,
     edit: RegistryEdit,
-) -> Option<(DeviceRegistry, EditSummary)> {
+) -> Option<(DeviceRegistry, DeviceRegistryEditSummary)> {
     let [name] = &shared_params::string_list_param(params, "devices")[..] else { return None };
     state.config.get_by_segments(&["devices", name])?;
     let shared = |registry: &DeviceRegistry| {
         let Device { entry, target } = registry.resolve_device(name).ok()?;
         Some((entry.also, entry.pdu, json!(target.bmc)))
     };
-    let registry = DeviceRegistry::for_device(&state.config, name);
+    let registry = DeviceRegistry::from_config_for_device(&state.config, name);
     let before = shared(&registry)?;
     let (registry, edited) = apply_and_validate(registry, state, params, edit).ok()?;
     (edited.names == [name.as_str()] && shared(&registry)? == before).then_some((registry, edited))
@@ -89,10 +95,10 @@ fn apply_and_validate(
     state: &State,
     params: &Params,
     edit: RegistryEdit,
-) -> Result<(DeviceRegistry, EditSummary), RpcError> {
+) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), RpcError> {
     let edited = edit(&mut registry, params)?;
     let located = |error: RpcError| RpcError {
-        message: edited.lines.add_line_number(&error.message),
+        message: edited.lines.prefix_with_device_line(&error.message),
         ..error
     };
     registry.validate().map_err(located)?;
@@ -133,9 +139,9 @@ pub(crate) fn check_no_dangling_references(registry: &DeviceRegistry) -> Result<
 pub(crate) fn plan_edit(
     run: &Run,
     edit: RegistryEdit,
-) -> Result<(DeviceRegistry, EditSummary), JobError> {
+) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), JobError> {
     for section in config_sections::device_sections() {
-        run.revision_at(&path(&[section]));
+        run.last_change_revision(&path(&[section]));
     }
     Ok(edit_registry_copy(&run.state(), run.params(), edit)?)
 }
@@ -146,10 +152,10 @@ pub(crate) async fn apply_and_write_edit(
     section: &str,
     edit: RegistryEdit,
 ) -> Result<Value, JobError> {
-    let (mut registry, EditSummary { names, warnings, .. }) = plan_edit(&run, edit)?;
+    let (mut registry, DeviceRegistryEditSummary { names, warnings, .. }) = plan_edit(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
     let before = run.state();
-    let mut tally = ResultSummary::default();
+    let mut tally = DeviceResultSummary::default();
     for name in &names {
         let at = path(&[section, name]);
         let result = match (
@@ -198,7 +204,8 @@ pub(crate) fn check_config_size_limit(devices: usize, fields: &Value) -> Result<
 /// (reservation) on the device. `device_return` would then put the wrong vCenter host or cluster
 /// node back into service.
 pub(crate) fn conflicts_with_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
-    let Some(hold) = Hold::for_device(&state.config, name).filter(|hold| hold.job.is_some()) else {
+    let Some(hold) = DeviceHold::for_device(&state.config, name).filter(|hold| hold.job.is_some())
+    else {
         return false;
     };
     let step = if field == "host" { EvacuationStep::Vcenter } else { EvacuationStep::Node };

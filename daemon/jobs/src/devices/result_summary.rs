@@ -2,12 +2,12 @@
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::hostlist::compress_names;
 
 /// Device names, grouped by result and by failure reason.
 #[derive(Debug, Default)]
-pub(crate) struct ResultSummary {
+pub(crate) struct DeviceResultSummary {
     results: BTreeMap<&'static str, Vec<String>>,
     reasons: BTreeMap<String, Vec<String>>,
 }
@@ -16,7 +16,7 @@ fn to_hostlist(names: &[String]) -> Value {
     compress_names(names.iter().map(String::as_str)).into()
 }
 
-impl ResultSummary {
+impl DeviceResultSummary {
     /// Adds a device under `result`.
     pub fn add_device(&mut self, result: &'static str, name: &str) {
         self.results.entry(result).or_default().push(name.to_owned());
@@ -27,7 +27,7 @@ impl ResultSummary {
     pub fn add_failures<'a>(
         &mut self,
         name: &str,
-        failures: impl Iterator<Item = &'a CheckFailure>,
+        failures: impl Iterator<Item = &'a DeviceCheckFailure>,
     ) -> bool {
         let mut faults = Vec::new();
         for failure in failures {
@@ -36,7 +36,11 @@ impl ResultSummary {
         }
         let Some(first) = faults.first() else { return false };
         self.add_device(
-            if faults.contains(&CheckFailureKind::Changed) { "changed" } else { first.as_str() },
+            if faults.contains(&DeviceCheckFailureKind::Changed) {
+                "changed"
+            } else {
+                first.as_str()
+            },
             name,
         );
         true

@@ -1,7 +1,7 @@
 //! Adds each device's last action, and the action that an advice rule recommends, to the rows of
 //! `device_status`.
 
-use super::access_rights::DeviceRights;
+use super::access_rights::CallerDevicePermits;
 use super::action::action_params::DeviceActionParams;
 use super::action::restart_limit_reason;
 use super::probe_requests;
@@ -10,15 +10,15 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::account_identity::JobViewer;
-use tiebeam_core::device_action::PastAct;
+use tiebeam_core::device_action::PastDeviceAction;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{Params, Principal};
-use tiebeam_devices::advice_rule::AdviceRule;
-use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::advice_rule::DeviceAdviceRule;
+use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::DeviceSurvey;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::StatusQuery;
+use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// Maximum age in seconds of cached probe results when matching a device action to an advice rule.
@@ -28,7 +28,7 @@ const ADVICE_MAX_AGE_S: u64 = 30;
 /// The parameters of the job that an advice rule recommends for a device. Returns `None` if the
 /// rule names no job.
 pub(super) fn recommended_action_params(
-    rule: &AdviceRule,
+    rule: &DeviceAdviceRule,
     device: &str,
 ) -> Result<Option<(DeviceActionParams, Params)>, RpcError> {
     let Some(job) = &rule.job else { return Ok(None) };
@@ -47,7 +47,7 @@ pub(super) fn recommended_action_params(
 }
 
 /// The device health checks that the advice rules' conditions refer to.
-pub(super) fn checks_used_by_rules(rules: &[AdviceRule]) -> Vec<Check> {
+pub(super) fn checks_used_by_rules(rules: &[DeviceAdviceRule]) -> Vec<DeviceCheck> {
     rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
 }
 
@@ -62,13 +62,13 @@ pub(super) async fn find_recommending_rule(
     let is_same = |(own, _): (DeviceActionParams, Params)| {
         (own.job, &own.verb_name) == (call.job, &call.verb_name)
     };
-    let advises = |rule: &AdviceRule| {
+    let advises = |rule: &DeviceAdviceRule| {
         recommended_action_params(rule, &device.target.name).ok().flatten().is_some_and(is_same)
     };
     if !rules.iter().any(advises) {
         return None;
     }
-    let mut query = StatusQuery::parse(registry, &[], &Value::Null).ok()?;
+    let mut query = DeviceStatusQuery::parse(registry, &[], &Value::Null).ok()?;
     query.hidden_checks = checks_used_by_rules(&rules);
     let base = DeviceSurvey {
         timeout_s: ADVICE_MAX_AGE_S,
@@ -94,10 +94,10 @@ pub(super) struct StatusAdviser<'a> {
     state: &'a State,
     caller: Principal<'a>,
     viewer: JobViewer,
-    rights: DeviceRights<'a>,
+    rights: CallerDevicePermits<'a>,
     /// Each advice rule, with the counts of successful and of all device actions that it
     /// recommended.
-    rules: Vec<(AdviceRule, (usize, usize))>,
+    rules: Vec<(DeviceAdviceRule, (usize, usize))>,
 }
 
 impl<'a> StatusAdviser<'a> {
@@ -106,7 +106,7 @@ impl<'a> StatusAdviser<'a> {
     pub fn new(state: &'a State, run: &'a Run, visible: &DeviceRegistry) -> StatusAdviser<'a> {
         let caller = run.principal();
         let viewer = run.caller_as_viewer();
-        let counted = |rule: AdviceRule| {
+        let counted = |rule: DeviceAdviceRule| {
             let record = rule
                 .success_counts(visible.devices.keys().map(|name| state.past_device_actions(name)));
             (rule, record)
@@ -116,7 +116,7 @@ impl<'a> StatusAdviser<'a> {
             state,
             caller,
             viewer,
-            rights: DeviceRights::for_caller(state, caller, visible),
+            rights: CallerDevicePermits::for_caller(state, caller, visible),
             rules,
         }
     }
@@ -146,7 +146,7 @@ impl<'a> StatusAdviser<'a> {
     fn add_advice_to_row(
         &self,
         device: &Device,
-        rule: &AdviceRule,
+        rule: &DeviceAdviceRule,
         (worked, all): (usize, usize),
         row: &mut Value,
     ) {
@@ -170,18 +170,18 @@ impl<'a> StatusAdviser<'a> {
         row["advice"] = json!(format!("{}{verb}{record}", call.job));
         let has_permit =
             || !call.covering_permits(&self.rights, std::slice::from_ref(device)).is_empty();
-        if self.state.is_permit_issuer(self.caller.user) || has_permit() {
+        if self.state.may_issue_permits(self.caller.user) || has_permit() {
             row["advice.call"] = json!({"job": call.job, "params": params});
         }
     }
 
-    fn past_action_to_json(&self, act: &PastAct) -> Value {
+    fn past_action_to_json(&self, act: &PastDeviceAction) -> Value {
         let job = self.viewer.can_see_job(&act.user, &act.job).then_some(&act.job);
         json!({"act": act.aim.verb, "outcome": act.outcome, "time": act.time, "job": job})
     }
 }
 
-fn describe_past_action(act: &PastAct, clock_us: u64) -> String {
+fn describe_past_action(act: &PastDeviceAction, clock_us: u64) -> String {
     let age = match clock_us.saturating_sub(act.ended_us) / 60_000_000 {
         minutes @ ..120 => format!("{minutes} min"),
         minutes @ ..2880 => format!("{} h", minutes / 60),

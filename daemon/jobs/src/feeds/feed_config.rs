@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::Outcome;
@@ -13,23 +13,23 @@ use tiebeam_proto::Outcome;
 pub(crate) const NAME: Param = Param::mandatory("name", ParamType::Name, "the feed's name");
 
 /// Base declaration for jobs that modify one existing feed.
-pub(crate) const DECLARATION: Declaration = Declaration {
+pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
     group: "feeds",
     params: &[NAME],
     examples: &[r#"{"name": "ops"}"#],
-    locks: |_, params| vec![Lock::write(format!("{SECTION}/{}", feed_name_param(params)))],
+    locks: |_, params| vec![JobPathLock::write(format!("{SECTION}/{}", feed_name_param(params)))],
     state_check: |state, _, params| {
         find_entry(&configured_feeds(state), ("name", "feed"), feed_name_param(params)).map(drop)
     },
     since_level: feature_level::FEEDS,
-    ..Declaration::MODIFY
+    ..JobDeclaration::MODIFY
 };
 
 /// The unencrypted settings of a notification feed. The fields `to` and `secret` are stored
 /// encrypted in the same config entry.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Feed {
+pub struct NotificationFeedConfig {
     #[serde(rename = "as")]
     pub form: FeedFormat,
     /// The non-secret part of the destination `to`, such as the host of a URL.
@@ -94,7 +94,7 @@ impl FeedFilter {
 }
 
 /// Parses all notification feeds from the configuration, by name.
-pub fn configured_feeds(state: &State) -> BTreeMap<String, Feed> {
+pub fn configured_feeds(state: &State) -> BTreeMap<String, NotificationFeedConfig> {
     parse_config_entries(&state.config, &[SECTION])
 }
 

@@ -5,17 +5,17 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "feed_list",
         group: feed_config::DECLARATION.group,
         summary: "List the notification feeds and their progress",
         description: "Returns `[{name, as, to, what, cursor, behind, error}]`. `behind` counts \
             records of all kinds, and can be up to 5 seconds out of date.",
         since_level: feed_config::DECLARATION.since_level,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(feed_list(run)),
 };

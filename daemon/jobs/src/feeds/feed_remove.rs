@@ -5,10 +5,10 @@ use crate::Job;
 use serde_json::Value;
 use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "feed_remove",
         summary: "Remove a notification feed",
         description: "Records that the feed has not sent yet are never sent.",

@@ -6,9 +6,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::network_address::Address;
+use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::RpcError;
 
 /// Maximum number of feeds. The master reads the entire history once for each feed.
@@ -21,7 +21,7 @@ const ADDRESS_BYTES_MAX: usize = 254;
 const REMOVABLE: [&str; 3] = ["secret", "authority", "from"];
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "feed_set",
         summary: "Send the history to a webhook, a chat, a mailbox or a file",
         description: "A new feed starts with the record of this job. An existing feed keeps its \
@@ -47,7 +47,7 @@ pub(crate) static JOB: Job = Job {
                 "which records to send, as lists in {kinds, outcomes, names, users} (default: \
                     everything except reads)",
             )
-            .with_strings_at(&["/users"]),
+            .with_string_only_pointers(&["/users"]),
             Param::optional(
                 "secret",
                 ParamType::Line,
@@ -96,7 +96,8 @@ fn parse_feed_destination(form: FeedFormat, to: &str) -> Result<&str, &'static s
         _ => {
             let rest = to.strip_prefix("https://").or(to.strip_prefix("http://"));
             let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next()?.rsplit('@').next());
-            host.filter(|host| Address::parse(host).is_ok()).ok_or("give https://… or http://…")
+            host.filter(|host| ValidatedNetworkAddress::parse(host).is_ok())
+                .ok_or("give https://… or http://…")
         }
     }
 }
@@ -186,7 +187,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
 
 async fn feed_set(run: Run) -> Result<Value, JobError> {
     let at = path(&[SECTION, feed_config::feed_name_param(run.params())]);
-    run.revision_at(&at);
+    run.last_change_revision(&at);
     for (key, value) in validated_fields(&run.state(), run.params())? {
         run.set_config(&at.child(&key), value)?;
     }

@@ -3,11 +3,11 @@
 use super::feed_config;
 use crate::{Job, JobError};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, no_locks};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, no_locks};
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "feed_test",
         kind: Kind::Act,
         execution: ExecutionMode::Long,

@@ -9,12 +9,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_devices::device_hold::{EvacuationStep, Hold};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_claim",
         params: &[
             DEVICE,
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional("neighbours", ParamType::Lines, "other devices that are only held"),
         ],
         locks: |_, params| {
-            vec![Lock::write(format!(
+            vec![JobPathLock::write(format!(
                 "devices/{}",
                 crate::devices::shared_params::str_param(params, "device")
             ))]
@@ -34,10 +34,10 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_claim(run: Run) -> Result<Value, JobError> {
     let (_, device) = update_options::resolve_device(&run.state(), run.params())?;
-    let mut hold = Hold::deserialize(&run.params()["hold"])
+    let mut hold = DeviceHold::deserialize(&run.params()["hold"])
         .map_err(|error| JobError::failed(error.to_string()))?;
     for name in run.list_param("neighbours") {
-        set_hold(&run, &name, Hold { undo: [].into(), was: None, ..hold.clone() })?;
+        set_hold(&run, &name, DeviceHold { undo: [].into(), was: None, ..hold.clone() })?;
     }
     let serves = |node: &u32| {
         run.has_config_path(&State::node_path(*node)) && !node_selector::is_suspended(&run, *node)
@@ -52,12 +52,12 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
 
 /// Places a hold (reservation) on a device. The new hold inherits the undo steps of any hold that
 /// it replaces.
-fn set_hold(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
+fn set_hold(run: &Run, name: &str, mut hold: DeviceHold) -> Result<(), JobError> {
     let at = path(&["devices", name]);
     let state = run.state();
     decline_if((!run.has_config_path(&at)).then(|| format!("{name} is not registered any more")))?;
     decline_if(preconditions::hold_refusal_reason(&state, name, run.caller()))?;
-    if let Some(earlier) = Hold::for_device(&state.config, name) {
+    if let Some(earlier) = DeviceHold::for_device(&state.config, name) {
         hold.over = earlier.user_hold().cloned().map(Box::new);
         hold.undo.extend(earlier.undo);
         hold.was = earlier.was.or(hold.was);

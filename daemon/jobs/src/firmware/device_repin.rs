@@ -5,16 +5,16 @@ use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_repin",
         params: &[DEVICE, Param::mandatory("pin", ParamType::Line, "the pin of the new key")],
-        locks: |_, _| vec![Lock::write("devices")],
+        locks: |_, _| vec![JobPathLock::write("devices")],
         ..update_options::MODIFY
     },
     run: |run| Box::pin(device_repin(run)),

@@ -11,22 +11,22 @@ use super::poll_timer::PollTimer;
 use super::preconditions;
 use super::update_options::{self, ACT_PARAMS, DEVICE};
 use crate::devices::action::action_params::DeviceActionParams;
-use crate::devices::action::device_handle::{DeviceHandle, EXTERNAL_POLICY};
+use crate::devices::action::device_handle::{DeviceActionContext, EXTERNAL_POLICY};
 use crate::devices::action::{quorum_guard, slurm_drain};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
-use tiebeam_devices::device_hold::{EvacuationStep, Hold};
-use tiebeam_devices::firmware::bmc_inventory::PollDepth;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
+use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
+use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "device_return",
         summary: "Bring a held machine back into service",
         description: "Waits until the BMC is idle and the machine is back in its previous state. \
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"device": "web-04"}"#],
-        locks: |state, params| update_options::maintenance_locks(state, params, Lock::read),
+        locks: |state, params| update_options::maintenance_locks(state, params, JobPathLock::read),
         state_check: |state, _, params| update_options::resolve_device(state, params).map(drop),
         deadline_s: Some(86_400),
         ..update_options::ACT
@@ -58,24 +58,27 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
     let call =
         DeviceActionParams { is_forced: run.bool_param("force", false), ..ACT_PARAMS.clone() };
-    let machine = DeviceHandle::new(&run, &registry, &call, &device);
+    let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
-    let is_requested =
-        |hold: &&Hold| run.str_param("after").is_none_or(|job| hold.job.as_deref() == Some(job));
-    let current = Hold::for_device(&run.state().config, machine.name());
+    let is_requested = |hold: &&DeviceHold| {
+        run.str_param("after").is_none_or(|job| hold.job.as_deref() == Some(job))
+    };
+    let current = DeviceHold::for_device(&run.state().config, machine.name());
     let Some(hold) = current.as_ref().filter(is_requested) else {
         return Ok(json!({"result": "not held"}));
     };
-    let mut versions = machine.memoize("rested", wait_until_idle(&machine, hold, true)).await?;
+    let mut versions =
+        machine.memoize("rested", wait_until_idle_and_restored(&machine, hold, true)).await?;
     if versions.is_none() {
         machine
             .send_at_most_once(
                 "on",
-                (DeviceRequest::Power(PowerRequest::On), EXTERNAL_POLICY),
+                (DeviceActionRequest::Power(PowerRequest::On), EXTERNAL_POLICY),
                 machine.choose_sender_node(),
             )
             .await?;
-        versions = machine.memoize("started", wait_until_idle(&machine, hold, false)).await?;
+        versions =
+            machine.memoize("started", wait_until_idle_and_restored(&machine, hold, false)).await?;
     }
     let mut undone: Vec<&EvacuationStep> = Vec::new();
     for step in &hold.undo {
@@ -98,9 +101,9 @@ fn versions_by_target(status: &FirmwareStatus) -> Value {
 
 /// Waits until the BMC is idle and the machine is back in its previous state, then returns the
 /// running versions. Returns `None` if the machine stays off and `can_start_job` is set.
-async fn wait_until_idle(
-    machine: &DeviceHandle<'_>,
-    hold: &Hold,
+async fn wait_until_idle_and_restored(
+    machine: &DeviceActionContext<'_>,
+    hold: &DeviceHold,
     may_start: bool,
 ) -> Result<Option<Value>, JobError> {
     let describe = |why: &str| format!("{}: {why}", machine.name());
@@ -117,7 +120,9 @@ async fn wait_until_idle(
     let wait = PollTimer::new(machine);
     let was = hold.was.as_deref();
     loop {
-        let why = match inventory::poll_firmware_status(machine, PollDepth::Watch(None)).await? {
+        let why = match inventory::poll_firmware_status(machine, FirmwarePollDepth::Watch(None))
+            .await?
+        {
             status if machine.call.is_forced => {
                 return Ok(Some(status.as_ref().map_or(json!({}), versions_by_target)));
             }
@@ -165,7 +170,7 @@ async fn wait_until_idle(
 }
 
 /// Whether the machine is a cluster node whose daemon is not online.
-fn is_node_offline(machine: &DeviceHandle<'_>) -> bool {
+fn is_node_offline(machine: &DeviceActionContext<'_>) -> bool {
     quorum_guard::affected_cluster_node(machine)
         .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
 }
@@ -173,7 +178,7 @@ fn is_node_offline(machine: &DeviceHandle<'_>) -> bool {
 /// Reverts one step that took the machine out of service. Returns false if the step is skipped
 /// because the machine has since been taken out of service for another reason.
 async fn undo_evacuation_step(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     step: EvacuationStep,
 ) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
@@ -202,7 +207,7 @@ async fn undo_evacuation_step(
 /// Waits until vCenter is connected to the host again. If `must_serve` is set, also waits until the
 /// host has left maintenance mode.
 async fn wait_for_vcenter_host(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     must_serve: bool,
 ) -> Result<(), JobError> {
     let wait = PollTimer::new(machine);

@@ -7,19 +7,19 @@ use super::update_options::ACT_PARAMS;
 use super::{flash, preconditions};
 use crate::JobError;
 use crate::devices::action::device_handle::{
-    Delivery, DeviceHandle, DeviceRequestResult, EXTERNAL_POLICY,
+    DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult, EXTERNAL_POLICY,
 };
 use crate::devices::action::preconditions::decline_if;
 use crate::devices::action::{quorum_guard, slurm_drain};
-use crate::world_traits::{ChildJob, ChildOptions};
+use crate::world_traits::{ChildJob, ChildJobOptions};
 use serde_json::json;
 use std::collections::BTreeSet;
-use tiebeam_devices::action_request::{DeviceRequest, DrainRequest};
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::CheckFailure;
-use tiebeam_devices::device_hold::{EvacuationStep, Hold};
+use tiebeam_devices::action_request::{DeviceActionRequest, SlurmDrainRequest};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::DeviceCheckFailure;
+use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
 use tiebeam_devices::firmware::image::images_from_config;
-use tiebeam_devices::probe_protocol::SurveyKind;
+use tiebeam_devices::probe_protocol::ProbeRequestKind;
 use tiebeam_devices::vcenter::VcenterHost;
 
 /// Number of polls after which a wait that makes no progress is abandoned.
@@ -28,9 +28,9 @@ pub const STALL_POLLS: u32 = 30;
 /// Places a hold (reservation) on the machine, and returns once the machine's workloads have been
 /// moved away.
 pub async fn enter_maintenance(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     rows: &[PlanRow],
-    child_options: &ChildOptions,
+    child_options: &ChildJobOptions,
 ) -> Result<(), JobError> {
     let is_shared = rows.iter().any(|row| row.shared);
     let neighbours = if is_shared { machine.run.list_param("neighbours") } else { Vec::new() };
@@ -42,7 +42,7 @@ pub async fn enter_maintenance(
             .is_some_and(|image| !image.needs_evacuation())
     };
     let evacuates = !rows.iter().all(stays_in_service);
-    let hold: Hold = machine.memoize("hold", prepare_hold(machine, evacuates)).await?;
+    let hold: DeviceHold = machine.memoize("hold", prepare_hold(machine, evacuates)).await?;
     let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
     let claim = ChildJob::for_config_write("device_claim", params, child_options);
     machine.memoize("held", machine.run.run_required_child(claim)).await?;
@@ -51,8 +51,11 @@ pub async fn enter_maintenance(
     }
     if hold.undo.contains(&EvacuationStep::Scheduler) {
         let DeviceRequestResult { sent, message: said, .. } =
-            slurm_drain::send_drain_request(machine, "drain", DrainRequest::Drain).await?;
-        decline_if((sent != Delivery::Complete).then(|| format!("it cannot be drained: {said}")))?;
+            slurm_drain::send_drain_request(machine, "drain", SlurmDrainRequest::Drain).await?;
+        decline_if(
+            (sent != DeviceRequestDelivery::Complete)
+                .then(|| format!("it cannot be drained: {said}")),
+        )?;
     }
     if machine.device.entry.scheduler.is_some() {
         machine
@@ -79,7 +82,7 @@ pub async fn enter_maintenance(
 
 /// Fails if this job or its parent `firmware_update` job was stopped. A child job may outlive its
 /// parent only once flashing has begun.
-fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+fn ensure_update_active(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     match machine.run.world().latest_state().is_orphaned_child_job(&*machine.current_job()?) {
         true => Err(JobError::Cancelled("its update was stopped".to_owned())),
         false => machine.ensure_not_stopped(),
@@ -88,10 +91,13 @@ fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
 
 /// Checks the preconditions and builds the device's hold (reservation), which lists the steps to
 /// undo after the update.
-async fn prepare_hold(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
+async fn prepare_hold(
+    machine: &DeviceActionContext<'_>,
+    evacuates: bool,
+) -> Result<DeviceHold, JobError> {
     let run = machine.run;
     let wait = PollTimer::new(machine);
-    let declined = |failure: CheckFailure| JobError::Declined(failure.why);
+    let declined = |failure: DeviceCheckFailure| JobError::Declined(failure.why);
     decline_if(preconditions::hold_refusal_reason(
         &run.world().latest_state(),
         machine.name(),
@@ -135,18 +141,19 @@ async fn prepare_hold(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hol
     };
     let by = run.caller().to_owned();
     let why = "firmware".to_owned();
-    Ok(Hold { by, why, job: Some(run.job_id()), undo, was, over: None })
+    Ok(DeviceHold { by, why, job: Some(run.job_id()), undo, was, over: None })
 }
 
 /// Asks vCenter for the status of the machine's ESXi host. Returns `None` if the device has no
 /// `host` field.
 pub async fn poll_vcenter_host(
-    machine: &DeviceHandle<'_>,
-) -> Result<Option<Result<VcenterHost, CheckFailure>>, JobError> {
+    machine: &DeviceActionContext<'_>,
+) -> Result<Option<Result<VcenterHost, DeviceCheckFailure>>, JobError> {
     let Some(host) = &machine.device.entry.host else { return Ok(None) };
     let (vcenter, name) = machine.registry.resolve_vcenter_host(host)?;
-    let vcenter = DeviceHandle::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
-    let mut found = vcenter.probe_once(SurveyKind::Hosts(Some(name)), &[Check::Bmc]).await?;
+    let vcenter = DeviceActionContext::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
+    let mut found =
+        vcenter.probe_once(ProbeRequestKind::Hosts(Some(name)), &[DeviceCheck::Bmc]).await?;
     let failure = found.failures().next().cloned();
     Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }
@@ -154,17 +161,17 @@ pub async fn poll_vcenter_host(
 /// Asks vCenter to enter or exit maintenance mode on the host. The request is idempotent, so it is
 /// retried once.
 pub async fn set_maintenance_mode(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     key: &str,
     enters: bool,
 ) -> Result<DeviceRequestResult, JobError> {
     let (vcenter, host) = machine
         .registry
         .resolve_vcenter_host(machine.device.entry.host.as_deref().unwrap_or_default())?;
-    let vcenter = DeviceHandle::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
-    let request = (DeviceRequest::Maintenance { host, enters }, EXTERNAL_POLICY);
+    let vcenter = DeviceActionContext::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
+    let request = (DeviceActionRequest::Maintenance { host, enters }, EXTERNAL_POLICY);
     match vcenter.send_at_most_once(key, request.clone(), vcenter.choose_sender_node()).await? {
-        answer if answer.sent == Delivery::Complete => Ok(answer),
+        answer if answer.sent == DeviceRequestDelivery::Complete => Ok(answer),
         _ => {
             vcenter
                 .send_at_most_once(&format!("{key}-again"), request, vcenter.choose_sender_node())
@@ -174,7 +181,7 @@ pub async fn set_maintenance_mode(
 }
 
 async fn wait_for_vm_evacuation(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     vcenter_message: &str,
 ) -> Result<(), JobError> {
     let mut wait = PollTimer::new(machine);

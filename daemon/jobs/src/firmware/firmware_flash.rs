@@ -4,12 +4,12 @@ use super::update_options::{self, DEVICE, LIMIT_S};
 use super::{flash, lookups, preconditions};
 use crate::Job;
 use tiebeam_core::State;
-use tiebeam_core::device_action::{self, ActTarget, DeviceScope};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::device_action::{self, ActionOnDevice, JobDeviceAuthorization};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::JobPathLock;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_flash",
         summary: "Write one image to one target of a device that you hold",
         description: "Succeeds once the machine runs the image's version. The image is written \
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::IntOrLine,
                 "the target, as firmware_status names it",
             )
-            .with_strings_at(&[""]),
+            .with_string_only_pointers(&[""]),
             Param::mandatory("image", ParamType::Line, "the name of a stored image"),
             Param::optional(
                 "from",
@@ -51,22 +51,23 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// Returns the locks on the device and on its BMC, which other devices may share.
-pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<Lock> {
+pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
     let Ok((_, device)) = update_options::resolve_device(state, params) else { return Vec::new() };
-    let bmc = device.target.bmc.map(|bmc| Lock::write(format!("bmcs/{}", bmc.address)));
+    let bmc = device.target.bmc.map(|bmc| JobPathLock::write(format!("bmcs/{}", bmc.address)));
     [device_action::device_action_lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
 
 /// Returns the device that the job affects, without any permits. A permit (delegated right) never
 /// covers a direct call of this job, but a child job inherits its parent's permits.
-fn device_scope(state: &State, _: Principal<'_>, params: &Params) -> DeviceScope {
+fn device_scope(state: &State, _: Principal<'_>, params: &Params) -> JobDeviceAuthorization {
     let takes_down =
         |_: &u32| lookups::find_image(state, params).is_ok_and(|image| image.restarts_host());
-    let aim = update_options::resolve_device(state, params).ok().map(|(_, device)| ActTarget {
-        device: device.target.name,
-        verb: "firmware".to_owned(),
-        restarts: false,
-        member: device.entry.node.filter(takes_down),
-    });
-    DeviceScope { aim, ..DeviceScope::default() }
+    let aim =
+        update_options::resolve_device(state, params).ok().map(|(_, device)| ActionOnDevice {
+            device: device.target.name,
+            verb: "firmware".to_owned(),
+            restarts: false,
+            member: device.entry.node.filter(takes_down),
+        });
+    JobDeviceAuthorization { aim, ..JobDeviceAuthorization::default() }
 }

@@ -4,21 +4,21 @@
 use super::evacuation;
 use super::plan_format::PlanRow;
 use super::update_options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
-use crate::devices::action::device_handle::DeviceHandle;
-use crate::firmware::target_result::RowResult;
-use crate::world_traits::{ChildJob, ChildOptions};
+use crate::devices::action::device_handle::DeviceActionContext;
+use crate::firmware::target_result::FirmwareTargetOutcome;
+use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_devices::firmware::image::{Component, images_from_config};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_devices::firmware::image::{FirmwareComponentKind, images_from_config};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_full_update",
         summary: "Update one machine's targets, as a child job of firmware_update",
         description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ]),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
-        locks: |state, params| update_options::maintenance_locks(state, params, Lock::write),
+        locks: |state, params| update_options::maintenance_locks(state, params, JobPathLock::write),
         precheck: |params| {
             parse_plan_rows(params).and(update_options::check_inherited_params(params))
         },
@@ -52,8 +52,8 @@ pub(crate) static JOB: Job = Job {
 /// The result of flashing one firmware target. The parent job stores this copy, because the history
 /// may prune the child job's record.
 #[derive(Default, Serialize, Deserialize)]
-struct TargetResult {
-    result: RowResult,
+struct FirmwareTargetFlashResult {
+    result: FirmwareTargetOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,17 +63,20 @@ struct TargetResult {
     permit: Option<u64>,
 }
 
-impl TargetResult {
-    fn from_record(record: &JobRecord) -> TargetResult {
-        let reported =
-            record.result.result_output.as_ref().and_then(|output| RowResult::from_output(output));
+impl FirmwareTargetFlashResult {
+    fn from_record(record: &JobRecord) -> FirmwareTargetFlashResult {
+        let reported = record
+            .result
+            .result_output
+            .as_ref()
+            .and_then(|output| FirmwareTargetOutcome::from_output(output));
         let result = reported.unwrap_or(match record.outcome {
-            None => RowResult::Running,
-            Some(Outcome::Indeterminate) => RowResult::Unknown,
-            Some(_) => RowResult::Declined,
+            None => FirmwareTargetOutcome::Running,
+            Some(Outcome::Indeterminate) => FirmwareTargetOutcome::Unknown,
+            Some(_) => FirmwareTargetOutcome::Declined,
         });
 
-        TargetResult {
+        FirmwareTargetFlashResult {
             result,
             job: Some(record.job.to_string()),
             why: record.result.result_desc.clone(),
@@ -81,8 +84,12 @@ impl TargetResult {
         }
     }
 
-    fn not_started(result: RowResult, why: impl ToString) -> TargetResult {
-        TargetResult { result, why: Some(why.to_string()), ..TargetResult::default() }
+    fn not_started(result: FirmwareTargetOutcome, why: impl ToString) -> FirmwareTargetFlashResult {
+        FirmwareTargetFlashResult {
+            result,
+            why: Some(why.to_string()),
+            ..FirmwareTargetFlashResult::default()
+        }
     }
 
     fn is_up_to_date(&self) -> bool {
@@ -103,16 +110,24 @@ fn parse_plan_rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
 async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
     let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
     let rows = parse_plan_rows(run.params())?;
-    let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
+    let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
     let permits =
         machine.current_job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
-    let mut child_options = ChildOptions { outlives_parent: true, permits, charged_permit: None };
+    let mut child_options =
+        ChildJobOptions { outlives_parent: true, permits, charged_permit: None };
     let mut stop = Box::pin(evacuation::enter_maintenance(&machine, &rows, &child_options))
         .await
         .err()
         .map(|error| {
             let is_stopped = matches!(error.outcome(), Outcome::Cancelled | Outcome::Timeout);
-            (if is_stopped { RowResult::NotRun } else { RowResult::Declined }, error.to_string())
+            (
+                if is_stopped {
+                    FirmwareTargetOutcome::NotRun
+                } else {
+                    FirmwareTargetOutcome::Declined
+                },
+                error.to_string(),
+            )
         });
     let mut results = Vec::new();
     let images = images_from_config(&run.state().config);
@@ -123,9 +138,9 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         let text = format!("{}: {} of {} targets done", machine.name(), results.len(), rows.len());
         run.report_progress(results.len(), rows.len(), &text);
         let target_result = match &stop {
-            Some((result, why)) => TargetResult::not_started(*result, why),
-            None if failed_packages.contains(&row.image) => TargetResult::not_started(
-                RowResult::NotRun,
+            Some((result, why)) => FirmwareTargetFlashResult::not_started(*result, why),
+            None if failed_packages.contains(&row.image) => FirmwareTargetFlashResult::not_started(
+                FirmwareTargetOutcome::NotRun,
                 "its image has just failed on another target",
             ),
             None => {
@@ -140,12 +155,16 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         // Stop after a failed BMC or BIOS update. Also stop if the BMC may still be writing any
         // component.
         if !target_result.is_up_to_date()
-            && (row.component <= Component::Bios || target_result.result == RowResult::Unknown)
+            && (row.component <= FirmwareComponentKind::Bios
+                || target_result.result == FirmwareTargetOutcome::Unknown)
         {
-            stop.get_or_insert((RowResult::NotRun, format!("{} did not end well", row.target)));
+            stop.get_or_insert((
+                FirmwareTargetOutcome::NotRun,
+                format!("{} did not end well", row.target),
+            ));
         }
         let image = row.image.as_ref().and_then(|name| images.get(name));
-        if target_result.result == RowResult::Failed
+        if target_result.result == FirmwareTargetOutcome::Failed
             && image.is_some_and(|image| image.catalog.is_some())
         {
             failed_packages.insert(&row.image);
@@ -157,10 +176,13 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
     let Some((target, first)) = results.iter().find(|(_, end)| !end.is_up_to_date()) else {
         return Ok(output);
     };
-    let has = |result: RowResult| results.iter().any(|(_, end)| end.result == result);
+    let has = |result: FirmwareTargetOutcome| results.iter().any(|(_, end)| end.result == result);
     let outcome = match () {
-        () if has(RowResult::Unknown) => Outcome::Indeterminate,
-        () if has(RowResult::Failed) || has(RowResult::Updated) || has(RowResult::Running) => {
+        () if has(FirmwareTargetOutcome::Unknown) => Outcome::Indeterminate,
+        () if has(FirmwareTargetOutcome::Failed)
+            || has(FirmwareTargetOutcome::Updated)
+            || has(FirmwareTargetOutcome::Running) =>
+        {
             Outcome::Failed
         }
         () => Outcome::Declined,
@@ -170,10 +192,10 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
 }
 
 async fn run_flash_child_job(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     row: &PlanRow,
-    child_options: &ChildOptions,
-) -> Result<TargetResult, JobError> {
+    child_options: &ChildJobOptions,
+) -> Result<FirmwareTargetFlashResult, JobError> {
     let params = json!({
         "device": machine.name(),
         "target": row.target,
@@ -188,13 +210,15 @@ async fn run_flash_child_job(
         child_options: child_options.clone(),
     };
     Ok(match machine.run.world().run_child(child).await {
-        Ok(record) => TargetResult::from_record(&record),
+        Ok(record) => FirmwareTargetFlashResult::from_record(&record),
         Err(error @ (JobError::Cancelled(_) | JobError::Timeout(_))) => {
-            TargetResult::not_started(RowResult::NotRun, error)
+            FirmwareTargetFlashResult::not_started(FirmwareTargetOutcome::NotRun, error)
         }
         Err(error @ JobError::Indeterminate(_)) => {
-            TargetResult::not_started(RowResult::Unknown, error)
+            FirmwareTargetFlashResult::not_started(FirmwareTargetOutcome::Unknown, error)
         }
-        Err(error) => TargetResult::not_started(RowResult::Declined, error),
+        Err(error) => {
+            FirmwareTargetFlashResult::not_started(FirmwareTargetOutcome::Declined, error)
+        }
     })
 }

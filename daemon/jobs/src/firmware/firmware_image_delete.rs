@@ -5,11 +5,11 @@ use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_image_delete",
         summary: "Delete a firmware image",
         description: "The job is declined while an unfinished job or a firmware snapshot needs \
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
-        locks: |_, _| vec![Lock::write("firmware/images")],
+        locks: |_, _| vec![JobPathLock::write("firmware/images")],
         state_check: |state, _, params| lookups::find_image(state, params).map(drop),
         ..update_options::MODIFY
     },
@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
     let name = shared_params::str_param(run.params(), "image");
-    run.revision_at(&path(&["firmware"]));
+    run.last_change_revision(&path(&["firmware"]));
     lookups::find_image(&run.state(), run.params())?;
     lookups::check_image_unused(&run, name)?;
     lookups::check_unused_by_snapshots(&run, name)?;

@@ -9,20 +9,22 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
-use tiebeam_devices::firmware::image::{Image, Images, STRING_FIELDS, images_from_config};
+use tiebeam_devices::firmware::image::{
+    FirmwareImageMetadata, Images, STRING_FIELDS, images_from_config,
+};
 use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
 use tiebeam_devices::firmware::image_store_protocol::{
-    ImageRequest, ImportRequest, ImportResult, ListedPackage,
+    DryRunFirmwarePackage, FirmwareImageStoreRequest, FirmwareImportResult, ImportRequest,
 };
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Outcome, RpcError};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_image_load",
         summary: "Load firmware images",
         description: "Reads a Dell catalog, an HPE fwpkg, a zip file, an rpm or a JSON \
@@ -43,7 +45,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the fields for a bare file: {component, fits, version, …}",
             )
-            .with_strings_at(&STRING_FIELDS),
+            .with_string_only_pointers(&STRING_FIELDS),
             Param::optional(
                 "via",
                 ParamType::Nodes,
@@ -161,22 +163,25 @@ fn parse_bare_file_params(params: &Params) -> Result<Option<(String, Value)>, Rp
         };
     normalise_list_fields(&mut fields);
     check_name("image", name)?;
-    Image::parse(&fields)?;
+    FirmwareImageMetadata::parse(&fields)?;
     Ok(Some((name.to_owned(), fields)))
 }
 
 /// Asks each node in turn to import the files, until one succeeds.
-async fn import_on_any_node(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
+async fn import_on_any_node(
+    run: &Run,
+    load: &ImportRequest,
+) -> Result<FirmwareImportResult, JobError> {
     let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.list_param("via"));
     let mut failures = Vec::new();
-    for node in probe_requests::online_via_nodes(run, &via)
+    for node in probe_requests::online_nodes_reaching_device(run, &via)
         .map_err(|failure| JobError::Failed(failure.why))?
     {
         run.world().report_progress(0, &format!("node {node} reads"));
         match image_replicas::send_image_store_request(
             run,
             node,
-            ImageRequest::Load(Box::new(load.clone())),
+            FirmwareImageStoreRequest::Load(Box::new(load.clone())),
         )
         .await
         {
@@ -189,7 +194,7 @@ async fn import_on_any_node(run: &Run, load: &ImportRequest) -> Result<ImportRes
 
 /// Imports the files and replicates them to the other nodes. If the source is a vendor catalog,
 /// polls the BMCs to select the matching packages.
-async fn import_and_replicate(run: &Run) -> Result<ImportResult, JobError> {
+async fn import_and_replicate(run: &Run) -> Result<FirmwareImportResult, JobError> {
     let mut load = build_import_request(&run.state(), run.params())?;
     let mut loaded = import_on_any_node(run, &load).await?;
     if loaded.needs_selection {
@@ -201,18 +206,18 @@ async fn import_and_replicate(run: &Run) -> Result<ImportResult, JobError> {
     }
     for (name, fields) in loaded.images.iter().filter(|_| !run.is_action_dry_run()) {
         run.world().report_progress(50, &format!("nodes copy {name}"));
-        image_replicas::ensure_replicated(run, &Image::parse(fields)?.file)
+        image_replicas::ensure_replicated(run, &FirmwareImageMetadata::parse(fields)?.file)
             .await?
             .map_err(JobError::Failed)?;
     }
     Ok(loaded)
 }
 
-fn dry_run_output(loaded: ImportResult) -> Result<Value, JobError> {
+fn dry_run_output(loaded: FirmwareImportResult) -> Result<Value, JobError> {
     let mut files = loaded.listed;
     for (image, fields) in loaded.images {
-        let file = Image::parse(&fields)?.file;
-        files.push(ListedPackage { image, file: file.name, bytes: file.bytes });
+        let file = FirmwareImageMetadata::parse(&fields)?.file;
+        files.push(DryRunFirmwarePackage { image, file: file.name, bytes: file.bytes });
     }
     let bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let skipped = loaded.skipped.unwrap_or(0);
@@ -222,11 +227,11 @@ fn dry_run_output(loaded: ImportResult) -> Result<Value, JobError> {
 /// Returns the name of an existing image that the new image duplicates.
 fn find_duplicate_image<'a>(
     name: &str,
-    image: &Image,
+    image: &FirmwareImageMetadata,
     stored: &'a Images,
     added: &'a Images,
 ) -> Option<&'a String> {
-    let has_file = |other: &Image| other.file.sha256 == image.file.sha256;
+    let has_file = |other: &FirmwareImageMetadata| other.file.sha256 == image.file.sha256;
     // A catalog image has more metadata than a manually described one, so the same file under
     // another name is not a duplicate.
     if image.catalog.is_some() {
@@ -249,20 +254,20 @@ fn find_duplicate_image<'a>(
 }
 
 async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
-    let loaded = run.memoize("loaded", import_and_replicate(&run)).await?;
+    let loaded = run.memoize_across_reruns("loaded", import_and_replicate(&run)).await?;
     if run.is_action_dry_run() {
         return dry_run_output(loaded);
     }
-    let ImportResult { images: found, mut refused, skipped, .. } = loaded;
-    run.acquire_lock(Lock::write("firmware/images")).await?;
+    let FirmwareImportResult { images: found, mut refused, skipped, .. } = loaded;
+    run.acquire_lock(JobPathLock::write("firmware/images")).await?;
     let at = path(&["firmware", "images"]);
-    run.revision_at(&at);
+    run.last_change_revision(&at);
     let stored = images_from_config(&run.state().config);
     let mut added = Images::new();
     let mut known = Vec::new();
     for (name, mut fields) in found {
         run.str_param("tag").into_iter().for_each(|tag| fields["tags"] = json!([tag]));
-        let image = Image::parse(&fields)?;
+        let image = FirmwareImageMetadata::parse(&fields)?;
         if let Some(other) = find_duplicate_image(&name, &image, &stored, &added) {
             known.push(other.clone());
         } else if let Err(error) = check_name("name", &name)

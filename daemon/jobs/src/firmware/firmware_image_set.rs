@@ -7,14 +7,14 @@ use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_devices::firmware::image::{Image, STRING_FIELDS};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_devices::firmware::image::{FirmwareImageMetadata, STRING_FIELDS};
 use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_image_set",
         summary: "Change the fields of a firmware image",
         description: "Maps are merged, lists are replaced, and a null removes a field. The job is \
@@ -26,7 +26,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Dict,
                 "the fields to change: {component, fits, version, order, tags, needs, …}",
             )
-            .with_strings_at(&STRING_FIELDS),
+            .with_string_only_pointers(&STRING_FIELDS),
             Param::optional(
                 "force",
                 ParamType::Bool,
@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],
-        locks: |_, _| vec![Lock::write("firmware/images")],
+        locks: |_, _| vec![JobPathLock::write("firmware/images")],
         state_check: |state, _, params| merge_image_fields(state, params).map(drop),
         ..update_options::MODIFY
     },
@@ -51,7 +51,7 @@ fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError>
     let mut fields = merge_patch(old, &params["fields"]);
     normalise_list_fields(&mut fields);
     lookups::check_image_fields_supported(state, &fields)?;
-    match Image::parse(&fields)?.file == before.file {
+    match FirmwareImageMetadata::parse(&fields)?.file == before.file {
         true => Ok(fields),
         false => Err(RpcError::invalid("fields", "an image keeps its `file`; load another one")),
     }

@@ -2,18 +2,20 @@
 
 use super::update_options::{self, ACT_PARAMS, DEVICE};
 use super::{firmware_flash, flash};
-use crate::devices::action::device_handle::{Delivery, DeviceHandle, EXTERNAL_POLICY};
+use crate::devices::action::device_handle::{
+    DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY,
+};
 use crate::devices::action::preconditions::{check_device_not_held, decline_if};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_devices::action_request::{DeviceRequest, UpdateRequest};
-use tiebeam_devices::device_hold::Hold;
-use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, DeviceActionRequest};
+use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_queue_clear",
         summary: "Delete all jobs in the queue of a device's iDRAC",
         description: "Use this when a stuck iDRAC job causes every firmware plan to be declined. \
@@ -40,15 +42,18 @@ pub(crate) static JOB: Job = Job {
 
 async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
     let (registry, device) = update_options::resolve_device(&run.state(), run.params())?;
-    let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
+    let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
     let force = run.bool_param("force", false);
     let open = machine.memoize("open", check_and_list_queue(&machine, force)).await?;
-    let request = (DeviceRequest::Update(UpdateRequest::ClearQueue { force }), EXTERNAL_POLICY);
+    let request = (
+        DeviceActionRequest::Update(BmcFirmwareUpdateRequest::ClearQueue { force }),
+        EXTERNAL_POLICY,
+    );
     let answer = machine.send_at_most_once("clear", request, machine.choose_sender_node()).await?;
     let receipt = flash::parse_update_response(&answer);
     match (answer.sent, receipt.status) {
-        (Delivery::Complete, _) => Ok(json!({"result": "cleared", "deleted": open})),
-        (Delivery::NotSent, _) => Err(JobError::Failed(answer.message)),
+        (DeviceRequestDelivery::Complete, _) => Ok(json!({"result": "cleared", "deleted": open})),
+        (DeviceRequestDelivery::NotSent, _) => Err(JobError::Failed(answer.message)),
         (_, Some(_)) => Err(JobError::Failed(format!("the BMC answers {}", receipt.said))),
         (_, None) => Err(JobError::Indeterminate(format!("no answer: {}", receipt.said))),
     }
@@ -56,7 +61,7 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
 
 /// Checks the preconditions, and returns the paths of the BMC's unfinished update jobs.
 async fn check_and_list_queue(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     force: bool,
 ) -> Result<Vec<String>, JobError> {
     let has_reason =
@@ -65,7 +70,8 @@ async fn check_and_list_queue(
     // A finished update keeps its hold (reservation) on the device while the BMC's queue is stuck.
     // Such a hold must not block this job.
     let state = machine.run.world().latest_state();
-    if Hold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
+    if DeviceHold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some())
+    {
         decline_if(super::preconditions::hold_refusal_reason(
             &state,
             machine.name(),
@@ -77,7 +83,7 @@ async fn check_and_list_queue(
     let firmware = flash::poll_full_inventory(machine).await?.firmware;
     let unsupported = "its BMC has no job queue that Redfish can clear";
     decline_if((!firmware.can_clear_queue).then(|| unsupported.to_owned()))?;
-    let running = firmware.tasks.iter().find(|task| task.phase == TaskPhase::Running && !force);
+    let running = firmware.tasks.iter().find(|task| task.phase == BmcTaskPhase::Running && !force);
     decline_if(running.map(|task| {
         format!("the job {} runs ({}). `force` with a reason passes that", task.path, task.said)
     }))?;

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::firmware::image_selection::ImageSelector;
@@ -22,7 +22,7 @@ use tiebeam_proto::time::Time;
 const EXPIRY_S_MAX: i64 = 315_360_000;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_snapshot_create",
         summary: "Record the running firmware versions for a later rollback",
         description: "To plan a rollback to these versions, call `firmware_update` with \
@@ -39,7 +39,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"name": "october", "devices": "all"}"#],
         locks: |_, params| {
-            vec![Lock::write(format!(
+            vec![JobPathLock::write(format!(
                 "firmware/snapshots/{}",
                 shared_params::str_param(params, "name")
             ))]
@@ -58,7 +58,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct SnapshotRow<'a> {
+struct FirmwareSnapshotRow<'a> {
     target: &'a str,
     version: &'a str,
     image: Option<&'a String>,
@@ -87,7 +87,7 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
                 .image_for_version(&item.version);
             all.push((
                 device,
-                SnapshotRow {
+                FirmwareSnapshotRow {
                     target: &item.target,
                     version: &item.version,
                     image: image.map(|(name, _)| name),

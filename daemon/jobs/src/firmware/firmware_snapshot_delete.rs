@@ -5,10 +5,10 @@ use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_snapshot_delete",
         summary: "Delete a snapshot of firmware versions",
         description: "The images that the snapshot refers to are kept.",

@@ -9,13 +9,15 @@ use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_devices::firmware::image::images_from_config;
-use tiebeam_devices::firmware::image_selection::{ImageSelector, SelectionOptions, VersionOrder};
+use tiebeam_devices::firmware::image_selection::{
+    FirmwareSelectionOptions, ImageSelector, VersionOrder,
+};
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_status",
         kind: Kind::Read,
         summary: "Compare the running firmware with the newest images",
@@ -32,7 +34,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct StatusRow<'a> {
+struct FirmwareStatusRow<'a> {
     target: &'a str,
     runs: Option<&'a str>,
     image: Option<&'a str>,
@@ -60,27 +62,34 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
             })),
             Err(why) => all.push((
                 name,
-                StatusRow { target: ANY_TARGET, why: Some(why), ..StatusRow::default() },
+                FirmwareStatusRow {
+                    target: ANY_TARGET,
+                    why: Some(why),
+                    ..FirmwareStatusRow::default()
+                },
             )),
         }
     }
     plan_format::check_output_size(json!({"rows": plan_format::merge_identical_rows(all)}))
 }
 
-fn build_status_row<'a>(choice: ImageSelector<'a>, request: &SelectionOptions) -> StatusRow<'a> {
-    let row = StatusRow {
+fn build_status_row<'a>(
+    choice: ImageSelector<'a>,
+    request: &FirmwareSelectionOptions,
+) -> FirmwareStatusRow<'a> {
+    let row = FirmwareStatusRow {
         target: &choice.item.target,
         runs: Some(&choice.item.version),
-        ..StatusRow::default()
+        ..FirmwareStatusRow::default()
     };
     match choice.select_image(request) {
-        Ok(((name, image), why)) => StatusRow {
+        Ok(((name, image), why)) => FirmwareStatusRow {
             image: Some(name),
             newest: Some(&image.version),
             compared: Some(choice.compare_with_installed(image)),
             why,
             ..row
         },
-        Err(why) => StatusRow { why: Some(why), ..row },
+        Err(why) => FirmwareStatusRow { why: Some(why), ..row },
     }
 }

@@ -1,20 +1,22 @@
 //! `firmware_update`: plans an update of many machines, or applies such a plan.
 
 use super::lookups::{self, PLAN_KEY};
-use super::plan_format::UpdateReport;
+use super::plan_format::FirmwareUpdateReport;
 use super::update_options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
 use super::{plan_format, preconditions, rollout, update_planner};
-use crate::devices::access_rights::{self, DeviceRights};
-use crate::devices::action::device_handle::{Delivery, DeviceHandle, RESTORE_POLICY};
+use crate::devices::access_rights::{self, CallerDevicePermits};
+use crate::devices::action::device_handle::{
+    DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
+};
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::node_batches;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::device_action::{DAY_US, DeviceScope};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::path_lock::Lock;
-use tiebeam_devices::action_request::DeviceRequest;
+use tiebeam_core::device_action::{DAY_US, JobDeviceAuthorization};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_devices::action_request::DeviceActionRequest;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -27,7 +29,7 @@ const APPLY_PARAMS: [&str; 7] =
 const ADMIN_PARAMS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "firmware_update",
         summary: "Plan a firmware update, or apply a plan",
         description: "With `devices` or `snapshot`, the job only creates a plan and returns \
@@ -75,12 +77,13 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
-            let takes_turn = is_apply_call(params) && !shared_params::bool_param(params, "beside");
-            Vec::from_iter(takes_turn.then(|| Lock::write("firmware/update")))
+            let takes_turn =
+                is_flash_rather_than_plan(params) && !shared_params::bool_param(params, "beside");
+            Vec::from_iter(takes_turn.then(|| JobPathLock::write("firmware/update")))
         },
         precheck: check_param_combination,
         state_check: check_params_against_state,
-        scope: Some(permit_scope),
+        scope: Some(permit_scope_for_call),
         supports_dry_run: true,
         deadline_s: Some(WEEK_S),
         ..update_options::ACT
@@ -88,7 +91,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(firmware_update(run)),
 };
 
-fn is_apply_call(params: &Params) -> bool {
+fn is_flash_rather_than_plan(params: &Params) -> bool {
     params.contains_key("plan") || shared_params::bool_param(params, "unseen")
 }
 
@@ -103,7 +106,9 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
             false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
                 "the snapshot says that"
             }
-            true if !is_apply_call(params) => "this call only plans; give this with `plan`",
+            true if !is_flash_rather_than_plan(params) => {
+                "this call only plans; give this with `plan`"
+            }
             _ => continue,
         };
         return Err(RpcError::invalid(name, why));
@@ -145,9 +150,13 @@ fn has_no_admin_params(params: &Params) -> bool {
 /// Returns the permits (delegated rights) that may cover the call. The job checks the permits again
 /// when it runs, because the replicated state does not list a plan's devices, and planning consumes
 /// no permit.
-fn permit_scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
+fn permit_scope_for_call(
+    state: &State,
+    caller: Principal<'_>,
+    params: &Params,
+) -> JobDeviceAuthorization {
     let registry = DeviceRegistry::from_config(&state.config);
-    let rights = DeviceRights::for_caller(state, caller, &registry);
+    let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let is_covered = has_no_admin_params(params)
         && shared_params::selected_devices(&rights.filter_visible(registry), params).is_ok();
     let permits = if is_covered {
@@ -155,13 +164,14 @@ fn permit_scope(state: &State, caller: Principal<'_>, params: &Params) -> Device
     } else {
         Vec::new()
     };
-    DeviceScope { permits, ..DeviceScope::default() }
+    JobDeviceAuthorization { permits, ..JobDeviceAuthorization::default() }
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
-    if !is_apply_call(run.params()) || run.is_action_dry_run() {
+    if !is_flash_rather_than_plan(run.params()) || run.is_action_dry_run() {
         return Ok(json!(match run.str_param("plan") {
-            Some(id) => UpdateReport::from_rows(&load_plan(&run, id).await?.0.rows_by_device()),
+            Some(id) =>
+                FirmwareUpdateReport::from_rows(&load_plan(&run, id).await?.0.rows_by_device()),
             None => update_planner::build_plan(&run).await?,
         }));
     }
@@ -175,7 +185,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
     };
     let registry = DeviceRegistry::from_config(&run.state().config);
     let no_device = Device::default();
-    let master = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &no_device);
+    let master = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &no_device);
     let (outcome, text, output) = master.memoize("ended", ended).await?;
     if let Some(name) = run.str_param("tell") {
         let words = [
@@ -184,12 +194,14 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
             ("summary", text.clone()),
         ];
         let words = words.map(|(key, word)| (key.to_owned(), word)).into();
-        let step =
-            DeviceRequest::Program { program: registry.find_action_program("tell", name)?, words };
+        let step = DeviceActionRequest::Program {
+            program: registry.find_action_program("tell", name)?,
+            words,
+        };
         let answer = master
             .send_at_most_once("tell", (step, RESTORE_POLICY), async { Ok(run.master_node_id()) })
             .await?;
-        if answer.sent != Delivery::Complete {
+        if answer.sent != DeviceRequestDelivery::Complete {
             run.warn(format!("tell: {}", answer.message));
         }
     }
@@ -200,7 +212,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
     }
 }
 
-async fn apply_plan(run: &Run) -> Result<UpdateReport, JobError> {
+async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let planned = async {
         rollout::wait_for_orphaned_jobs(run).await?;
         let (mut plan, mut params) = match run.str_param("plan") {
@@ -218,12 +230,12 @@ async fn apply_plan(run: &Run) -> Result<UpdateReport, JobError> {
         plan.params = Some(update_options::child_job_params(&params, older.unwrap_or_default()));
         Ok(plan)
     };
-    rollout::run_rollout(run, &run.memoize(PLAN_KEY, planned).await?).await
+    rollout::run_rollout(run, &run.memoize_across_reruns(PLAN_KEY, planned).await?).await
 }
 
 /// Loads the plan of an earlier job and checks that it is still valid. Also returns that job's
 /// parameters.
-async fn load_plan(run: &Run, id: &str) -> Result<(UpdateReport, Params), JobError> {
+async fn load_plan(run: &Run, id: &str) -> Result<(FirmwareUpdateReport, Params), JobError> {
     let state = run.state();
     let record = lookups::find_plan_record(run, id)
         .filter(|plan| run.caller_as_viewer().can_see_job(&plan.user, &plan.job));
@@ -235,7 +247,7 @@ async fn load_plan(run: &Run, id: &str) -> Result<(UpdateReport, Params), JobErr
             "the plan {id} is more than a day old; plan again"
         )));
     }
-    let mut plan: UpdateReport =
+    let mut plan: FirmwareUpdateReport =
         serde_json::from_value(json!(record.result.result_output)).unwrap_or_default();
     let mut all = plan.rows_by_device();
     for name in all.values().flatten().filter(|row| row.is_ready()).flat_map(|row| &row.image) {
@@ -250,7 +262,7 @@ async fn load_plan(run: &Run, id: &str) -> Result<(UpdateReport, Params), JobErr
         all.values().flatten().zip(before.values().flatten()).find(|(a, b)| a != b)
     {
         let text = row.why.clone().unwrap_or_default();
-        let output = json!(UpdateReport::from_rows(&all));
+        let output = json!(FirmwareUpdateReport::from_rows(&all));
         return Err(JobError::Partly { outcome: Outcome::Declined, text, output });
     }
     plan.plan = Some(id.to_owned());

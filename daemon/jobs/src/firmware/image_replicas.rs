@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tiebeam_core::membership::NodeState;
 use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_store_protocol::ImageRequest;
+use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 
 /// The error message when no node can serve images to BMCs.
 pub const NO_LISTENER: &str = "no node that is online has the setting images.listen";
@@ -17,9 +17,9 @@ const ROUNDS: u32 = 10;
 pub async fn send_image_store_request<T: DeserializeOwned>(
     run: &Run,
     node: u32,
-    request: ImageRequest,
+    request: FirmwareImageStoreRequest,
 ) -> Result<T, String> {
-    serde_json::from_value(run.devices().image_request(node, request).await?)
+    serde_json::from_value(run.device_requests().image_request(node, request).await?)
         .map_err(|error| error.to_string())
 }
 
@@ -46,7 +46,11 @@ pub async fn ensure_replicated(
     loop {
         let nodes = online_nodes(run);
         let replicate = |node: &u32| {
-            send_image_store_request::<bool>(run, *node, ImageRequest::Keep(file.clone()))
+            send_image_store_request::<bool>(
+                run,
+                *node,
+                FirmwareImageStoreRequest::Keep(file.clone()),
+            )
         };
         let answers = join_all(nodes.iter().map(replicate)).await;
         run.ensure_not_stopped()?;

@@ -1,18 +1,20 @@
 //! Polls firmware inventories from BMCs: for one machine during its update, or for many machines at
 //! once.
 
-use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::action::device_handle::DeviceActionContext;
 use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, TRIED_AGAIN};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, Inventory, PollDepth};
+use tiebeam_devices::firmware::bmc_inventory::{
+    BmcFirmwareInventory, FirmwareItem, FirmwarePollDepth,
+};
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// Number of devices that are polled between two progress reports.
@@ -24,15 +26,16 @@ pub struct FirmwareStatus {
     /// The machine's identity and power state.
     pub system: BmcSystem,
     /// The installed firmware and the BMC's update tasks.
-    pub firmware: Inventory,
+    pub firmware: BmcFirmwareInventory,
 }
 
 impl FirmwareStatus {
-    fn from_report(mut report: DeviceReport) -> Result<FirmwareStatus, CheckFailure> {
-        report.cells.remove(&Check::Bmc).transpose()?;
+    fn from_report(mut report: DeviceReport) -> Result<FirmwareStatus, DeviceCheckFailure> {
+        report.cells.remove(&DeviceCheck::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
-        let (system, firmware) = both
-            .ok_or_else(|| CheckFailureKind::Skipped.into_failure("it has no BMC with Redfish"))?;
+        let (system, firmware) = both.ok_or_else(|| {
+            DeviceCheckFailureKind::Skipped.into_failure("it has no BMC with Redfish")
+        })?;
         Ok(FirmwareStatus { system, firmware })
     }
 
@@ -77,23 +80,23 @@ impl FirmwareStatus {
 
 /// Whether a failed BMC poll is permanent. Retrying such a poll is pointless, and could send a
 /// password to the wrong host.
-pub fn is_permanent_failure(failure: &CheckFailure) -> bool {
+pub fn is_permanent_failure(failure: &DeviceCheckFailure) -> bool {
     match failure.fault {
         // A BMC that restarts closes its port.
-        CheckFailureKind::Refused => {
+        DeviceCheckFailureKind::Refused => {
             !failure.why.contains("closed") && !failure.why.contains(TRIED_AGAIN)
         }
-        fault => matches!(fault, CheckFailureKind::Changed | CheckFailureKind::Skipped),
+        fault => matches!(fault, DeviceCheckFailureKind::Changed | DeviceCheckFailureKind::Skipped),
     }
 }
 
 /// Polls the firmware status of one machine.
 pub async fn poll_firmware_status(
-    machine: &DeviceHandle<'_>,
-    depth: PollDepth,
-) -> Result<Result<FirmwareStatus, CheckFailure>, JobError> {
+    machine: &DeviceActionContext<'_>,
+    depth: FirmwarePollDepth,
+) -> Result<Result<FirmwareStatus, DeviceCheckFailure>, JobError> {
     Ok(FirmwareStatus::from_report(
-        machine.probe_once(SurveyKind::Firmware(depth), &[Check::Bmc]).await?,
+        machine.probe_once(ProbeRequestKind::Firmware(depth), &[DeviceCheck::Bmc]).await?,
     ))
 }
 
@@ -103,7 +106,7 @@ pub async fn poll_fleet_firmware(
     registry: &DeviceRegistry,
     devices: &[Device],
 ) -> Result<Vec<Result<FirmwareStatus, String>>, JobError> {
-    let question = SurveyKind::Firmware(PollDepth::Full);
+    let question = ProbeRequestKind::Firmware(FirmwarePollDepth::Full);
     let base =
         DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
     let mut statuses = Vec::new();
@@ -112,7 +115,8 @@ pub async fn poll_fleet_firmware(
         let count = devices.len();
         run.report_progress(done, count, &format!("{done} of {count} BMCs read"));
         let mut found =
-            probe_requests::probe_devices(run, registry, batch, &base, &|_| vec![Check::Bmc]).await;
+            probe_requests::probe_devices(run, registry, batch, &base, &|_| vec![DeviceCheck::Bmc])
+                .await;
         run.ensure_not_stopped()?;
         let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         statuses.extend(findings.map(|finding| {
@@ -121,7 +125,11 @@ pub async fn poll_fleet_firmware(
     }
     let mut warnings = BTreeMap::<&str, Vec<&str>>::new();
     for (device, status) in devices.iter().zip(&statuses) {
-        if let Ok(FirmwareStatus { firmware: Inventory { warning: Some(text), .. }, .. }) = status {
+        if let Ok(FirmwareStatus {
+            firmware: BmcFirmwareInventory { warning: Some(text), .. },
+            ..
+        }) = status
+        {
             warnings.entry(text).or_default().push(&device.target.name);
         }
     }

@@ -2,14 +2,14 @@
 //! image.
 
 use crate::devices::shared_params;
-use crate::firmware::target_result::RowResult;
+use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_devices::firmware::image::{CATALOG_FIELDS, Image, images_from_config};
+use tiebeam_devices::firmware::image::{CATALOG_FIELDS, FirmwareImageMetadata, images_from_config};
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
@@ -18,7 +18,7 @@ use tiebeam_proto::{Outcome, RpcError};
 pub const PLAN_KEY: &str = "plan";
 
 /// Looks up the image that the parameter `image` names.
-pub fn find_image(state: &State, params: &Params) -> Result<Image, RpcError> {
+pub fn find_image(state: &State, params: &Params) -> Result<FirmwareImageMetadata, RpcError> {
     find_entry(
         &images_from_config(&state.config),
         ("image", "image"),
@@ -75,7 +75,8 @@ pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
 pub fn check_image_unused(run: &Run, image: &str) -> Result<(), JobError> {
     let is_in = |rows: &Value| {
         rows.as_array().into_iter().flatten().any(|row| {
-            row["image"] == image && RowResult::from_output(row) == Some(RowResult::Ready)
+            row["image"] == image
+                && FirmwareTargetOutcome::from_output(row) == Some(FirmwareTargetOutcome::Ready)
         })
     };
     for job in run.world().latest_state().jobs.values().filter(|job| !job.has_ended()) {

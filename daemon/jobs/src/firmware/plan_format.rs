@@ -2,13 +2,13 @@
 //! output. A later job reads a plan from the history, so the fields must stay compatible.
 
 use crate::JobError;
-use crate::firmware::target_result::RowResult;
+use crate::firmware::target_result::FirmwareTargetOutcome;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config_tree::merge_patch;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_devices::firmware::image::Component;
+use tiebeam_devices::firmware::image::FirmwareComponentKind;
 use tiebeam_devices::hostlist;
 
 /// Maximum JSON size of an update plan, a status table or a firmware snapshot. Each must fit into
@@ -23,10 +23,10 @@ pub const ANY_TARGET: &str = "*";
 #[serde(default)]
 pub struct PlanRow {
     /// The image's component.
-    pub component: Component,
+    pub component: FirmwareComponentKind,
     /// The stable name of the firmware item.
     pub target: String,
-    pub result: RowResult,
+    pub result: FirmwareTargetOutcome,
     /// The version that was running when the plan was created.
     pub from: Option<String>,
     /// The image's version.
@@ -49,11 +49,11 @@ pub type PlanRows = BTreeMap<String, Vec<PlanRow>>;
 impl PlanRow {
     /// Whether the row is waiting to be applied.
     pub fn is_ready(&self) -> bool {
-        self.result == RowResult::Ready
+        self.result == FirmwareTargetOutcome::Ready
     }
 
     /// Sets the row's result and reason.
-    pub fn set_result(&mut self, result: RowResult, why: Option<&str>) {
+    pub fn set_result(&mut self, result: FirmwareTargetOutcome, why: Option<&str>) {
         self.result = result;
         self.why = why.map(tiebeam_devices::check_result::sanitize_line);
     }
@@ -80,7 +80,7 @@ pub fn row_device_names(row: &Value) -> Vec<String> {
 /// memoizes its plan in this form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct UpdateReport {
+pub struct FirmwareUpdateReport {
     pub summary: String,
     /// The number of rows with each result.
     pub counts: BTreeMap<String, usize>,
@@ -104,8 +104,8 @@ pub struct UpdateReport {
     pub held: Option<BTreeMap<String, String>>,
 }
 
-impl UpdateReport {
-    pub fn from_rows(rows: &PlanRows) -> UpdateReport {
+impl FirmwareUpdateReport {
+    pub fn from_rows(rows: &PlanRows) -> FirmwareUpdateReport {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for row in rows.values().flatten() {
             *counts.entry(row.result.as_str().to_owned()).or_default() += 1;
@@ -114,11 +114,11 @@ impl UpdateReport {
             Vec::from_iter(counts.iter().rev().map(|(word, count)| format!("{word} {count}")));
         let each =
             rows.iter().flat_map(|(device, rows)| rows.iter().map(|row| (device.as_str(), row)));
-        UpdateReport {
+        FirmwareUpdateReport {
             summary: summary.join(", "),
             counts,
             rows: merge_identical_rows(each),
-            ..UpdateReport::default()
+            ..FirmwareUpdateReport::default()
         }
     }
 

@@ -1,19 +1,19 @@
 //! Timeouts that are counted in a machine's poll intervals.
 
 use crate::JobError;
-use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::action::device_handle::DeviceActionContext;
 
 /// An in-memory timer for polling loops. After a failover the new master restarts the timer, which
 /// only lengthens the wait. Hard deadlines are persisted separately.
 #[derive(Clone, Copy)]
 pub struct PollTimer<'a> {
-    machine: &'a DeviceHandle<'a>,
+    machine: &'a DeviceActionContext<'a>,
     since_us: u64,
 }
 
 impl<'a> PollTimer<'a> {
     /// Starts the timer.
-    pub fn new(machine: &'a DeviceHandle<'a>) -> PollTimer<'a> {
+    pub fn new(machine: &'a DeviceActionContext<'a>) -> PollTimer<'a> {
         PollTimer { machine, since_us: machine.run.clock().cluster_time_us() }
     }
 

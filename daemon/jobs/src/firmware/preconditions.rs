@@ -2,7 +2,7 @@
 //! each image.
 
 use super::inventory::FirmwareStatus;
-use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::action::device_handle::DeviceActionContext;
 use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::Hold;
+use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::status_table::StatusQuery;
+use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The reason why this BMC cannot currently accept an image.
@@ -37,7 +37,7 @@ pub fn health_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option
 /// Describes the hold (reservation) that blocks this user's update, if any. A finished job's hold
 /// does not block the update, because the update takes that hold over.
 pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<String> {
-    let hold = Hold::for_device(&state.config, device)?;
+    let hold = DeviceHold::for_device(&state.config, device)?;
     let is_live =
         hold.job.as_ref().and_then(|job| state.live_job(job)).is_some_and(|job| !job.has_ended());
     let other = hold.user_hold().filter(|person| person.by != user).or(is_live.then_some(&hold))?;
@@ -48,7 +48,7 @@ pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<St
 /// writing. Polling cannot detect a write without a BMC task, or a shutdown that has just begun.
 /// The time window is one poll shorter than the timeout in `device_return`, so that job does not
 /// time out first.
-pub fn may_still_be_flashing(machine: &DeviceHandle<'_>, device: &str) -> bool {
+pub fn may_still_be_flashing(machine: &DeviceActionContext<'_>, device: &str) -> bool {
     let world = machine.run.world();
     let lasts_us =
         u64::from(UNRESPONSIVE_POLLS - 1) * machine.device.entry.poll_interval_ms() * 1000;
@@ -61,11 +61,12 @@ pub fn may_still_be_flashing(machine: &DeviceHandle<'_>, device: &str) -> bool {
 
 /// Returns a reason to decline a blade while its shared BMC may still be writing an image. The
 /// reason does not reveal the names of other blades.
-pub fn shared_bmc_refusal_reason(machine: &DeviceHandle<'_>) -> Option<String> {
+pub fn shared_bmc_refusal_reason(machine: &DeviceActionContext<'_>) -> Option<String> {
     let state = machine.run.world().latest_state();
     let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
     let is_behind_own = |name: &str| {
-        let device = DeviceRegistry::for_device(&state.config, name).resolve_device(name);
+        let device =
+            DeviceRegistry::from_config_for_device(&state.config, name).resolve_device(name);
         device.is_ok_and(|device| device.target.bmc.as_ref().map(|bmc| &bmc.address) == own)
     };
     let is_unsure =
@@ -77,10 +78,10 @@ pub fn shared_bmc_refusal_reason(machine: &DeviceHandle<'_>) -> Option<String> {
 pub fn parse_required_checks(
     registry: &DeviceRegistry,
     params: &Params,
-) -> Result<Option<StatusQuery>, RpcError> {
+) -> Result<Option<DeviceStatusQuery>, RpcError> {
     let checks = Some(shared_params::string_list_param(params, "require"))
         .filter(|checks| !checks.is_empty());
-    let query = checks.map(|checks| StatusQuery::parse(registry, &checks, &Value::Null));
+    let query = checks.map(|checks| DeviceStatusQuery::parse(registry, &checks, &Value::Null));
     query.transpose().map_err(|error| error.field("require"))
 }
 
@@ -95,7 +96,7 @@ pub async fn unmet_requirements(
         return Ok(BTreeMap::new());
     };
     let base =
-        DeviceSurvey { timeout_s: SurveyKind::Checks.timeout_s(), ..DeviceSurvey::default() };
+        DeviceSurvey { timeout_s: ProbeRequestKind::Checks.timeout_s(), ..DeviceSurvey::default() };
     let probes = probe_requests::collect_status_reports(
         run,
         registry,
@@ -114,7 +115,7 @@ pub async fn unmet_requirements(
 }
 
 /// Declines the job if the machine fails a check that the parameter `require` lists.
-pub async fn check_requirements_met(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub async fn check_requirements_met(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let unmet =
         unmet_requirements(machine.run, machine.registry, std::slice::from_ref(machine.device))
             .await?;

@@ -1,16 +1,16 @@
 //! Applies a firmware update plan with one child job for each machine, in a sliding window. Cluster
 //! nodes are updated last.
 
-use super::plan_format::{self, PlanRow, PlanRows, UpdateReport};
+use super::plan_format::{self, FirmwareUpdateReport, PlanRow, PlanRows};
 use super::shared_bmc;
 use super::update_options::{self, ACT_PARAMS, WEEK_S};
-use crate::devices::access_rights::DeviceRights;
-use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::access_rights::CallerDevicePermits;
+use crate::devices::action::device_handle::DeviceActionContext;
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, partition_cluster_nodes_last};
 use crate::devices::action::slurm_drain;
-use crate::firmware::target_result::RowResult;
-use crate::node_batches::BatchPolicy;
-use crate::world_traits::{ChildJob, ChildOptions};
+use crate::firmware::target_result::FirmwareTargetOutcome;
+use crate::node_batches::NodeBatchPolicy;
+use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{JobError, Run};
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::Hold;
+use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -32,7 +32,7 @@ const TICK_MS: u64 = 250;
 /// The result of one machine's update. The parent job stores this copy, because the history may
 /// prune the child job's record.
 #[derive(Default, Serialize, Deserialize)]
-struct MachineResult {
+struct MachineUpdateResult {
     /// `None` while the child job runs.
     outcome: Option<Outcome>,
     why: Option<String>,
@@ -42,7 +42,7 @@ struct MachineResult {
     held: Option<String>,
 }
 
-impl MachineResult {
+impl MachineUpdateResult {
     fn has_failed(&self) -> bool {
         self.held.is_some()
             || self.outcome.is_some_and(|end| !matches!(end, Outcome::Ok | Outcome::Declined))
@@ -61,14 +61,14 @@ struct Rollout<'a> {
     term: u64,
 }
 
-type MachineResults = BTreeMap<String, MachineResult>;
+type MachineResults = BTreeMap<String, MachineUpdateResult>;
 
 /// The ids of the caller's permits (delegated rights) that cover an update of all these devices.
 /// Returns `None` if the caller needs no permit.
 pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
     let state =
-        Some(run.world().latest_state()).filter(|state| !state.is_permit_issuer(run.caller()))?;
-    let rights = DeviceRights::for_caller(
+        Some(run.world().latest_state()).filter(|state| !state.may_issue_permits(run.caller()))?;
+    let rights = CallerDevicePermits::for_caller(
         &state,
         run.principal(),
         &DeviceRegistry::from_config(&state.config),
@@ -97,7 +97,10 @@ pub async fn wait_for_orphaned_jobs(run: &Run) -> Result<(), JobError> {
 }
 
 /// Applies a firmware update plan to all its machines.
-pub async fn run_rollout(run: &Run, plan: &UpdateReport) -> Result<UpdateReport, JobError> {
+pub async fn run_rollout(
+    run: &Run,
+    plan: &FirmwareUpdateReport,
+) -> Result<FirmwareUpdateReport, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let rows = plan.rows_by_device();
     let known = registry
@@ -111,7 +114,7 @@ pub async fn run_rollout(run: &Run, plan: &UpdateReport) -> Result<UpdateReport,
         let names = |some: Vec<Device>| Vec::from_iter(some.into_iter().map(|one| one.target.name));
         Ok(<[_; 2]>::from(partition_cluster_nodes_last(run, &ACT_PARAMS, ready)).map(names))
     };
-    let [others, members] = run.memoize("order", order).await?;
+    let [others, members] = run.memoize_across_reruns("order", order).await?;
     let params = plan.params.clone().unwrap_or_default();
     let count = others.len() + members.len();
     let carriers = shared_bmc::bmc_updater_by_blade(&devices, &rows);
@@ -128,7 +131,7 @@ pub async fn run_rollout(run: &Run, plan: &UpdateReport) -> Result<UpdateReport,
     };
     let at_once = run
         .param("batch")
-        .map_or(1, |_| BatchPolicy::from_params(run, count).size.min(CONCURRENCY_MAX));
+        .map_or(1, |_| NodeBatchPolicy::from_params(run, count).size.min(CONCURRENCY_MAX));
     let mut outcomes = MachineResults::new();
     rollout.update_machines(&others, at_once, &mut outcomes).await?;
     rollout.update_machines(&members, 1, &mut outcomes).await?;
@@ -192,17 +195,22 @@ impl Rollout<'_> {
     }
 
     /// Returns a declined result for a blade if the update of its shared BMC did not succeed.
-    fn bmc_failure_result(&self, name: &str, outcomes: &MachineResults) -> Option<MachineResult> {
+    fn bmc_failure_result(
+        &self,
+        name: &str,
+        outcomes: &MachineResults,
+    ) -> Option<MachineUpdateResult> {
         let other = self.bmc_updaters.get(name)?;
         let targets = &outcomes.get(other)?.targets;
         let is_updated = |row: &PlanRow| {
-            RowResult::from_output(&targets[&row.target]).is_some_and(RowResult::is_up_to_date)
+            FirmwareTargetOutcome::from_output(&targets[&row.target])
+                .is_some_and(FirmwareTargetOutcome::is_up_to_date)
         };
         (!self.rows[other].iter().filter(|row| shared_bmc::updates_shared_bmc(row)).all(is_updated))
-            .then(|| MachineResult {
+            .then(|| MachineUpdateResult {
                 outcome: Some(Outcome::Declined),
                 why: Some("the update of its BMC did not end well".to_owned()),
-                ..MachineResult::default()
+                ..MachineUpdateResult::default()
             })
     }
 
@@ -251,18 +259,21 @@ impl Rollout<'_> {
             ),
             key: name.clone(),
             deadline_s: WEEK_S,
-            child_options: ChildOptions { outlives_parent: true, permits, charged_permit: None },
+            child_options: ChildJobOptions { outlives_parent: true, permits, charged_permit: None },
         }
     }
 
     /// Updates one machine. Then waits until the machine is back in service, or until an error
     /// explains why it is still held (reserved).
-    async fn update_machine(&self, name: &String) -> Result<(String, MachineResult), JobError> {
+    async fn update_machine(
+        &self,
+        name: &String,
+    ) -> Result<(String, MachineUpdateResult), JobError> {
         let end = async {
             self.run.world().record_value(&format!("begun {name}"), Value::Null).await?;
             let was_drained = self.was_drained_externally(name).await?;
             let end = match self.run.world().run_child(self.build_child_job(name)).await {
-                Ok(record) => MachineResult {
+                Ok(record) => MachineUpdateResult {
                     outcome: record.outcome,
                     why: record.result.result_desc.clone(),
                     targets: json!(record.result.result_output),
@@ -271,22 +282,22 @@ impl Rollout<'_> {
                         held => held,
                     },
                 },
-                Err(error) => MachineResult {
+                Err(error) => MachineUpdateResult {
                     outcome: Some(error.outcome()),
                     why: Some(error.to_string()),
-                    ..MachineResult::default()
+                    ..MachineUpdateResult::default()
                 },
             };
             self.check_term_unchanged()?;
             Ok(end)
         };
-        Ok((name.clone(), self.run.memoize(&format!("end {name}"), end).await?))
+        Ok((name.clone(), self.run.memoize_across_reruns(&format!("end {name}"), end).await?))
     }
 
     /// Queries Slurm for the machine's node status. Returns `None` if the status is unavailable.
     async fn query_slurm_node(&self, name: &str) -> Option<slurm_drain::SlurmNode> {
         let machine =
-            DeviceHandle::new(self.run, self.registry, &ACT_PARAMS, self.devices.get(name)?);
+            DeviceActionContext::new(self.run, self.registry, &ACT_PARAMS, self.devices.get(name)?);
         slurm_drain::query_slurm_status(&machine, 0).await.ok()
     }
 
@@ -309,7 +320,7 @@ impl Rollout<'_> {
                 .await
                 .is_none_or(|slurm_node| slurm_node.foreign_reason.is_some()))
         };
-        self.run.memoize(&format!("drained {name}"), query).await
+        self.run.memoize_across_reruns(&format!("drained {name}"), query).await
     }
 
     async fn wait_for_device_return(
@@ -318,7 +329,7 @@ impl Rollout<'_> {
         job: &str,
     ) -> Result<Option<String>, JobError> {
         let world = self.run.world();
-        while Hold::for_device(&world.latest_state().config, name)
+        while DeviceHold::for_device(&world.latest_state().config, name)
             .is_some_and(|hold| hold.job.as_deref() == Some(job))
         {
             let stopped =
@@ -334,27 +345,29 @@ impl Rollout<'_> {
 
     fn build_update_report(
         mut self,
-        plan: &UpdateReport,
+        plan: &FirmwareUpdateReport,
         outcomes: &MachineResults,
-    ) -> Result<UpdateReport, JobError> {
+    ) -> Result<FirmwareUpdateReport, JobError> {
         let mut results = Vec::new();
         for (name, rows) in &mut self.rows {
             for row in rows.iter_mut().filter(|row| row.is_ready()) {
                 let end = outcomes.get(name);
                 let own = end.map_or(&Value::Null, |end| &end.targets[&row.target]);
                 match (
-                    RowResult::from_output(own),
+                    FirmwareTargetOutcome::from_output(own),
                     end.map(|end| (end.outcome, end.why.as_deref())),
                 ) {
                     (Some(result), _) => row.set_result(result, own["why"].as_str()),
-                    (None, Some((None, _))) => row.set_result(RowResult::Running, None),
+                    (None, Some((None, _))) => row.set_result(FirmwareTargetOutcome::Running, None),
                     (None, Some((Some(Outcome::Declined), why))) => {
-                        row.set_result(RowResult::Declined, why)
+                        row.set_result(FirmwareTargetOutcome::Declined, why)
                     }
                     (None, Some((Some(Outcome::Indeterminate), why))) => {
-                        row.set_result(RowResult::Unknown, why)
+                        row.set_result(FirmwareTargetOutcome::Unknown, why)
                     }
-                    (None, end) => row.set_result(RowResult::NotRun, end.and_then(|(_, why)| why)),
+                    (None, end) => {
+                        row.set_result(FirmwareTargetOutcome::NotRun, end.and_then(|(_, why)| why))
+                    }
                 }
                 results.push(row.result);
             }
@@ -362,23 +375,25 @@ impl Rollout<'_> {
         let held = BTreeMap::from_iter(
             outcomes.iter().filter_map(|(name, end)| Some((name.clone(), end.held.clone()?))),
         );
-        let output = UpdateReport {
+        let output = FirmwareUpdateReport {
             plan: plan.plan.clone(),
             snapshot: plan.snapshot.clone(),
             held: Some(held.clone()),
-            ..UpdateReport::from_rows(&self.rows)
+            ..FirmwareUpdateReport::from_rows(&self.rows)
         };
-        let are_all = |allowed: &[RowResult]| results.iter().all(|one| allowed.contains(one));
+        let are_all =
+            |allowed: &[FirmwareTargetOutcome]| results.iter().all(|one| allowed.contains(one));
         // Do not decline the job because of an unresponsive BMC if the rest of the fleet is up to
         // date.
-        let has = |result: RowResult| output.counts.contains_key(result.as_str());
+        let has = |result: FirmwareTargetOutcome| output.counts.contains_key(result.as_str());
         let is_refused = |row: &PlanRow| {
-            row.result == RowResult::Declined && row.target != plan_format::ANY_TARGET
+            row.result == FirmwareTargetOutcome::Declined && row.target != plan_format::ANY_TARGET
         };
         let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);
-        let is_declined = has(RowResult::Declined) && !(is_current && has(RowResult::Already));
+        let is_declined = has(FirmwareTargetOutcome::Declined)
+            && !(is_current && has(FirmwareTargetOutcome::Already));
         let outcome = match self.run.stop_reason() {
-            None if are_all(&[RowResult::Declined, RowResult::NotRun])
+            None if are_all(&[FirmwareTargetOutcome::Declined, FirmwareTargetOutcome::NotRun])
                 && is_declined
                 && held.is_empty() =>
             {
@@ -387,7 +402,7 @@ impl Rollout<'_> {
             _ if results.iter().all(|one| one.is_up_to_date()) && held.is_empty() => {
                 return Ok(output);
             }
-            _ if results.contains(&RowResult::Unknown) => Outcome::Indeterminate,
+            _ if results.contains(&FirmwareTargetOutcome::Unknown) => Outcome::Indeterminate,
             stop => stop.map_or(Outcome::Failed, |stop| stop.outcome()),
         };
         let reasons = outcomes.iter().filter_map(|(name, end)| {

@@ -4,7 +4,7 @@
 use super::plan_format::{PlanRow, PlanRows};
 use std::collections::BTreeMap;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::image::Component;
+use tiebeam_devices::firmware::image::FirmwareComponentKind;
 
 /// The address of a device's BMC.
 pub fn bmc_address(devices: &BTreeMap<String, Device>, name: &str) -> Option<String> {
@@ -13,7 +13,7 @@ pub fn bmc_address(devices: &BTreeMap<String, Device>, name: &str) -> Option<Str
 
 /// Whether this row of an update plan updates a BMC that several devices share.
 pub fn updates_shared_bmc(row: &PlanRow) -> bool {
-    row.is_ready() && row.shared && row.component == Component::Bmc
+    row.is_ready() && row.shared && row.component == FirmwareComponentKind::Bmc
 }
 
 /// Maps each blade to the neighboring blade that is planned to update their shared BMC.

@@ -7,7 +7,7 @@ use serde_json::Value;
 /// alphabetical order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "&'static str")]
-pub enum RowResult {
+pub enum FirmwareTargetOutcome {
     /// The default for a row that the caller supplied without a result.
     #[default]
     Unset,
@@ -31,22 +31,22 @@ pub enum RowResult {
     Updated,
 }
 
-const RESULT_NAMES: [(RowResult, &str); 9] = [
-    (RowResult::Already, "already"),
-    (RowResult::Declined, "declined"),
-    (RowResult::Failed, "failed"),
-    (RowResult::NoImage, "no_image"),
-    (RowResult::NotRun, "not_run"),
-    (RowResult::Ready, "ready"),
-    (RowResult::Running, "running"),
-    (RowResult::Unknown, "unknown"),
-    (RowResult::Updated, "updated"),
+const RESULT_NAMES: [(FirmwareTargetOutcome, &str); 9] = [
+    (FirmwareTargetOutcome::Already, "already"),
+    (FirmwareTargetOutcome::Declined, "declined"),
+    (FirmwareTargetOutcome::Failed, "failed"),
+    (FirmwareTargetOutcome::NoImage, "no_image"),
+    (FirmwareTargetOutcome::NotRun, "not_run"),
+    (FirmwareTargetOutcome::Ready, "ready"),
+    (FirmwareTargetOutcome::Running, "running"),
+    (FirmwareTargetOutcome::Unknown, "unknown"),
+    (FirmwareTargetOutcome::Updated, "updated"),
 ];
 
-impl RowResult {
+impl FirmwareTargetOutcome {
     /// Parses the field `result` of a job's output, if present.
-    pub fn from_output(output: &Value) -> Option<RowResult> {
-        RowResult::deserialize(&output["result"]).ok()
+    pub fn from_output(output: &Value) -> Option<FirmwareTargetOutcome> {
+        FirmwareTargetOutcome::deserialize(&output["result"]).ok()
     }
 
     pub fn as_str(self) -> &'static str {
@@ -55,19 +55,19 @@ impl RowResult {
 
     /// Whether the target runs the image's version.
     pub fn is_up_to_date(self) -> bool {
-        matches!(self, RowResult::Updated | RowResult::Already)
+        matches!(self, FirmwareTargetOutcome::Updated | FirmwareTargetOutcome::Already)
     }
 }
 
-impl From<String> for RowResult {
-    fn from(text: String) -> RowResult {
+impl From<String> for FirmwareTargetOutcome {
+    fn from(text: String) -> FirmwareTargetOutcome {
         let known = RESULT_NAMES.iter().find(|(_, word)| *word == text);
-        known.map_or(RowResult::Unset, |(result, _)| *result)
+        known.map_or(FirmwareTargetOutcome::Unset, |(result, _)| *result)
     }
 }
 
-impl From<RowResult> for &'static str {
-    fn from(result: RowResult) -> &'static str {
+impl From<FirmwareTargetOutcome> for &'static str {
+    fn from(result: FirmwareTargetOutcome) -> &'static str {
         result.as_str()
     }
 }
@@ -83,8 +83,8 @@ mod tests {
         assert!(RESULT_NAMES.is_sorted_by_key(|(_, word)| *word));
         for (result, word) in RESULT_NAMES {
             assert_eq!(json!(result), word);
-            assert_eq!(RowResult::from_output(&json!({"result": word})), Some(result));
+            assert_eq!(FirmwareTargetOutcome::from_output(&json!({"result": word})), Some(result));
         }
-        assert_eq!(RowResult::from_output(&json!({})), None);
+        assert_eq!(FirmwareTargetOutcome::from_output(&json!({})), None);
     }
 }

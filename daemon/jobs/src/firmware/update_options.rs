@@ -1,16 +1,16 @@
 //! The parameters that an update passes to its child jobs, and the declarations that firmware jobs
 //! share.
 
-use crate::devices::action::action_params::{ActionKind, DeviceActionParams};
+use crate::devices::action::action_params::{DeviceActionKind, DeviceActionParams};
 use crate::devices::shared_params;
 use crate::error::check_param_range;
 use serde::Deserialize;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::DeviceSelector;
-use tiebeam_devices::firmware::image_selection::SelectionOptions;
+use tiebeam_devices::firmware::image_selection::FirmwareSelectionOptions;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
@@ -87,14 +87,17 @@ pub const fn with_inherited_params<const ALL: usize>(own: &[Param]) -> [Param; A
 }
 
 /// Base declaration for firmware jobs that modify the configuration.
-pub const MODIFY: Declaration =
-    Declaration { group: "firmware", since_level: feature_level::FIRMWARE, ..Declaration::MODIFY };
+pub const MODIFY: JobDeclaration = JobDeclaration {
+    group: "firmware",
+    since_level: feature_level::FIRMWARE,
+    ..JobDeclaration::MODIFY
+};
 /// Base declaration for firmware jobs that poll or change devices.
-pub const ACT: Declaration = Declaration {
+pub const ACT: JobDeclaration = JobDeclaration {
     group: "firmware",
     since_level: feature_level::FIRMWARE,
     is_patient: true,
-    ..Declaration::ACT
+    ..JobDeclaration::ACT
 };
 
 /// The device action parameters of all firmware jobs. Each job is treated as a restart, so that a
@@ -102,7 +105,7 @@ pub const ACT: Declaration = Declaration {
 pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     job: "firmware_flash",
     verb_name: String::new(),
-    verb: ActionKind::Restart(None),
+    verb: DeviceActionKind::Restart(None),
     is_forced: false,
 };
 
@@ -124,8 +127,8 @@ pub fn check_inherited_params(params: &Params) -> Result<(), RpcError> {
 }
 
 /// Reads the parameters that select images.
-pub fn image_selection_options(params: &Params) -> SelectionOptions {
-    SelectionOptions::deserialize(params).unwrap_or_default()
+pub fn image_selection_options(params: &Params) -> FirmwareSelectionOptions {
+    FirmwareSelectionOptions::deserialize(params).unwrap_or_default()
 }
 
 /// Resolves the parameter `device`. Also returns a registry that contains at least that device.
@@ -134,7 +137,7 @@ pub fn resolve_device(
     params: &Params,
 ) -> Result<(DeviceRegistry, Device), RpcError> {
     let name = shared_params::str_param(params, "device");
-    let registry = DeviceRegistry::for_device(&state.config, name);
+    let registry = DeviceRegistry::from_config_for_device(&state.config, name);
     let own = DeviceSelector::new(&registry.devices).canonical_name(name).unwrap_or(name);
     let device = registry.resolve_device(own).map_err(|error| error.field("device"))?;
     Ok((registry, device))
@@ -143,14 +146,18 @@ pub fn resolve_device(
 /// The locks of a job that takes `device` and its `neighbours` out of service, or returns them to
 /// service. Jobs on blades are serialised by a lock on the shared BMC, which the function `on_bmc`
 /// creates. Locking the BMC avoids revealing other blades' names to a caller with limited rights.
-pub fn maintenance_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock) -> Vec<Lock> {
+pub fn maintenance_locks(
+    state: &State,
+    params: &Params,
+    on_bmc: fn(String) -> JobPathLock,
+) -> Vec<JobPathLock> {
     let (own, bmc) = resolve_device(state, params)
         .ok()
         .map(|(_, one)| (one.target.name, one.target.bmc))
         .unzip();
     let names = own.into_iter().chain(shared_params::string_list_param(params, "neighbours"));
     let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
-    names.map(|name| Lock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
+    names.map(|name| JobPathLock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
 }
 
 /// The time limit for flashing one image to one target, in seconds.

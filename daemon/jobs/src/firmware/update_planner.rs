@@ -2,20 +2,22 @@
 //! each device.
 
 use super::inventory::{self, FirmwareStatus};
-use super::plan_format::{self, ANY_TARGET, PlanRow, PlanRows, UpdateReport};
+use super::plan_format::{self, ANY_TARGET, FirmwareUpdateReport, PlanRow, PlanRows};
 use super::update_options::{self, WEEK_S};
 use super::{image_replicas, lookups, preconditions};
 use crate::devices::{access_rights, probe_requests, shared_params};
-use crate::firmware::target_result::RowResult;
+use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::image::{Component, Image, Images, images_from_config};
-use tiebeam_devices::firmware::image_selection::{ImageSelector, SelectionOptions};
+use tiebeam_devices::firmware::image::{
+    FirmwareComponentKind, FirmwareImageMetadata, Images, images_from_config,
+};
+use tiebeam_devices::firmware::image_selection::{FirmwareSelectionOptions, ImageSelector};
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// Rough estimate of the seconds that one image takes, including the restart.
@@ -27,7 +29,7 @@ const CLOCK_SKEW_MAX_S: u64 = 300;
 type SnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
 
 /// Polls the devices and returns the plan as job output.
-pub async fn build_plan(run: &Run) -> Result<UpdateReport, JobError> {
+pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let state = run.state();
     let params = run.params();
     let registry = access_rights::visible_registry(&state, run.principal());
@@ -60,7 +62,7 @@ pub async fn build_plan(run: &Run) -> Result<UpdateReport, JobError> {
         {
             rows.iter_mut()
                 .filter(|row| row.is_ready())
-                .for_each(|row| row.set_result(RowResult::Declined, Some(&why)));
+                .for_each(|row| row.set_result(FirmwareTargetOutcome::Declined, Some(&why)));
         }
         let bmc = target.bmc.as_ref().map(|bmc| &bmc.address);
         rows.retain(|row| {
@@ -90,7 +92,7 @@ fn snapshot_versions(run: &Run) -> Result<SnapshotVersions, JobError> {
 
 fn declined_row(target: &str, why: &str) -> PlanRow {
     let mut row = PlanRow { target: target.to_owned(), ..PlanRow::default() };
-    row.set_result(RowResult::Declined, Some(why));
+    row.set_result(FirmwareTargetOutcome::Declined, Some(why));
     row
 }
 
@@ -115,16 +117,20 @@ fn plan_device_rows(
             None => choose_row_image(&mut row, choice, &request),
             Some(None) => continue,
             Some(Some(version)) if version == item.version && !request.same => {
-                row.set_result(RowResult::Already, None)
+                row.set_result(FirmwareTargetOutcome::Already, None)
             }
             Some(Some(version)) => match choice.image_for_version(version) {
                 Some((name, _)) => choose_row_image(
                     &mut row,
                     choice,
-                    &SelectionOptions { to: Some(name.clone()), older: true, ..request.clone() },
+                    &FirmwareSelectionOptions {
+                        to: Some(name.clone()),
+                        older: true,
+                        ..request.clone()
+                    },
                 ),
                 None => row.set_result(
-                    RowResult::NoImage,
+                    FirmwareTargetOutcome::NoImage,
                     Some(&format!("no image of {version} is stored")),
                 ),
             },
@@ -138,19 +144,26 @@ fn plan_device_rows(
     Ok(rows)
 }
 
-fn choose_row_image(row: &mut PlanRow, choice: ImageSelector<'_>, request: &SelectionOptions) {
+fn choose_row_image(
+    row: &mut PlanRow,
+    choice: ImageSelector<'_>,
+    request: &FirmwareSelectionOptions,
+) {
     let ((name, image), note) = match choice.select_image(request) {
         Ok(picked) => picked,
-        Err(why) => return row.set_result(RowResult::NoImage, Some(&why)),
+        Err(why) => return row.set_result(FirmwareTargetOutcome::NoImage, Some(&why)),
     };
     (row.component, row.image, row.to) =
         (image.component, Some(name.clone()), Some(image.version.clone()));
     match choice.flash_refusal_reason(image, request) {
         _ if image.matches_version(&choice.item.version) && !request.same => {
-            row.set_result(RowResult::Already, note.as_deref())
+            row.set_result(FirmwareTargetOutcome::Already, note.as_deref())
         }
-        Some(why) => row.set_result(RowResult::Declined, Some(&why)),
-        None => row.set_result(RowResult::Ready, note.or(choice.rollback_note(image)).as_deref()),
+        Some(why) => row.set_result(FirmwareTargetOutcome::Declined, Some(&why)),
+        None => row.set_result(
+            FirmwareTargetOutcome::Ready,
+            note.or(choice.rollback_note(image)).as_deref(),
+        ),
     }
 }
 
@@ -175,9 +188,9 @@ pub async fn check_image_files(
                 return Err(JobError::Declined(image_replicas::NO_LISTENER.to_owned()));
             }
             Ok(_) => {}
-            Err(why) => {
-                rows.into_iter().for_each(|row| row.set_result(RowResult::Declined, Some(&why)))
-            }
+            Err(why) => rows
+                .into_iter()
+                .for_each(|row| row.set_result(FirmwareTargetOutcome::Declined, Some(&why))),
         }
     }
     Ok(())
@@ -198,7 +211,8 @@ fn warn_of_bmc_risks(
         {
             clocks.push(target.name.as_str());
         }
-        let updates_bmc = |row: &PlanRow| row.is_ready() && row.component == Component::Bmc;
+        let updates_bmc =
+            |row: &PlanRow| row.is_ready() && row.component == FirmwareComponentKind::Bmc;
         if entry.repin.is_none() && all[&target.name].iter().any(updates_bmc) {
             keys.push(target.name.as_str());
         }
@@ -247,7 +261,7 @@ async fn warn_of_active_users(
 ) {
     let restarts = |row: &PlanRow| {
         let image = row.image.as_ref().and_then(|name| images.get(name));
-        row.is_ready() && image.is_some_and(Image::restarts_host)
+        row.is_ready() && image.is_some_and(FirmwareImageMetadata::restarts_host)
     };
     let is_affected = |Device { target, .. }: &&Device| {
         !run.bool_param("busy", false)
@@ -256,12 +270,14 @@ async fn warn_of_active_users(
     };
     let devices = Vec::from_iter(devices.iter().filter(is_affected).cloned());
     let base =
-        DeviceSurvey { timeout_s: SurveyKind::Checks.timeout_s(), ..DeviceSurvey::default() };
-    let found =
-        probe_requests::probe_devices(run, registry, &devices, &base, &|_| vec![Check::Users])
-            .await;
-    let used =
-        found.iter().filter(|(_, report)| report.check_value(&Check::Users).as_u64() > Some(0));
+        DeviceSurvey { timeout_s: ProbeRequestKind::Checks.timeout_s(), ..DeviceSurvey::default() };
+    let found = probe_requests::probe_devices(run, registry, &devices, &base, &|_| {
+        vec![DeviceCheck::Users]
+    })
+    .await;
+    let used = found
+        .iter()
+        .filter(|(_, report)| report.value_of_check(&DeviceCheck::Users).as_u64() > Some(0));
     let names = Vec::from_iter(used.map(|(name, _)| name.as_str()));
     if !names.is_empty() {
         let text = "users are logged in, which declines a restart unless the plan has `busy`";
@@ -269,8 +285,8 @@ async fn warn_of_active_users(
     }
 }
 
-fn build_plan_report(run: &Run, all: &PlanRows) -> UpdateReport {
-    let mut output = UpdateReport::from_rows(all);
+fn build_plan_report(run: &Run, all: &PlanRows) -> FirmwareUpdateReport {
+    let mut output = FirmwareUpdateReport::from_rows(all);
     let id = run.job_id();
     let count = |matches: fn(&PlanRow) -> bool| {
         all.values().flatten().filter(|row| matches(row)).count() as u64

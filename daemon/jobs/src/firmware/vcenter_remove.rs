@@ -1,17 +1,17 @@
 //! `vcenter_remove`: unregisters a vCenter.
 
 use super::update_options;
-use crate::devices::registry_edit::{self, EditSummary};
+use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "vcenter_remove",
         summary: "Remove a vCenter",
         description: "Fails if the `host` field of a device refers to the vCenter.",
@@ -29,12 +29,12 @@ pub(crate) static JOB: Job = Job {
 fn remove_vcenter_entry(
     registry: &mut DeviceRegistry,
     params: &Params,
-) -> Result<EditSummary, RpcError> {
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let name = shared_params::str_param(params, "name");
     registry.vcenter_as_device("name", name)?;
     registry.vcenters.remove(name);
     registry_edit::check_no_dangling_references(registry)?;
-    Ok(EditSummary::from_names([name]))
+    Ok(DeviceRegistryEditSummary::from_names([name]))
 }
 
 async fn vcenter_remove(run: Run) -> Result<Value, JobError> {

@@ -1,18 +1,18 @@
 //! `vcenter_set`: registers a vCenter.
 
 use super::update_options;
-use crate::devices::registry_edit::{self, EditSummary};
+use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "vcenter_set",
         summary: "Register a vCenter, or change its fields",
         description: "Afterwards, run `vcenter_sync` to match the vCenter's hosts to devices.",
@@ -45,7 +45,7 @@ pub(crate) static JOB: Job = Job {
 fn set_vcenter_entry(
     registry: &mut DeviceRegistry,
     params: &Params,
-) -> Result<EditSummary, RpcError> {
+) -> Result<DeviceRegistryEditSummary, RpcError> {
     let name = shared_params::str_param(params, "name");
     let text = |key: &str| Some(params.get(key)?.as_str()?.to_owned());
     check_name("name", name)?;
@@ -53,14 +53,14 @@ fn set_vcenter_entry(
     text("address").into_iter().for_each(|address| vcenter.address = address);
     text("credential").into_iter().for_each(|credential| vcenter.credential = credential);
     vcenter.pin = text("pin").or(vcenter.pin.take());
-    Ok(EditSummary::from_names([name]))
+    Ok(DeviceRegistryEditSummary::from_names([name]))
 }
 
 async fn vcenter_set(run: Run) -> Result<Value, JobError> {
     let name = shared_params::str_param(run.params(), "name");
     let (registry, _) = registry_edit::plan_edit(&run, set_vcenter_entry)?;
     let at = path(&["vcenters", name]);
-    run.revision_at(&at);
+    run.last_change_revision(&at);
     run.set_config(&at, json!(registry.vcenters.get(name)))?;
     Ok(Value::Null)
 }

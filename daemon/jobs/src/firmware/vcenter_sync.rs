@@ -4,19 +4,19 @@
 //! writes has changed meanwhile.
 
 use super::update_options;
-use crate::devices::result_summary::ResultSummary;
+use crate::devices::result_summary::DeviceResultSummary;
 use crate::devices::{probe_requests, registry_edit, shared_params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_devices::check_kind::Check;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::{Device, MachineIdentity};
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "vcenter_sync",
         summary: "Link the hosts of a vCenter to devices",
         description: "Compares each host's UUID, and then its serial number, with the values that \
@@ -42,19 +42,20 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let name = shared_params::str_param(run.params(), "vcenter");
     let vcenter = [registry.vcenter_as_device("vcenter", name)?];
-    let question = SurveyKind::Hosts(None);
+    let question = ProbeRequestKind::Hosts(None);
     let base =
         DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
-    let mut found =
-        probe_requests::probe_devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc])
-            .await;
+    let mut found = probe_requests::probe_devices(&run, &registry, &vcenter, &base, &|_| {
+        vec![DeviceCheck::Bmc]
+    })
+    .await;
     let found = found.remove(name).unwrap_or_default();
     found.failures().next().map_or(Ok(()), |failure| Err(JobError::Failed(failure.to_string())))?;
     let at = path(&["vcenters", name]);
-    run.revision_at(&at);
+    run.last_change_revision(&at);
     run.set_config(&at.child("pin"), json!(found.pins.bmc))?;
     let devices = shared_params::selected_devices(&registry, &Params::new())?;
-    let mut tally = ResultSummary::default();
+    let mut tally = DeviceResultSummary::default();
     let matches =
         Vec::from_iter(found.hosts.iter().map(|host| matching_devices(&devices, &host.is)));
     for (host, own) in found.hosts.iter().zip(&matches) {
@@ -76,7 +77,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
                     ));
                     tally.add_device("kept", device);
                 } else {
-                    run.revision_at(&at);
+                    run.last_change_revision(&at);
                     run.set_config(&at.child("host"), link)?;
                     tally.add_device("linked", device);
                 }

@@ -1,11 +1,11 @@
 //! Builds the `what_happened` report for a config path: the jobs that wrote its current and its
 //! previous value.
 
-use super::reader::{ChangeQuery, FoundRecord, RecordQuery, ScanCoverage};
+use super::reader::{ConfigChangeQuery, FoundRecord, HistoryScanCoverage, RecordQuery};
 use super::timeline_request::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::ops::ControlFlow;
-use tiebeam_core::Path;
+use tiebeam_core::ConfigPath;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::rows::shown;
 use tiebeam_proto::timeline::{Seen, answers, in_order, narrow, narrowed, rows};
@@ -18,7 +18,7 @@ const DIFFERS_AT: &str = "; it differs at ";
 /// The changes of a path, newest first.
 struct PathChanges<'a> {
     question: &'a TimelineRequest<'a>,
-    path: Path,
+    path: ConfigPath,
     /// The last job that changed the path. Only that job's first change under the path is retained.
     last: Option<Seen>,
     /// The job that wrote the value which the job in `last` replaced.
@@ -30,15 +30,15 @@ struct PathChanges<'a> {
 
 pub(super) fn build_path_timeline(
     question: &TimelineRequest<'_>,
-    path: &Path,
+    path: &ConfigPath,
 ) -> Result<TimelineReport, JobError> {
-    let mut query = ChangeQuery {
+    let mut query = ConfigChangeQuery {
         path: path.clone(),
         last_revision: question.state.config.revision_at(path),
         since: question.since,
         until: question.until,
         owner: question.owner_filter(),
-        ..ChangeQuery::default()
+        ..ConfigChangeQuery::default()
     };
     let (mut changes, mut coverage) = PathChanges::scan_history(question, &query)?;
     // The value may have been written before the period.
@@ -65,8 +65,8 @@ pub(super) fn build_path_timeline(
 impl<'a> PathChanges<'a> {
     fn scan_history(
         question: &'a TimelineRequest<'a>,
-        query: &ChangeQuery,
-    ) -> Result<(PathChanges<'a>, ScanCoverage), JobError> {
+        query: &ConfigChangeQuery,
+    ) -> Result<(PathChanges<'a>, HistoryScanCoverage), JobError> {
         let path = query.path.clone();
         let mut changes = PathChanges {
             question,
@@ -124,8 +124,8 @@ impl<'a> PathChanges<'a> {
 
     fn summary_sentences(
         &self,
-        path: &Path,
-        coverage: ScanCoverage,
+        path: &ConfigPath,
+        coverage: HistoryScanCoverage,
     ) -> Result<Vec<String>, JobError> {
         let question = self.question;
         let Some(last) = &self.last else {
@@ -143,11 +143,11 @@ impl<'a> PathChanges<'a> {
 
 fn describe_unchanged(
     question: &TimelineRequest<'_>,
-    path: &Path,
-    coverage: ScanCoverage,
+    path: &ConfigPath,
+    coverage: HistoryScanCoverage,
 ) -> String {
     let value = question.state.config.redacted_value(path).map(|value| shown(&value));
-    if coverage == ScanCoverage::Complete {
+    if coverage == HistoryScanCoverage::Complete {
         return answers::of_path(path.as_str(), value.as_deref(), &[]).concat();
     }
     let value = value.as_deref().unwrap_or("nothing");
@@ -156,7 +156,7 @@ fn describe_unchanged(
 
 fn describe_manual_edits(
     question: &TimelineRequest<'_>,
-    path: &Path,
+    path: &ConfigPath,
 ) -> Result<Vec<String>, JobError> {
     let since = question.since.unwrap_or(Time(question.to.0 - HAND_EDITS_US));
     let until = question.until;
@@ -165,7 +165,7 @@ fn describe_manual_edits(
     let is_about_path = |record: &Seen| {
         let paths = record.text.as_deref().and_then(|text| text.split_once(DIFFERS_AT));
         let paths = paths.into_iter().flat_map(|(_, paths)| paths.split(", "));
-        let mut paths = paths.filter_map(|edited| Path::parse(edited).ok());
+        let mut paths = paths.filter_map(|edited| ConfigPath::parse(edited).ok());
         (since..=until.unwrap_or(Time(i64::MAX))).contains(&record.at())
             && paths.any(|edited| edited.covers(path) || path.covers(&edited))
     };

@@ -2,10 +2,10 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "history_verify",
         group: "history",
         summary: "Verify the stored history against its hash chain",
@@ -18,7 +18,7 @@ pub(crate) static JOB: Job = Job {
             does the same offline.",
         execution: ExecutionMode::Long,
         deadline_s: Some(3600),
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(history_verify(run)),
 };

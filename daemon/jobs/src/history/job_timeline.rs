@@ -2,8 +2,8 @@
 //! call last succeeded.
 
 use super::node_timeline::offline_event_before;
-use super::period_scan::{PeriodScan, RowInclusion};
-use super::reader::ScanCoverage;
+use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
+use super::reader::HistoryScanCoverage;
 use super::timeline_request::{DEFAULT_PERIOD_US, TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::collections::BTreeSet;
@@ -50,12 +50,12 @@ pub(super) fn build_job_timeline(
             .iter()
             .any(|lock| lock.strip_prefix("write ").is_some_and(|path| locked.contains(&path)));
         // For a failed job, list every record, because any of them may be the cause.
-        RowInclusion::counted_if(
+        TimelineRowInclusion::counted_if(
             has_failed || is_itself || is_child || changes_locked || shares_lock,
         )
     };
-    let PeriodScan { placed, mut answer } =
-        PeriodScan::scan_history(question, from, until, listing)?;
+    let PeriodScanResult { placed, mut answer } =
+        PeriodScanResult::scan_history(question, from, until, listing)?;
 
     let compared = Compared {
         worked: last_success.as_ref(),
@@ -63,7 +63,7 @@ pub(super) fn build_job_timeline(
         upgraded: describe_daemon_starts(question, &job, &placed),
     };
     answer.sentences = answers::of_job(&job, &compared, &question.names);
-    if answer.coverage != ScanCoverage::Complete || !question.viewer.sees_all {
+    if answer.coverage != HistoryScanCoverage::Complete || !question.viewer.sees_all {
         answer.sentences.retain(|sentence| sentence != UNCHANGED);
     }
     if job.outcome.is_none() {

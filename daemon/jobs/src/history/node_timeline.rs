@@ -1,8 +1,8 @@
 //! Builds the `what_happened` report for a node: its last outage, its problems, and the commands
 //! that failed on it.
 
-use super::period_scan::{PeriodScan, RowInclusion};
-use super::reader::{RecordQuery, ScanCoverage};
+use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
+use super::reader::{HistoryScanCoverage, RecordQuery};
 use super::timeline_request::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use tiebeam_core::membership::NodeState;
@@ -28,10 +28,10 @@ pub(super) fn build_node_timeline(
             failed += count;
             last_failed.get_or_insert_with(|| format!("{} {}", record.name, author(record)));
         }
-        RowInclusion::counted_if(involves_node(record, node))
+        TimelineRowInclusion::counted_if(involves_node(record, node))
     };
-    let PeriodScan { mut placed, mut answer } =
-        PeriodScan::scan_history(question, question.start_time(), question.until, listing)?;
+    let PeriodScanResult { mut placed, mut answer } =
+        PeriodScanResult::scan_history(question, question.start_time(), question.until, listing)?;
     if !question.viewer.sees_all {
         return Ok(answer);
     }
@@ -92,14 +92,18 @@ fn jobs_at_last_outage(
     Ok(in_order(question.newest_records(query, RUNNING_MAX, ran_then)?, 0))
 }
 
-fn describe_no_outage(question: &TimelineRequest<'_>, node: u32, coverage: ScanCoverage) -> String {
+fn describe_no_outage(
+    question: &TimelineRequest<'_>,
+    node: u32,
+    coverage: HistoryScanCoverage,
+) -> String {
     let name = name_of(&question.names, node);
     let entry = question.state.config.get_by_segments(&["nodes", &node.to_string()]);
     let added = entry.and_then(|entry| entry.string_field("added")).and_then(Time::parse);
     match added {
         None if entry.is_none() => format!("{name} is no longer in the cluster."),
         Some(added) if added > question.to => format!("{name} joined only later, at {added}."),
-        _ if coverage != ScanCoverage::Complete => {
+        _ if coverage != HistoryScanCoverage::Complete => {
             format!("The records that were read have no outage of {name}.")
         }
         _ if question.until.is_none()

@@ -3,7 +3,7 @@
 //! Events stay in memory, because outages are reconstructed from them. Of all other records, only
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
-use super::reader::{FoundRecord, RecordQuery, ScanCoverage};
+use super::reader::{FoundRecord, HistoryScanCoverage, RecordQuery};
 use super::timeline_request::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const RETAINED_MAX: usize = 5_000;
 const SPARE_ROWS: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RowInclusion {
+pub(super) enum TimelineRowInclusion {
     /// The record gets no row.
     Omitted,
     /// The record gets a row, but is not counted in the totals.
@@ -31,27 +31,27 @@ pub(super) enum RowInclusion {
     Counted,
 }
 
-impl RowInclusion {
-    pub fn counted_if(fits: bool) -> RowInclusion {
-        if fits { RowInclusion::Counted } else { RowInclusion::Omitted }
+impl TimelineRowInclusion {
+    pub fn counted_if(fits: bool) -> TimelineRowInclusion {
+        if fits { TimelineRowInclusion::Counted } else { TimelineRowInclusion::Omitted }
     }
 }
 
-pub(super) struct PeriodScan {
+pub(super) struct PeriodScanResult {
     /// The events and the newest other records, in the order in which they happened.
     pub placed: Vec<Placed>,
     /// The timeline rows and totals. The summary sentences are not filled in yet.
     pub answer: TimelineReport,
 }
 
-struct PeriodCollector<'a> {
+struct TimelineRecordCollector<'a> {
     question: &'a TimelineRequest<'a>,
     since: Time,
     until: Time,
     /// The records held in memory, newest first.
     retained: Vec<(u64, Seen)>,
     /// The indexes of the retained records that get a row.
-    listed: BTreeMap<u64, RowInclusion>,
+    listed: BTreeMap<u64, TimelineRowInclusion>,
     events: usize,
     retained_rows: usize,
     last_row: Option<Row>,
@@ -60,16 +60,16 @@ struct PeriodCollector<'a> {
     cut_at: Option<Time>,
 }
 
-impl PeriodScan {
+impl PeriodScanResult {
     /// Scans a period of the history. The callback `listing` decides for each record that the
     /// caller may see, newest first, whether it gets a row.
     pub fn scan_history(
         question: &TimelineRequest<'_>,
         since: Time,
         until: Option<Time>,
-        mut listing: impl FnMut(&Seen) -> RowInclusion,
-    ) -> Result<PeriodScan, JobError> {
-        let mut collector = PeriodCollector {
+        mut listing: impl FnMut(&Seen) -> TimelineRowInclusion,
+    ) -> Result<PeriodScanResult, JobError> {
+        let mut collector = TimelineRecordCollector {
             question,
             since,
             until: until.unwrap_or(Time(i64::MAX)),
@@ -91,11 +91,11 @@ impl PeriodScan {
     }
 }
 
-impl PeriodCollector<'_> {
+impl TimelineRecordCollector<'_> {
     fn visit_record(
         &mut self,
         found: FoundRecord<'_>,
-        listing: &mut impl FnMut(&Seen) -> RowInclusion,
+        listing: &mut impl FnMut(&Seen) -> TimelineRowInclusion,
     ) -> ControlFlow<()> {
         let mut record = Seen::read(found.canonical);
         if !self.question.can_see(&record) {
@@ -108,7 +108,7 @@ impl PeriodCollector<'_> {
             }
             self.events += 1;
             let listing =
-                Some(listing(&record)).filter(|listing| *listing != RowInclusion::Omitted);
+                Some(listing(&record)).filter(|listing| *listing != TimelineRowInclusion::Omitted);
             self.listed.extend(listing.map(|listing| (found.index, listing)));
             self.retained.push((found.index, record));
             return ControlFlow::Continue(());
@@ -119,7 +119,7 @@ impl PeriodCollector<'_> {
             return ControlFlow::Continue(());
         }
         let listing = listing(&record);
-        if listing != RowInclusion::Omitted {
+        if listing != TimelineRowInclusion::Omitted {
             record.condense(&self.question.names);
             let placed = Placed { index: found.index, seen: record, time, off_s: 0, log: 0 };
             self.retain_or_count(placed, listing);
@@ -127,7 +127,7 @@ impl PeriodCollector<'_> {
         ControlFlow::Continue(())
     }
 
-    fn retain_or_count(&mut self, placed: Placed, listing: RowInclusion) {
+    fn retain_or_count(&mut self, placed: Placed, listing: TimelineRowInclusion) {
         let Some(row) = rows::row(&placed, &self.question.names) else { return };
         let folds = self.last_row.as_ref().is_some_and(|last| rows::folds(last, &row));
         let has_capacity = self.retained_rows < self.question.limit + SPARE_ROWS
@@ -143,7 +143,10 @@ impl PeriodCollector<'_> {
         self.last_row = Some(row);
     }
 
-    fn into_period_scan(mut self, coverage: ScanCoverage) -> Result<PeriodScan, JobError> {
+    fn into_period_scan(
+        mut self,
+        coverage: HistoryScanCoverage,
+    ) -> Result<PeriodScanResult, JobError> {
         let question = self.question;
         let oldest = self.retained.iter().map(|(index, _)| *index).min().unwrap_or(u64::MAX);
         let later_steps =
@@ -172,16 +175,16 @@ impl PeriodCollector<'_> {
             from: self.since,
             coverage: self
                 .cut_at
-                .map_or(coverage, |time| ScanCoverage::Limit { time, revision: None }),
+                .map_or(coverage, |time| HistoryScanCoverage::Limit { time, revision: None }),
         };
-        Ok(PeriodScan { placed, answer })
+        Ok(PeriodScanResult { placed, answer })
     }
 }
 
-fn add_to_tally(tally: &mut Tally, record: &Seen, row: &Row, listing: RowInclusion) {
+fn add_to_tally(tally: &mut Tally, record: &Seen, row: &Row, listing: TimelineRowInclusion) {
     match listing {
-        RowInclusion::Counted if record.kind == Some(Kind::Read) => tally.add_read(row),
-        RowInclusion::Counted => tally.add(row),
-        RowInclusion::Shown | RowInclusion::Omitted => {}
+        TimelineRowInclusion::Counted if record.kind == Some(Kind::Read) => tally.add_read(row),
+        TimelineRowInclusion::Counted => tally.add(row),
+        TimelineRowInclusion::Shown | TimelineRowInclusion::Omitted => {}
     }
 }

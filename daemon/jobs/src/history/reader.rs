@@ -4,7 +4,7 @@
 use crate::JobError;
 use serde_json::Value;
 use std::ops::ControlFlow;
-use tiebeam_core::Path;
+use tiebeam_core::ConfigPath;
 use tiebeam_core::account_identity::JobViewer;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -49,9 +49,9 @@ pub struct RecordQuery {
 
 /// A query for the jobs that changed the configuration at, above or below a path.
 #[derive(Clone, Debug, Default)]
-pub struct ChangeQuery {
+pub struct ConfigChangeQuery {
     /// The configuration path whose changes are returned.
-    pub path: Path,
+    pub path: ConfigPath,
     /// The newest config revision to scan.
     pub last_revision: Option<u64>,
     /// The oldest config revision to scan.
@@ -66,7 +66,7 @@ pub struct ChangeQuery {
 
 /// The part of the history that a scan covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScanCoverage {
+pub enum HistoryScanCoverage {
     /// The scan covered the entire requested range.
     Complete,
     /// The scan stopped at the maximum number of records.
@@ -82,19 +82,19 @@ pub enum ScanCoverage {
     Gap,
 }
 
-impl ScanCoverage {
+impl HistoryScanCoverage {
     /// A sentence that tells the user which records were not scanned.
     pub fn incompleteness_warning(self) -> Option<String> {
         match self {
-            ScanCoverage::Complete => None,
-            ScanCoverage::Limit { time, .. } => Some(format!(
+            HistoryScanCoverage::Complete => None,
+            HistoryScanCoverage::Limit { time, .. } => Some(format!(
                 "This answer looks back only to {time}: there are too many records for one call. \
                  For earlier ones, give that time as `until`."
             )),
-            ScanCoverage::Deleted(time) => {
+            HistoryScanCoverage::Deleted(time) => {
                 Some(format!("This answer looks back only to {time}: earlier records are deleted."))
             }
-            ScanCoverage::Gap => Some(
+            HistoryScanCoverage::Gap => Some(
                 "This answer may be incomplete: records are missing here, see history_verify."
                     .to_owned(),
             ),
@@ -109,14 +109,14 @@ pub trait HistoryReader {
         &self,
         query: &RecordQuery,
         visit: RecordVisitor<'_>,
-    ) -> Result<ScanCoverage, JobError>;
+    ) -> Result<HistoryScanCoverage, JobError>;
 
     /// Visits the records of config changes, starting with the highest revision.
     fn scan_config_changes(
         &self,
-        query: &ChangeQuery,
+        query: &ConfigChangeQuery,
         visit: RecordVisitor<'_>,
-    ) -> Result<ScanCoverage, JobError>;
+    ) -> Result<HistoryScanCoverage, JobError>;
 
     /// The events that report a jump of the master's wall clock, with their history indexes, newest
     /// first.

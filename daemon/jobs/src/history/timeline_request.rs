@@ -1,6 +1,6 @@
 //! The context of a `what_happened` call: the caller, the period, and access to the records.
 
-use super::reader::{HistoryReader, RecordQuery, ScanCoverage};
+use super::reader::{HistoryReader, HistoryScanCoverage, RecordQuery};
 use crate::{JobError, Run};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) struct TimelineReport {
     /// Totals over all rows, including omitted ones.
     pub tally: Tally,
     pub from: Time,
-    pub coverage: ScanCoverage,
+    pub coverage: HistoryScanCoverage,
 }
 
 impl<'a> TimelineRequest<'a> {
@@ -111,9 +111,9 @@ impl TimelineReport {
     /// entire period was scanned.
     pub fn summary_sentence(&self, has_live_jobs: bool) -> String {
         let quiet = match self.coverage {
-            ScanCoverage::Complete if !self.tally.is_empty() => NO_CHANGE,
-            ScanCoverage::Complete if has_live_jobs => "No job has ended.",
-            ScanCoverage::Complete => NOTHING,
+            HistoryScanCoverage::Complete if !self.tally.is_empty() => NO_CHANGE,
+            HistoryScanCoverage::Complete if has_live_jobs => "No job has ended.",
+            HistoryScanCoverage::Complete => NOTHING,
             _ => "The records that were read have no job that changed something or failed.",
         };
         self.tally.sentence().unwrap_or_else(|| quiet.to_owned())

@@ -5,8 +5,8 @@ use super::timeline_request::TimelineRequest;
 use super::user_timeline;
 use crate::JobError;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::{Job, Path};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::{ConfigPath, Job};
 use tiebeam_proto::canonical;
 use tiebeam_proto::timeline::Seen;
 
@@ -15,7 +15,7 @@ const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback
 
 pub(super) enum HistorySubject {
     Everything,
-    Path(Path),
+    Path(ConfigPath),
     Node(u32),
     Device(String),
     User(String),
@@ -54,7 +54,7 @@ impl HistorySubject {
         let state = &question.state;
         // A caller who sees only their own jobs must not learn whether another user exists.
         let may_know = text == question.viewer.user || question.viewer.sees_all;
-        let is_user = may_know && state.credential_revision(text).is_some();
+        let is_user = may_know && state.user_entry_revision(text).is_some();
         let known_node =
             resolve_node(question, text).filter(|node| question.names.contains_key(node));
         let known_path = parse_non_root_path(text)
@@ -97,7 +97,7 @@ impl HistorySubject {
                     || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
             }
             HistorySubject::Path(path) => {
-                let reader = Lock::read(path.as_str());
+                let reader = JobPathLock::read(path.as_str());
                 job.locks.iter().any(|lock| lock.conflicts_with(&reader))
             }
             HistorySubject::Job(_) => false,
@@ -114,8 +114,8 @@ fn resolve_node(question: &TimelineRequest<'_>, name: &str) -> Option<u32> {
     named.or_else(|| name.parse().ok().filter(has_joined))
 }
 
-fn parse_non_root_path(text: &str) -> Option<Path> {
-    Path::parse(text).ok().filter(|path| !path.is_root())
+fn parse_non_root_path(text: &str) -> Option<ConfigPath> {
+    ConfigPath::parse(text).ok().filter(|path| !path.is_root())
 }
 
 fn is_former_user(question: &TimelineRequest<'_>, name: &str) -> Result<bool, JobError> {

@@ -1,7 +1,7 @@
 //! Builds the `what_happened` report for a user: their jobs, logins and cancellations, and changes
 //! to their account.
 
-use super::period_scan::{PeriodScan, RowInclusion};
+use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
 use super::timeline_request::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
@@ -48,15 +48,16 @@ pub(super) fn build_user_timeline(
             );
         }
         if record.user.as_deref() == Some(user) {
-            RowInclusion::Counted
+            TimelineRowInclusion::Counted
         } else if is_cancelled || !changes.is_empty() {
-            RowInclusion::Shown
+            TimelineRowInclusion::Shown
         } else {
-            RowInclusion::Omitted
+            TimelineRowInclusion::Omitted
         }
     };
     let mut answer =
-        PeriodScan::scan_history(question, question.start_time(), question.until, listing)?.answer;
+        PeriodScanResult::scan_history(question, question.start_time(), question.until, listing)?
+            .answer;
     answer.sentences.push(answer.tally.sentence_about(user));
     answer.sentences.extend(deleted.into_iter().chain(changed).chain(cancelled));
     Ok(answer)

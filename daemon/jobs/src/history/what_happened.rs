@@ -1,6 +1,6 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
-use super::period_scan::{PeriodScan, RowInclusion};
+use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
 use super::timeline_request::{TimelineReport, TimelineRequest};
 use super::timeline_subject::HistorySubject;
 use super::{config_path_timeline, job_timeline, live_job_summary, node_timeline, user_timeline};
@@ -8,8 +8,8 @@ use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::PATH_BYTES_MAX;
-use tiebeam_core::device_action::PastAct;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::device_action::PastDeviceAction;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -19,7 +19,7 @@ use tiebeam_proto::timeline::answers;
 const CLOCK_SKEW_US: i64 = 60_000_000;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "what_happened",
         group: "history",
         summary: "Show what happened: a summary first, then every event in order",
@@ -59,9 +59,13 @@ pub(crate) static JOB: Job = Job {
         examples: &["{}", r#"{"about": "app/web", "since": "2026-12-01T00:00:00Z"}"#],
         precheck: check_params,
         since_level: feature_level::RECORDED,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
-    run: |run| run.read_history(|run, history| what_happened(&TimelineRequest::new(run, history))),
+    run: |run| {
+        run.run_blocking_with_history(|run, history| {
+            what_happened(&TimelineRequest::new(run, history))
+        })
+    },
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
@@ -134,9 +138,9 @@ fn build_cluster_timeline(
     question: &TimelineRequest<'_>,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
-    let PeriodScan { placed, mut answer } =
-        PeriodScan::scan_history(question, question.start_time(), question.until, |_| {
-            RowInclusion::Counted
+    let PeriodScanResult { placed, mut answer } =
+        PeriodScanResult::scan_history(question, question.start_time(), question.until, |_| {
+            TimelineRowInclusion::Counted
         })?;
     answer.sentences = answers::incidents(&placed, &question.names);
     answer.sentences.push(answer.summary_sentence(has_live_jobs));
@@ -149,8 +153,8 @@ fn build_device_timeline(
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
     let period =
-        PeriodScan::scan_history(question, question.start_time(), question.until, |seen| {
-            RowInclusion::counted_if(seen.is_about_device(device))
+        PeriodScanResult::scan_history(question, question.start_time(), question.until, |seen| {
+            TimelineRowInclusion::counted_if(seen.is_about_device(device))
         })?;
     let mut answer = period.answer;
     answer.sentences = vec![
@@ -161,7 +165,7 @@ fn build_device_timeline(
 }
 
 fn describe_last_device_action(state: &State, device: &str) -> String {
-    let Some(PastAct { job, user, aim, outcome, time, .. }) =
+    let Some(PastDeviceAction { job, user, aim, outcome, time, .. }) =
         state.past_device_actions(device).last()
     else {
         return format!("No action on {device} is known.");

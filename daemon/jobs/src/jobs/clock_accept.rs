@@ -3,11 +3,11 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::Declaration;
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "clock_accept",
         group: "jobs",
         summary: "Accept the master's wall clock as correct",
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
             off_s}`.",
         params: &[],
         examples: &[r#"{}"#],
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(clock_accept(run)),
 };
@@ -33,6 +33,6 @@ async fn clock_accept(run: Run) -> Result<Value, JobError> {
         let text = format!("the wall clock of the master, node {node}, is not suspect");
         return Err(JobError::Failed(text));
     };
-    run.add_state_write(Write::ClockAccept { node, off_us });
+    run.add_state_write(PlannedStateWrite::ClockAccept { node, off_us });
     Ok(json!({"node": node, "off_s": off_us / 1_000_000}))
 }

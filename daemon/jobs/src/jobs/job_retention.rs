@@ -4,8 +4,8 @@ use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::general_settings::Setting;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
 
 /// Maps each parameter to its setting in the section `history`.
@@ -16,7 +16,7 @@ const SETTINGS: [(&str, &str); 3] = [
 ];
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "job_retention",
         group: "jobs",
         summary: "Set how much of the history is kept",
@@ -37,9 +37,9 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"keep_days": 30, "keep_count": 500000}"#, r#"{}"#],
-        locks: |_, _| vec![Lock::write("settings/history")],
+        locks: |_, _| vec![JobPathLock::write("settings/history")],
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(job_retention(run)),
 };

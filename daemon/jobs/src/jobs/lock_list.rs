@@ -3,10 +3,10 @@
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "lock_list",
         group: "jobs",
         summary: "Show who holds or waits for which locks",
@@ -14,7 +14,7 @@ pub(crate) static JOB: Job = Job {
             `state` is `running`, `waiting` or `in_doubt`. `in_doubt` means that the job \
             ended as `indeterminate`. Such a job holds its locks until the node reports that \
             its commands have ended, or until `lock_release` releases them.",
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(lock_list(run)),
 };

@@ -3,11 +3,11 @@
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "lock_release",
         group: "jobs",
         summary: "Release the locks that a job left in doubt",
@@ -37,7 +37,7 @@ pub(crate) static JOB: Job = Job {
             }
             Ok(())
         },
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(lock_release(run)),
 };
@@ -50,6 +50,6 @@ async fn lock_release(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Failed(text));
     };
     let locks: Vec<String> = doubt.locks.iter().map(ToString::to_string).collect();
-    run.add_state_write(Write::LockRelease { job: job.to_owned() });
+    run.add_state_write(PlannedStateWrite::LockRelease { job: job.to_owned() });
     Ok(json!({"job": job, "locks": locks}))
 }

@@ -1,18 +1,18 @@
 //! `command_run`: runs a program on nodes.
 
 use crate::error::{check_param_range, invalid_param};
-use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "command_run",
         group: "nodes",
         summary: "Run a program on nodes",
@@ -80,7 +80,7 @@ pub(crate) static JOB: Job = Job {
                 "batch": "20%", "stop_after_failures": 1, "timeout_s": 30}"#,
         ],
         precheck: check_params,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(command_run(run)),
 };
@@ -151,5 +151,5 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
             NodeResult::from_result(&ended)
         }) as _
     };
-    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
 }

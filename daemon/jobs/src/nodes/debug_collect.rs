@@ -3,10 +3,10 @@
 use crate::error::{check_param_range, invalid_param};
 use crate::node_selector;
 use crate::nodes::journalctl;
-use crate::world_traits::DebugRequest;
+use crate::world_traits::SupportArchiveRequest;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -14,7 +14,7 @@ use tiebeam_proto::{Outcome, RpcError};
 const TIMEOUT_S: u64 = 60;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "debug_collect",
         group: "nodes",
         summary: "Collect diagnostic data in one archive",
@@ -45,7 +45,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(1800),
         always_recorded: true,
         precheck: check_params,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(debug_collect(run)),
 };
@@ -68,7 +68,7 @@ async fn debug_collect(run: Run) -> Result<Value, JobError> {
         let seconds = run.str_param(name).and_then(journalctl::parse_timestamp)?;
         seconds.checked_mul(1_000_000).map(Time)
     };
-    let request = DebugRequest {
+    let request = SupportArchiveRequest {
         nodes: nodes.clone(),
         from: time("start_date"),
         to: time("end_date"),

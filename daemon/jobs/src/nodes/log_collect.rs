@@ -1,7 +1,7 @@
 //! `log_collect`: collects the journal entries of services from nodes.
 
 use crate::error::{check_param_range, invalid_param};
-use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::nodes::journalctl::{
     self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
@@ -9,11 +9,11 @@ use crate::nodes::journalctl::{
 use crate::nodes::systemctl;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "log_collect",
         group: "nodes",
         summary: "Collect service logs from the journal",
@@ -71,7 +71,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(3700),
         always_recorded: true,
         precheck: check_params,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(log_collect(run)),
 };
@@ -138,5 +138,5 @@ async fn log_collect(run: Run) -> Result<Value, JobError> {
             NodeResult { output: json!({"lines": lines, "truncated": record.truncated}), ..end }
         }) as _
     };
-    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
 }

@@ -1,15 +1,15 @@
 //! `service_list`: lists the services of nodes.
 
 use crate::error::check_param_range;
-use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "service_list",
         group: "nodes",
         summary: "List the services of nodes",
@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
             check_param_range(params, "timeout_s", 1..=3600)?;
             node_batches::check_batch_params(params)
         },
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(service_list(run)),
 };
@@ -44,7 +44,7 @@ async fn service_list(run: Run) -> Result<Value, JobError> {
         let run = run.clone();
         Box::pin(async move { list_units_on_node(&run, node).await }) as _
     };
-    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
 }
 
 async fn list_units_on_node(run: &Run, node: u32) -> NodeResult {

@@ -2,10 +2,10 @@
 
 use crate::Job;
 use crate::nodes::systemctl;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "service_start",
         group: "nodes",
         summary: "Start a service on nodes",
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: systemctl::service_write_locks,
         precheck: systemctl::check_service_params,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(systemctl::control_service(run, "start")),
 };

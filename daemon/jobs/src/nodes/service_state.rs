@@ -1,14 +1,14 @@
 //! `service_state`: reports the state of a service on nodes.
 
-use crate::node_batches::{BatchPolicy, run_in_batches};
+use crate::node_batches::{NodeBatchPolicy, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "service_state",
         group: "nodes",
         summary: "Show the state of a service on nodes",
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         ],
         deadline_s: Some(3700),
         precheck: systemctl::check_service_params,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(service_state(run)),
 };
@@ -35,5 +35,5 @@ async fn service_state(run: Run) -> Result<Value, JobError> {
         let (run, service) = (run.clone(), service.clone());
         Box::pin(async move { systemctl::service_state_on_node(&run, node, &service).await }) as _
     };
-    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
 }

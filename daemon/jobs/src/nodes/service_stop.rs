@@ -2,10 +2,10 @@
 
 use crate::Job;
 use crate::nodes::systemctl;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "service_stop",
         group: "nodes",
         summary: "Stop a service on nodes",
@@ -20,7 +20,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: systemctl::service_write_locks,
         precheck: systemctl::check_service_params,
-        ..Declaration::ACT
+        ..JobDeclaration::ACT
     },
     run: |run| Box::pin(systemctl::control_service(run, "stop")),
 };

@@ -4,13 +4,13 @@
 //! it cannot be an option or a path.
 
 use crate::error::{check_param_range, invalid_param};
-use crate::node_batches::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -106,12 +106,14 @@ pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
 
 /// Returns a lock on the service for each selected node, so that only one operation runs on a
 /// service at a time.
-pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<Lock> {
+pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
     let service =
         params.get("service").and_then(Value::as_str).and_then(parse_unit_name).unwrap_or_default();
     match params.get("nodes").and_then(|wanted| node_selector::resolve_node_subset(state, wanted)) {
-        Some(nodes) => nodes.iter().map(|node| Lock::for_service(&service, Some(*node))).collect(),
-        None => vec![Lock::for_service(&service, None)],
+        Some(nodes) => {
+            nodes.iter().map(|node| JobPathLock::for_service(&service, Some(*node))).collect()
+        }
+        None => vec![JobPathLock::for_service(&service, None)],
     }
 }
 
@@ -136,7 +138,7 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
         let (run, service) = (run.clone(), service.clone());
         Box::pin(async move { control_service_on_node(&run, node, &service, verb).await }) as _
     };
-    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
 }
 
 /// Declines a deferred job if its selector matches a node that the job has not locked. The locks
@@ -144,8 +146,9 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
 fn check_nodes_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
     let state = run.world().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
-    let has =
-        |node| deferred.is_none_or(|job| job.locks.contains(&Lock::for_service(service, node)));
+    let has = |node| {
+        deferred.is_none_or(|job| job.locks.contains(&JobPathLock::for_service(service, node)))
+    };
     match nodes.iter().find(|node| !has(None) && !has(Some(**node))) {
         Some(node) => Err(JobError::Declined(format!(
             "node {node} was not among `nodes` at the call; call again"

@@ -6,8 +6,8 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy, no_locks};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy, no_locks};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image_store_protocol::RemoteVolume;
@@ -20,22 +20,25 @@ const ID: &str = "remote_volume_id";
 /// The lowest id of a remote volume. The value is the same as in ConfD, for compatibility.
 const FIRST_ID: u32 = 10_000;
 
-const MODIFY: Declaration =
-    Declaration { group: "storage", since_level: feature_level::FIRMWARE, ..Declaration::MODIFY };
+const MODIFY: JobDeclaration = JobDeclaration {
+    group: "storage",
+    since_level: feature_level::FIRMWARE,
+    ..JobDeclaration::MODIFY
+};
 
-const SINGLE_VOLUME: Declaration = Declaration {
+const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
     params: &[
-        Param::mandatory(NAME, ParamType::Line, "the volume's name").with_substitutes(&[ID]),
+        Param::mandatory(NAME, ParamType::Line, "the volume's name").with_alternative_params(&[ID]),
         Param::optional(ID, ParamType::Int, "the volume's number"),
     ],
     examples: &[r#"{"remote_volume_name": "depot"}"#],
-    locks: |_, _| vec![Lock::write(SECTION), Lock::write("credentials")],
+    locks: |_, _| vec![JobPathLock::write(SECTION), JobPathLock::write("credentials")],
     state_check: |state, _, params| find_volume(state, params).map(drop),
     ..MODIFY
 };
 
 pub(crate) static ADD: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "remote_volume_add",
         summary: "Add a remote volume: an S3 bucket or a directory",
         description: "`firmware_image_load` can then read from `volume://NAME/…`. Returns `{name, \
@@ -78,7 +81,7 @@ pub(crate) static ADD: Job = Job {
 };
 
 pub(crate) static INFO: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "remote_volume_info",
         kind: Kind::Read,
         summary: "Show a remote volume",
@@ -95,7 +98,7 @@ pub(crate) static INFO: Job = Job {
 };
 
 pub(crate) static LIST: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "remote_volume_list",
         group: SINGLE_VOLUME.group,
         kind: Kind::Read,
@@ -111,7 +114,7 @@ pub(crate) static LIST: Job = Job {
 };
 
 pub(crate) static REMOVE: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "remote_volume_remove",
         summary: "Remove a remote volume",
         description: "The volume's files and its credential are kept.",
@@ -197,7 +200,7 @@ fn volume_from_params(state: &State, params: &Params) -> Result<(String, RemoteV
 }
 
 async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
-    run.revision_at(&path(&[SECTION]));
+    run.last_change_revision(&path(&[SECTION]));
     let (name, volume) = volume_from_params(&run.state(), run.params())?;
     if let Some((own, secret)) = volume.credential.as_ref().zip(run.param("password")) {
         let at = path(&["credentials", own]);

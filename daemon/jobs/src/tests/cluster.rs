@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::initial_state::Genesis;
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::raft_proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::{ApplyResult, Path, State, Tree};
+use tiebeam_core::raft_proposal::{
+    Body, JobPlan, Proposal, RaftProposalHeader, SingleEntryJobProposal, Submission,
+};
+use tiebeam_core::{ApplyResult, ConfigPath, ConfigTree, State};
 use tiebeam_proto::record::{Change, CommandRecord, JobRecord, RequestFacts, Stages};
 use tiebeam_proto::{Outcome, RpcError, time::Time};
 
@@ -31,10 +33,10 @@ pub(super) struct AppliedJobResult {
 }
 
 /// A plan that was made and not yet applied.
-pub(super) struct UnappliedPlan(pub RunOnce);
+pub(super) struct UnappliedPlan(pub SingleEntryJobProposal);
 
-pub(super) fn parse_path(text: &str) -> Path {
-    Path::parse(text).unwrap()
+pub(super) fn parse_path(text: &str) -> ConfigPath {
+    ConfigPath::parse(text).unwrap()
 }
 
 pub(super) fn command_record(key: &str, node: u32, result: &str, output: &str) -> CommandRecord {
@@ -128,12 +130,12 @@ impl Cluster {
 
     fn store_revision(&self, record: Option<Arc<JobRecord>>) {
         let shown = self.state.config.root().to_redacted_value();
-        let tree = Tree::new().set(&Path::root(), &shown, self.state.revision).unwrap();
+        let tree = ConfigTree::new().set(&ConfigPath::root(), &shown, self.state.revision).unwrap();
         self.world.history.lock().unwrap().insert(self.state.revision, (record, tree));
     }
 
     /// Runs only the job function, without applying its plan. Panics if the parameters are invalid.
-    pub fn plan(&self, user: &str, job: &Job, params: Value, dry_run: bool) -> Plan {
+    pub fn plan(&self, user: &str, job: &Job, params: Value, dry_run: bool) -> JobPlan {
         let params = check_params(&job.declaration, params.as_object().unwrap()).unwrap();
         let state = Arc::new(self.state.clone());
         *self.world.newest.lock().unwrap() = state.clone();
@@ -150,7 +152,7 @@ impl Cluster {
             "name": d.name,
             "kind": d.kind,
             "user": user,
-            "credential_revision": self.state.credential_revision(user).unwrap_or(0),
+            "credential_revision": self.state.user_entry_revision(user).unwrap_or(0),
             "parameters": {},
             "request": {"protocol": "internal", "path": "", "peer": ""},
             "needs": declared_rights(d, &checked),
@@ -165,12 +167,16 @@ impl Cluster {
         let at = Some(Time(1_750_000_000_000_000 + self.state.applied as i64));
         let times =
             Stages { submitted: at, scheduled: at, executed: at, finished: at, committed: None };
-        Ok(UnappliedPlan(RunOnce { submission, plan, times }))
+        Ok(UnappliedPlan(SingleEntryJobProposal { submission, plan, times }))
     }
 
     /// Applies a prepared plan. Returns `None` if the plan is stale.
     pub fn apply(&mut self, pending: UnappliedPlan) -> Option<AppliedJobResult> {
-        let header = Header { wall: Time(1_800_000_000_000_000), elapsed_us: 1000, proposer: 11 };
+        let header = RaftProposalHeader {
+            wall: Time(1_800_000_000_000_000),
+            elapsed_us: 1000,
+            proposer: 11,
+        };
         let proposal = Proposal { header, body: Body::RunOnce(Box::new(pending.0)) };
         let proposal = Proposal::decode(&proposal.encode()).unwrap();
         let index = self.state.applied + 1;

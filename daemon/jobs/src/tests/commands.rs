@@ -4,8 +4,8 @@ use super::cluster::{Cluster, command_record, parse_path};
 use crate::error::JobError;
 use serde_json::{Value, json};
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::replicated_state::InDoubtLocks;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::replicated_state::InDoubtCommandLocks;
 use tiebeam_proto::Outcome::{Cancelled, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
@@ -407,9 +407,9 @@ fn journalctl_arguments_are_validated() {
 #[test]
 fn in_doubt_locks_can_be_listed_and_released() {
     let mut cluster = Cluster::new();
-    let locks = vec![Lock::write("services/web.service")];
+    let locks = vec![JobPathLock::write("services/web.service")];
     cluster.state.locks_held.acquire(&locks);
-    let doubt = InDoubtLocks {
+    let doubt = InDoubtCommandLocks {
         job: "11.1".to_owned(),
         locks,
         commands: vec![("start-n11".into(), 11)],
@@ -417,7 +417,8 @@ fn in_doubt_locks_can_be_listed_and_released() {
         record_from: 0,
         gone: Vec::new(),
     };
-    let without = InDoubtLocks { job: "11.3".to_owned(), locks: Vec::new(), ..doubt.clone() };
+    let without =
+        InDoubtCommandLocks { job: "11.3".to_owned(), locks: Vec::new(), ..doubt.clone() };
     cluster.state.doubts.insert(1, doubt);
     cluster.state.doubts.insert(3, without);
     cluster.state.last_job = 3;

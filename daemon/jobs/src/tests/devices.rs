@@ -4,8 +4,8 @@ use super::cluster::{Cluster, command_record};
 use crate::{CommandRequest, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::{Job, device_action, feature_level, fixture};
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
@@ -95,13 +95,13 @@ fn devices_are_not_rolled_back_and_need_their_feature_level() {
 fn power_report(power: &str) -> DeviceReport {
     if power == "silent" {
         return DeviceReport::with_all_checks_failed(
-            &[Check::Power],
-            &CheckFailureKind::Silent.into_failure("no answer"),
+            &[DeviceCheck::Power],
+            &DeviceCheckFailureKind::Silent.into_failure("no answer"),
         );
     }
     let systems = vec![BmcSystem { power: Some(power.into()), ..BmcSystem::default() }];
     DeviceReport {
-        cells: [(Check::Power, Ok(power.into()))].into(),
+        cells: [(DeviceCheck::Power, Ok(power.into()))].into(),
         systems,
         ..DeviceReport::default()
     }

@@ -5,7 +5,7 @@ use crate::{NODE_JOIN, find_job};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_core::membership::MemberChange;
-use tiebeam_core::raft_proposal::Plan;
+use tiebeam_core::raft_proposal::JobPlan;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_proto::Outcome::{self, Declined, Failed, Ok as Well, Timeout};
 
@@ -34,13 +34,13 @@ fn single_voter() -> Cluster {
 }
 
 /// Plans a job from scratch, without values recorded by earlier runs.
-fn plan(cluster: &Cluster, name: &str, params: Value) -> Plan {
+fn plan(cluster: &Cluster, name: &str, params: Value) -> JobPlan {
     cluster.world.recorded.lock().unwrap().clear();
     cluster.plan("root", find_job(name).unwrap(), params, false)
 }
 
 #[track_caller]
-fn assert_plan_outcome(plan: &Plan, outcome: Outcome, text: &str) {
+fn assert_plan_outcome(plan: &JobPlan, outcome: Outcome, text: &str) {
     assert_eq!(plan.outcome, outcome, "{plan:?}");
     let why = plan.error.clone().unwrap_or_default();
     assert!(why.contains(text), "{why} does not say {text:?}");
@@ -52,7 +52,7 @@ fn issue_token(cluster: &mut Cluster, params: Value) -> AppliedJobResult {
 }
 
 /// Plans the join of a node that presents this key and the issued token.
-fn join(cluster: &Cluster, key: &str, more: Value) -> Plan {
+fn join(cluster: &Cluster, key: &str, more: Value) -> JobPlan {
     let id = cluster.state.join_tokens.keys().next().unwrap().to_string();
     let mut params = json!({"name": "n14", "address": "127.0.0.14:20003", "token_id": id,
         "key_hash": key});
@@ -61,7 +61,7 @@ fn join(cluster: &Cluster, key: &str, more: Value) -> Plan {
 }
 
 /// Simulates the apply of a plan that changes the membership.
-fn apply_member_change(cluster: &mut Cluster, plan: &Plan) {
+fn apply_member_change(cluster: &mut Cluster, plan: &JobPlan) {
     let change = plan.member.as_ref().expect("it changes a member");
     assert!(cluster.state.can_change_member(change), "{change:?}");
     let roles = &mut cluster.state.members;
@@ -78,11 +78,11 @@ fn apply_member_change(cluster: &mut Cluster, plan: &Plan) {
         let mut config = cluster.state.config.clone();
         for write in &plan.writes {
             config = match write {
-                tiebeam_core::raft_proposal::Write::Set { path, value } => {
+                tiebeam_core::raft_proposal::PlannedStateWrite::Set { path, value } => {
                     config.set(&super::cluster::parse_path(path), value, 99).unwrap()
                 }
-                tiebeam_core::raft_proposal::Write::Remove { path } => {
-                    config.remove(&super::cluster::parse_path(path), 99).unwrap()
+                tiebeam_core::raft_proposal::PlannedStateWrite::Remove { path } => {
+                    config.without_path(&super::cluster::parse_path(path), 99).unwrap()
                 }
                 _ => config,
             };

@@ -30,9 +30,9 @@ fn a_user_is_created_initialised_modified_and_deleted() {
     again.assert_outcome(Failed, "alice exists already; user_modify");
 
     init_alice(&mut cluster, "guess").assert_outcome(Declined, "wrong, used or too old");
-    let before = cluster.state.credential_revision("alice");
+    let before = cluster.state.user_entry_revision("alice");
     init_alice(&mut cluster, SECRET).assert_ok();
-    assert_ne!(cluster.state.credential_revision("alice"), before, "old tokens must end");
+    assert_ne!(cluster.state.user_entry_revision("alice"), before, "old tokens must end");
     init_alice(&mut cluster, SECRET).assert_outcome(Declined, "wrong, used or too old");
 
     let mine = json!({"username": "alice", "password": "p2"});

@@ -3,33 +3,33 @@
 use crate::CommandRequest;
 use crate::error::JobError;
 use crate::reader::{
-    ChangeQuery, FoundRecord, HistoryReadFn, HistoryReader, RecordQuery, RecordVisitor,
-    ScanCoverage,
+    ConfigChangeQuery, FoundRecord, HistoryReadFn, HistoryReader, HistoryScanCoverage, RecordQuery,
+    RecordVisitor,
 };
 use crate::world_traits::stub;
 use crate::world_traits::{
-    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DebugRequest, DerivedSecret,
-    SealedSecret,
+    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DerivedSecret, SealedSecret,
+    SupportArchiveRequest,
 };
-use crate::world_traits::{Clock, Cluster, Devices, History, Secrets};
+use crate::world_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use tiebeam_core::credential_expiry::Now;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::{Path, State, Tree};
-use tiebeam_devices::check_result::CheckFailureKind;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind, SurveyResult};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
 /// The record that created a revision, and the revision's config tree.
-type StoredRevision = (Option<Arc<JobRecord>>, Tree);
+type StoredRevision = (Option<Arc<JobRecord>>, ConfigTree);
 
 #[derive(Default)]
 pub(super) struct FakeWorld {
@@ -102,15 +102,15 @@ impl HistoryReader for FakeWorld {
         &self,
         _: &RecordQuery,
         _: RecordVisitor<'_>,
-    ) -> Result<ScanCoverage, JobError> {
-        Ok(ScanCoverage::Complete)
+    ) -> Result<HistoryScanCoverage, JobError> {
+        Ok(HistoryScanCoverage::Complete)
     }
 
     fn scan_config_changes(
         &self,
-        query: &ChangeQuery,
+        query: &ConfigChangeQuery,
         visit: RecordVisitor<'_>,
-    ) -> Result<ScanCoverage, JobError> {
+    ) -> Result<HistoryScanCoverage, JobError> {
         let history = self.history.lock().unwrap();
         let revisions = history.range(..=query.last_revision.unwrap_or(u64::MAX)).rev();
         for (index, record) in
@@ -125,7 +125,7 @@ impl HistoryReader for FakeWorld {
                 break;
             }
         }
-        Ok(ScanCoverage::Complete)
+        Ok(HistoryScanCoverage::Complete)
     }
 
     fn clock_step_events(&self) -> Result<&[(u64, Seen)], JobError> {
@@ -138,19 +138,19 @@ impl stub::StubWorld for FakeWorld {
         self
     }
 
-    fn secrets(&self) -> &dyn Secrets {
+    fn secrets(&self) -> &dyn SecretsAccess {
         self
     }
 
-    fn history(&self) -> &dyn History {
+    fn history(&self) -> &dyn HistoryAccess {
         self
     }
 
-    fn cluster(&self) -> &dyn Cluster {
+    fn cluster(&self) -> &dyn ClusterAccess {
         self
     }
 
-    fn devices(&self) -> &dyn Devices {
+    fn devices(&self) -> &dyn DeviceAccess {
         self
     }
 
@@ -213,9 +213,9 @@ impl stub::StubClock for FakeWorld {
         Time(1_800_000_000_000_000)
     }
 
-    fn expiry_clock(&self) -> Now {
+    fn expiry_clock(&self) -> ClusterAndWallTime {
         let clock_us = self.newest.lock().unwrap().clock_us;
-        Now { clock_us, wall: stub::StubClock::now(self) }
+        ClusterAndWallTime { clock_us, wall: stub::StubClock::now(self) }
     }
 
     fn cluster_time_us(&self) -> u64 {
@@ -243,7 +243,7 @@ impl stub::StubSecrets for FakeWorld {
         if known { Ok(()) } else { Err(JobError::failed("this is no password hash")) }
     }
 
-    fn seal(&self, path: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+    fn seal(&self, path: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         let digest = format!("sha256:{}", sha256_hex(&format!("{path} {value}")));
         Ok(SealedSecret { text: format!("sealed {}", sha256_hex(&value.to_string())), digest })
     }
@@ -277,7 +277,7 @@ impl stub::StubHistory for FakeWorld {
         Ok(history.get(&revision).and_then(|(record, _)| record.clone()))
     }
 
-    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         let history = self.history.lock().unwrap();
         let stored = history.get(&revision).map(|(_, tree)| tree.clone());
         stored.ok_or_else(|| JobError::failed("the revision is not kept"))
@@ -338,7 +338,7 @@ impl stub::StubCluster for FakeWorld {
 
     fn collect_debug(
         &self,
-        request: DebugRequest,
+        request: SupportArchiveRequest,
     ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
         let silent = self.silent.lock().unwrap();
         let failed = request.nodes.iter().filter(|node| silent.contains(*node));
@@ -351,13 +351,13 @@ impl stub::StubCluster for FakeWorld {
 impl stub::StubDevices for FakeWorld {
     fn send_probe_request(&self, _: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult> {
         self.clock_s.fetch_add(1, Relaxed);
-        if survey.question == SurveyKind::Machine {
+        if survey.question == ProbeRequestKind::Machine {
             return Box::pin(ready(Ok(BTreeMap::new())));
         }
         let next = self.findings.lock().unwrap().pop_front();
         let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
         Box::pin(ready(
-            found.ok_or_else(|| CheckFailureKind::Failed.into_failure("nothing is scripted")),
+            found.ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("nothing is scripted")),
         ))
     }
 }

@@ -5,11 +5,11 @@ use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "group_create",
         group: "users",
         summary: "Create a group",
@@ -26,10 +26,10 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"groupname": "operators", "groupid": 2001}"#],
         locks: |_, params| {
             let name = params.get("groupname").and_then(Value::as_str).unwrap_or_default();
-            vec![Lock::write(format!("groups/{name}"))]
+            vec![JobPathLock::write(format!("groups/{name}"))]
         },
         precheck: |params| check_param_range(params, "groupid", 0..=users::ID_MAX),
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(group_create(run)),
 };

@@ -5,14 +5,14 @@ use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_validation::BUILT_IN_GROUPS;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
 
 /// Maximum number of users that the error message lists.
 const NAMED_MAX: usize = 5;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "group_delete",
         group: "users",
         summary: "Delete a group",
@@ -20,15 +20,15 @@ pub(crate) static JOB: Job = Job {
             Use `user_modify` to remove users from it.",
         params: &[
             Param::mandatory("groupname", ParamType::Name, "the name of the group")
-                .with_substitutes(&["groupid"]),
+                .with_alternative_params(&["groupid"]),
             Param::optional("groupid", ParamType::Int, "the numeric id of the group"),
         ],
         examples: &[r#"{"groupname": "operators"}"#, r#"{"groupid": 2001}"#],
         locks: |_, params| match params.get("groupname").and_then(Value::as_str) {
-            Some(name) => vec![Lock::write(format!("groups/{name}"))],
-            None => vec![Lock::write("groups")],
+            Some(name) => vec![JobPathLock::write(format!("groups/{name}"))],
+            None => vec![JobPathLock::write("groups")],
         },
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(group_delete(run)),
 };

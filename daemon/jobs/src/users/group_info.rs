@@ -3,10 +3,10 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "group_info",
         group: "users",
         summary: "Show a group and who is in it",
@@ -14,11 +14,11 @@ pub(crate) static JOB: Job = Job {
             primary group or as an additional group.",
         params: &[
             Param::mandatory("groupname", ParamType::Name, "the name of the group")
-                .with_substitutes(&["groupid"]),
+                .with_alternative_params(&["groupid"]),
             Param::optional("groupid", ParamType::Int, "the numeric id of the group"),
         ],
         examples: &[r#"{"groupname": "exaadm"}"#, r#"{"groupid": 499}"#],
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(group_info(run)),
 };

@@ -3,10 +3,10 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "group_list",
         group: "users",
         summary: "List the groups",
@@ -14,7 +14,7 @@ pub(crate) static JOB: Job = Job {
             administer the cluster, monitor can read /metrics, and auditor can see every \
             job's record. The groups exadbadm, exastoradm, exabfsadm and exausers are \
             reserved for jobs in later versions.",
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(group_list(run)),
 };

@@ -21,9 +21,9 @@ use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::path_lock::Lock;
-use tiebeam_core::raft_proposal::Write;
-use tiebeam_core::{Path, State};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
 
 /// Maximum password length in bytes, so that a caller cannot make the daemon hash megabytes.
@@ -33,14 +33,14 @@ const PASSWORD_BYTES_MAX: usize = 512;
 pub(crate) const ID_MAX: i64 = u32::MAX as i64 - 1;
 
 /// The path of a user's entry.
-pub(crate) fn user_path(name: &str) -> Path {
+pub(crate) fn user_path(name: &str) -> ConfigPath {
     path(&["users", name])
 }
 
 /// The write lock of a job that changes one user.
-pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<Lock> {
+pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
     let name = params.get("username").and_then(Value::as_str).unwrap_or_default();
-    vec![Lock::write(format!("users/{name}"))]
+    vec![JobPathLock::write(format!("users/{name}"))]
 }
 
 /// The entries of a top-level config section, such as `users`, by name.
@@ -133,19 +133,19 @@ pub(crate) fn public_user_entry(state: &State, name: &str, mut entry: Value) -> 
 
 /// The error for a caller other than root who tries to change root.
 const ROOT_GUARD_ERROR: &str = "only root itself may change the user root";
-/// The jobs that call [`guard_root`]. `right_check` uses this list to predict their refusal.
+/// The jobs that call [`forbid_others_changing_root`]. `right_check` uses this list to predict their refusal.
 const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
 
 /// Declines the job if another user tries to change root. Otherwise any administrator (group
 /// `exaadm`) could become root.
-pub(crate) fn guard_root(run: &Run, user: &str) -> Result<(), JobError> {
+pub(crate) fn forbid_others_changing_root(run: &Run, user: &str) -> Result<(), JobError> {
     if user == "root" && run.caller() != "root" {
         return Err(JobError::Declined(ROOT_GUARD_ERROR.to_owned()));
     }
     Ok(())
 }
 
-/// Returns the error that [`guard_root`] would give for a job with these parameters, if any.
+/// Returns the error that [`forbid_others_changing_root`] would give for a job with these parameters, if any.
 pub(crate) fn root_guard_error(
     state: &State,
     caller: &str,
@@ -233,7 +233,7 @@ pub(crate) fn set_password_hash(run: &Run, user: &str, hash: String) -> Result<(
     let at = user_path(user).child("credential");
     let count = run.get_config(&at).and_then(|count| count.as_i64()).unwrap_or(0);
     run.set_config(&at, json!(count.saturating_add(1)))?;
-    run.add_state_write(Write::Credential {
+    run.add_state_write(PlannedStateWrite::Credential {
         user: user.to_owned(),
         hash: Some(hash),
         one_time: None,

@@ -4,11 +4,11 @@ use crate::error::invalid_param;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal, Secrecy};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "right_check",
         group: "users",
         summary: "Check whether a user may run a job, and why",
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"job": "user_passwd", "username": "alice", "params": {"username": "alice"}}"#,
         ],
         precheck: check_job_exists,
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(right_check(run)),
 };

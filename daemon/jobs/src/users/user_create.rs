@@ -4,9 +4,9 @@ use crate::error::check_param_range;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_tree::Node;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::config_tree::ConfigNode;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -14,7 +14,7 @@ use tiebeam_proto::time::Time;
 const ONE_TIME_US: u64 = 72 * 3600 * 1_000_000;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "user_create",
         group: "users",
         summary: "Create a user",
@@ -71,7 +71,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: users::user_write_lock,
         precheck: check_params,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(user_create(run)),
 };
@@ -117,14 +117,19 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
 fn user_with_id(run: &Run, id: i64) -> Option<String> {
     let state = run.state();
     let mut users = state.config.get_by_segments(&["users"])?.as_map()?.iter();
-    let has_id = |user: &Node| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
+    let has_id =
+        |user: &ConfigNode| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
     users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
 }
 
 fn issue_one_time_secret(run: &Run, name: &str) -> Value {
     let hash = run.derive_output_secret("one_time_secret", "user_init", name);
     let one_time = Some((hash, ONE_TIME_US));
-    run.add_state_write(Write::Credential { user: name.to_owned(), hash: None, one_time });
+    run.add_state_write(PlannedStateWrite::Credential {
+        user: name.to_owned(),
+        hash: None,
+        one_time,
+    });
     let lasts = i64::try_from(ONE_TIME_US).unwrap_or(i64::MAX);
     let expires = Time(run.clock().now().0.saturating_add(lasts));
     json!({"one_time_secret": {"secret": "withheld"}, "expires": expires})

@@ -3,11 +3,11 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
-use tiebeam_core::raft_proposal::Write;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "user_delete",
         group: "users",
         summary: "Delete a user",
@@ -19,7 +19,7 @@ pub(crate) static JOB: Job = Job {
         params: &[Param::mandatory("username", ParamType::Name, "the name of the user")],
         examples: &[r#"{"username": "alice"}"#],
         locks: users::user_write_lock,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(user_delete(run)),
 };
@@ -30,6 +30,6 @@ async fn user_delete(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Declined("root is built in and cannot be deleted".to_owned()));
     }
     run.remove_config(&users::user_path(&name))?;
-    run.add_state_write(Write::CredentialRemove { user: name });
+    run.add_state_write(PlannedStateWrite::CredentialRemove { user: name });
     Ok(Value::Null)
 }

@@ -3,10 +3,10 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "user_info",
         group: "users",
         summary: "Show a user",
@@ -15,12 +15,12 @@ pub(crate) static JOB: Job = Job {
             `username`. Passwords are never shown.",
         params: &[
             Param::mandatory("username", ParamType::Name, "the name of the user")
-                .with_substitutes(&["userid"]),
+                .with_alternative_params(&["userid"]),
             Param::optional("userid", ParamType::Int, "the numeric id of the user"),
         ],
         self_param: Some("username"),
         examples: &[r#"{"username": "alice"}"#, r#"{"userid": 1001}"#],
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(user_info(run)),
 };

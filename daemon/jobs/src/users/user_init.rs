@@ -8,12 +8,12 @@ use crate::{Job, JobError, Run};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::path_lock::JobPathLock;
 
 /// The job behind the method `user_init`.
 pub static USER_INIT: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "user_init",
         group: "users",
         summary: "Set the first password of a user",
@@ -38,14 +38,14 @@ pub static USER_INIT: Job = Job {
         ],
         locks: user_write_lock,
         precheck: users::check_new_password,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(user_init(run)),
 };
 
-fn user_write_lock(_: &State, params: &Params) -> Vec<Lock> {
+fn user_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
     let name = params.get("name").and_then(Value::as_str).unwrap_or_default();
-    vec![Lock::write(format!("users/{name}"))]
+    vec![JobPathLock::write(format!("users/{name}"))]
 }
 
 async fn user_init(run: Run) -> Result<Value, JobError> {

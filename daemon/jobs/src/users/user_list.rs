@@ -3,16 +3,16 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::Declaration;
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "user_list",
         group: "users",
         summary: "List the users",
         description: "Returns one entry per user, by name: `{name, id, group, additional_groups, \
                       login_enabled, authorized_keys, has_password}`.",
-        ..Declaration::READ
+        ..JobDeclaration::READ
     },
     run: |run| Box::pin(user_list(run)),
 };

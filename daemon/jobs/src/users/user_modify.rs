@@ -4,11 +4,11 @@ use crate::error::invalid_param;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "user_modify",
         group: "users",
         summary: "Change a user's groups, keys or login",
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: users::user_write_lock,
         precheck: check_has_changes,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(user_modify(run)),
 };
@@ -61,7 +61,7 @@ fn check_has_changes(params: &Params) -> Result<(), RpcError> {
 
 async fn user_modify(run: Run) -> Result<Value, JobError> {
     let (name, _) = users::find_user(&run)?;
-    users::guard_root(&run, &name)?;
+    users::forbid_others_changing_root(&run, &name)?;
     let at = users::user_path(&name);
     if let Some(group) = run.str_param("group") {
         run.set_config(&at.child("group"), json!(users::resolve_group_name(&run, group)?))?;

@@ -3,10 +3,10 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Secrecy};
 
 pub(crate) static JOB: Job = Job {
-    declaration: Declaration {
+    declaration: JobDeclaration {
         name: "user_passwd",
         group: "users",
         summary: "Set a user's password",
@@ -30,14 +30,14 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"username": "alice", "password": "your-password"}"#],
         locks: users::user_write_lock,
         precheck: users::check_new_password,
-        ..Declaration::MODIFY
+        ..JobDeclaration::MODIFY
     },
     run: |run| Box::pin(user_passwd(run)),
 };
 
 async fn user_passwd(run: Run) -> Result<Value, JobError> {
     let (name, _) = users::find_user(&run)?;
-    users::guard_root(&run, &name)?;
+    users::forbid_others_changing_root(&run, &name)?;
     let hash = users::hash_password_param(&run).await?;
     users::set_password_hash(&run, &name, hash)?;
     Ok(Value::Null)

@@ -5,18 +5,18 @@
 //! neither.
 
 use super::*;
-use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
 
 type StubFuture<T> = BoxFuture<'static, T>;
 
 /// A stub that uses the default of every method.
-pub struct DefaultStub;
+pub struct DefaultWorldStub;
 
-impl StubClock for DefaultStub {}
-impl StubSecrets for DefaultStub {}
-impl StubHistory for DefaultStub {}
-impl StubCluster for DefaultStub {}
-impl StubDevices for DefaultStub {}
+impl StubClock for DefaultWorldStub {}
+impl StubSecrets for DefaultWorldStub {}
+impl StubHistory for DefaultWorldStub {}
+impl StubCluster for DefaultWorldStub {}
+impl StubDevices for DefaultWorldStub {}
 
 fn not_provided_error(method: &str) -> JobError {
     JobError::Failed(format!("this test does not provide `{method}`"))
@@ -50,16 +50,16 @@ macro_rules! stub {
 
 stub! {
     StubWorld for World;
-    fn clock(&self) -> &dyn Clock { &DefaultStub }
-    fn secrets(&self) -> &dyn Secrets { &DefaultStub }
-    fn history(&self) -> &dyn History { &DefaultStub }
-    fn cluster(&self) -> &dyn Cluster { &DefaultStub }
-    fn devices(&self) -> &dyn Devices { &DefaultStub }
+    fn clock(&self) -> &dyn Clock { &DefaultWorldStub }
+    fn secrets(&self) -> &dyn SecretsAccess { &DefaultWorldStub }
+    fn history(&self) -> &dyn HistoryAccess { &DefaultWorldStub }
+    fn cluster(&self) -> &dyn ClusterAccess { &DefaultWorldStub }
+    fn devices(&self) -> &dyn DeviceAccess { &DefaultWorldStub }
     fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
-    fn try_acquire_lock(&self, lock: Lock) -> StubFuture<Result<(), JobError>> {
+    fn try_acquire_lock(&self, lock: JobPathLock) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
     }
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> { None }
@@ -81,21 +81,21 @@ stub! {
     fn suspect_offset_us(&self) -> Option<i64> { None }
     fn clock_error_us(&self) -> i64 { StubClock::suspect_offset_us(self).unwrap_or(0) }
     fn cluster_time_us(&self) -> u64 { 0 }
-    fn expiry_clock(&self) -> Now {
-        Now { clock_us: StubClock::cluster_time_us(self), wall: StubClock::now(self) }
+    fn expiry_clock(&self) -> ClusterAndWallTime {
+        ClusterAndWallTime { clock_us: StubClock::cluster_time_us(self), wall: StubClock::now(self) }
     }
     fn sleep(&self, milliseconds: u64) -> StubFuture<()> { panic_not_provided("sleep") }
 }
 
 stub! {
-    StubSecrets for Secrets;
+    StubSecrets for SecretsAccess;
     fn hash_password(&self, password: String) -> StubFuture<Result<String, JobError>> {
         Box::pin(async { Err(not_provided_error("hash_password")) })
     }
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
         Err(not_provided_error("check_precomputed_hash"))
     }
-    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+    fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         Err(not_provided_error("seal"))
     }
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool { false }
@@ -110,7 +110,7 @@ stub! {
 }
 
 stub! {
-    StubHistory for History;
+    StubHistory for HistoryAccess;
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         Err(not_provided_error("record_of_revision"))
     }
@@ -124,7 +124,7 @@ stub! {
     fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
         Err(not_provided_error("last_success"))
     }
-    fn config_at_revision(&self, revision: u64) -> Result<Tree, JobError> {
+    fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         Err(not_provided_error("config_at_revision"))
     }
     fn verify_history(&self) -> StubFuture<Result<Value, JobError>> {
@@ -135,7 +135,7 @@ stub! {
 }
 
 stub! {
-    StubCluster for Cluster;
+    StubCluster for ClusterAccess;
     fn master_and_term(&self) -> (u32, u64) { panic_not_provided("master_and_term") }
     fn node_facts(&self, node: u32) -> Value { panic_not_provided("node_facts") }
     fn node_state(&self, node: u32) -> NodeState { panic_not_provided("node_state") }
@@ -145,7 +145,7 @@ stub! {
     fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> StubFuture<bool> {
         panic_not_provided("wait_published")
     }
-    fn daemon_instance(&self, node: u32, ending: String) -> StubFuture<Option<DaemonInstance>> {
+    fn query_or_restart_daemon(&self, node: u32, ending: String) -> StubFuture<Option<DaemonInstance>> {
         Box::pin(async { None })
     }
     fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
@@ -156,17 +156,17 @@ stub! {
     fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("transfer_leadership")) })
     }
-    fn collect_debug(&self, request: DebugRequest) -> StubFuture<Result<DebugArchive, JobError>> {
+    fn collect_debug(&self, request: SupportArchiveRequest) -> StubFuture<Result<DebugArchive, JobError>> {
         Box::pin(async { Err(not_provided_error("collect_debug")) })
     }
 }
 
 stub! {
-    StubDevices for Devices;
+    StubDevices for DeviceAccess;
     fn send_probe_request(&self, node: u32, survey: DeviceSurvey) -> StubFuture<SurveyResult> {
-        Box::pin(async { Err(CheckFailureKind::Failed.into_failure("the test has no devices")) })
+        Box::pin(async { Err(DeviceCheckFailureKind::Failed.into_failure("the test has no devices")) })
     }
-    fn image_request(&self, node: u32, request: ImageRequest) -> StubFuture<Result<Value, String>> {
+    fn image_request(&self, node: u32, request: FirmwareImageStoreRequest) -> StubFuture<Result<Value, String>> {
         Box::pin(async { Err(not_provided_error("image_request").to_string()) })
     }
 }

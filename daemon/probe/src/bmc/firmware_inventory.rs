@@ -4,14 +4,16 @@ use super::redfish::{
     allowed_parameter_values, collection_member_paths, get_linked_resource, read_collection,
 };
 use super::redfish_client::RedfishClient;
-use super::update_service::UpdateService;
+use super::update_service::BmcUpdateService;
 use super::{image_upload, redfish_tasks};
 use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
-use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, Inventory, PollDepth, resource_id};
-use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_devices::firmware::bmc_inventory::{
+    BmcFirmwareInventory, FirmwareItem, FirmwarePollDepth, resource_id,
+};
+use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tiebeam_proto::time::Time;
 
@@ -21,16 +23,16 @@ pub async fn read_inventory(
     client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),
     described: &mut BmcSystem,
-    depth: &PollDepth,
-) -> Result<Inventory, CheckFailure> {
-    let mut found = Inventory::default();
-    let mut bmc = UpdateService::fetch_from_bmc(client, system).await?;
-    if let PollDepth::Watch(Some(own)) = depth {
+    depth: &FirmwarePollDepth,
+) -> Result<BmcFirmwareInventory, DeviceCheckFailure> {
+    let mut found = BmcFirmwareInventory::default();
+    let mut bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
+    if let FirmwarePollDepth::Watch(Some(own)) = depth {
         found.tasks.extend(redfish_tasks::read_task(client, &bmc, own).await?);
     }
-    if found.tasks.iter().all(|own| own.phase != TaskPhase::Running) {
+    if found.tasks.iter().all(|own| own.phase != BmcTaskPhase::Running) {
         bmc.read_manager(client).await?;
-        if *depth == PollDepth::Full {
+        if *depth == FirmwarePollDepth::Full {
             read_update_conditions(client, &mut bmc, &mut found).await?;
             bmc.vendor_profile().add_oem_system_details(bmc.resources(), described);
         }
@@ -55,9 +57,9 @@ pub async fn read_inventory(
 /// Reads the conditions that decide whether and how the BMC can receive an image.
 async fn read_update_conditions(
     client: &mut RedfishClient<'_>,
-    bmc: &mut UpdateService<'_>,
-    found: &mut Inventory,
-) -> Result<(), CheckFailure> {
+    bmc: &mut BmcUpdateService<'_>,
+    found: &mut BmcFirmwareInventory,
+) -> Result<(), DeviceCheckFailure> {
     let all_chassis = bmc.read_enclosure(client).await?;
     let profile = bmc.vendor_profile();
     let protocols =
@@ -93,8 +95,8 @@ async fn read_update_conditions(
 /// needs about a second for each request.
 async fn read_installed_firmware(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
-) -> Result<Vec<(String, Value)>, CheckFailure> {
+    bmc: &BmcUpdateService<'_>,
+) -> Result<Vec<(String, Value)>, DeviceCheckFailure> {
     let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
     let mut listed = Vec::new();
     if let Some(path) = list["@odata.id"].as_str()
@@ -129,7 +131,7 @@ async fn read_installed_firmware(
 }
 
 /// The reason why the BMC cannot download an image from a node.
-fn download_blocker(bmc: &UpdateService<'_>, protocols: &[String]) -> Option<String> {
+fn download_blocker(bmc: &BmcUpdateService<'_>, protocols: &[String]) -> Option<String> {
     if bmc.service["ServiceEnabled"] == false {
         Some("its update service is switched off".to_owned())
     } else if bmc.simple_update_path().is_none() {
@@ -150,7 +152,7 @@ fn has_critical_health(part: &Value) -> bool {
 async fn failed_power_supply(
     client: &mut RedfishClient<'_>,
     chassis: Option<&String>,
-) -> Result<Option<String>, CheckFailure> {
+) -> Result<Option<String>, DeviceCheckFailure> {
     let Some(path) = chassis else { return Ok(None) };
     let chassis = client.get(path).await?;
     let power = get_linked_resource(client, &chassis["Power"]).await?;

@@ -2,71 +2,73 @@
 //! deletion of a task.
 
 use super::redfish::allowed_parameter_values;
-use super::redfish_client::{RedfishClient, RequestPayload, header_value, location_path};
-use super::update_service::UpdateService;
+use super::redfish_client::{RedfishClient, RedfishRequestBody, header_value, location_path};
+use super::update_service::BmcUpdateService;
 use super::{image_upload, redfish_tasks};
 use crate::action_deadline;
 use http::{Method, Response};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tiebeam_devices::action_request::{UpdateRequest, UpdateResponse};
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, UpdateResponse};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
-use tiebeam_devices::firmware::bmc_task::TaskPhase;
-use tiebeam_devices::firmware::vendor_profiles::ImageTransfer;
+use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
+use tiebeam_devices::firmware::vendor_profiles::FirmwareTransferInputs;
 
 /// A request that is ready to be sent.
-pub enum PreparedRequest {
+pub enum PreparedBmcRequest {
     /// A POST of JSON, to a path.
     Action(String, Value),
     /// A POST of a file, to a path.
-    Upload(String, RequestPayload),
+    Upload(String, RedfishRequestBody),
     Delete(String),
 }
 
-pub fn action_not_offered_error() -> CheckFailure {
-    CheckFailureKind::Refused.into_failure("the BMC offers no such action")
+pub fn action_not_offered_error() -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Refused.into_failure("the BMC offers no such action")
 }
 
 /// Sends one firmware update request to the BMC. An error means that nothing was sent.
 pub async fn send_update_request(
     client: &mut RedfishClient<'_>,
     system: &Value,
-    update: &UpdateRequest,
-) -> Result<UpdateResponse, CheckFailure> {
-    let mut bmc = UpdateService::fetch_from_bmc(client, system).await?;
+    update: &BmcFirmwareUpdateRequest,
+) -> Result<UpdateResponse, DeviceCheckFailure> {
+    let mut bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
     bmc.read_manager(client).await?;
     let request = match update {
-        UpdateRequest::Fetch { url, item, at_once } => {
+        BmcFirmwareUpdateRequest::Fetch { url, item, at_once } => {
             simple_update_request(client, &bmc, url, item, *at_once).await?
         }
-        UpdateRequest::Upload(upload) => {
+        BmcFirmwareUpdateRequest::Upload(upload) => {
             image_upload::build_upload_request(client, &bmc, upload).await?
         }
-        UpdateRequest::RestartBmc => bmc_restart_request(client, &bmc).await?,
-        UpdateRequest::Withdraw { task } => {
+        BmcFirmwareUpdateRequest::RestartBmc => bmc_restart_request(client, &bmc).await?,
+        BmcFirmwareUpdateRequest::Withdraw { task } => {
             let phase = redfish_tasks::read_task(client, &bmc, task).await?.map(|task| task.phase);
-            if phase != Some(TaskPhase::Staged) {
-                return Err(CheckFailureKind::Refused
+            if phase != Some(BmcTaskPhase::Staged) {
+                return Err(DeviceCheckFailureKind::Refused
                     .into_failure("the task does not wait for a restart any more"));
             }
-            PreparedRequest::Delete(task.clone())
+            PreparedBmcRequest::Delete(task.clone())
         }
-        UpdateRequest::ClearQueue { force } => {
+        BmcFirmwareUpdateRequest::ClearQueue { force } => {
             let action = bmc.vendor_profile().clear_queue_request(bmc.resources(), *force);
             let (path, body) = action.ok_or_else(action_not_offered_error)?;
-            PreparedRequest::Action(path, body)
+            PreparedBmcRequest::Action(path, body)
         }
     };
-    client.reconnect().await?;
+    client.reconnect_if_closed().await?;
     action_deadline::ensure_time_left(update.response_timeout_s())?;
     client.extend_timeout(Duration::from_secs(update.response_timeout_s()));
     let answer = match request {
-        PreparedRequest::Action(path, body) => client.post(&path, &body, None).await,
-        PreparedRequest::Upload(path, payload) => client.send(Method::POST, &path, payload).await,
-        PreparedRequest::Delete(path) => {
-            client.send(Method::DELETE, &path, RequestPayload::default()).await
+        PreparedBmcRequest::Action(path, body) => client.post(&path, &body, None).await,
+        PreparedBmcRequest::Upload(path, payload) => {
+            client.send(Method::POST, &path, payload).await
+        }
+        PreparedBmcRequest::Delete(path) => {
+            client.send(Method::DELETE, &path, RedfishRequestBody::default()).await
         }
     };
     Ok(match answer {
@@ -86,11 +88,11 @@ pub async fn send_update_request(
 /// format.
 pub async fn update_target_parameters(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
+    bmc: &BmcUpdateService<'_>,
     item_path: &str,
     is_upload: bool,
-) -> Result<Value, CheckFailure> {
-    let transfer = ImageTransfer {
+) -> Result<Value, DeviceCheckFailure> {
+    let transfer = FirmwareTransferInputs {
         resources: bmc.resources(),
         item_path,
         item: &client.get(item_path).await?,
@@ -100,7 +102,7 @@ pub async fn update_target_parameters(
     };
     bmc.vendor_profile()
         .update_target_parameters(transfer)
-        .map_err(|why| CheckFailureKind::Refused.into_failure(why))
+        .map_err(|why| DeviceCheckFailureKind::Refused.into_failure(why))
 }
 
 /// Extracts the task's path from a response. Prefers the task itself to its monitor, because the
@@ -119,11 +121,11 @@ fn task_path_from_response(answer: &Response<Value>) -> Option<String> {
 /// reject unknown ones.
 async fn simple_update_request(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
+    bmc: &BmcUpdateService<'_>,
     url: &str,
     item: &str,
     at_once: bool,
-) -> Result<PreparedRequest, CheckFailure> {
+) -> Result<PreparedBmcRequest, DeviceCheckFailure> {
     let action = bmc.simple_update_action();
     let components = allowed_parameter_values(client, action, "UpdateComponent").await?;
     let mut body = if components.is_empty() {
@@ -131,7 +133,7 @@ async fn simple_update_request(
     } else {
         let fitting = components.iter().filter(|one| resource_id(item).starts_with(*one)).max();
         let none = || {
-            CheckFailureKind::Refused
+            DeviceCheckFailureKind::Refused
                 .into_failure(format!("the BMC updates only {}", components.join(", ")))
         };
         json!({"UpdateComponent": fitting.ok_or_else(none)?})
@@ -145,7 +147,7 @@ async fn simple_update_request(
     if json_array_strings(times).any(|one| one == time) {
         body["@Redfish.OperationApplyTime"] = json!(time);
     }
-    Ok(PreparedRequest::Action(
+    Ok(PreparedBmcRequest::Action(
         bmc.simple_update_path().ok_or_else(action_not_offered_error)?,
         body,
     ))
@@ -153,12 +155,12 @@ async fn simple_update_request(
 
 async fn bmc_restart_request(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
-) -> Result<PreparedRequest, CheckFailure> {
+    bmc: &BmcUpdateService<'_>,
+) -> Result<PreparedBmcRequest, DeviceCheckFailure> {
     let action = &bmc.manager["Actions"]["#Manager.Reset"];
     let listed = allowed_parameter_values(client, action, "ResetType").await?;
     let is_graceful = listed.is_empty() || listed.iter().any(|kind| kind == "GracefulRestart");
     let kind = if is_graceful { "GracefulRestart" } else { "ForceRestart" };
     let path = sanitized_string(&action["target"]).ok_or_else(action_not_offered_error)?;
-    Ok(PreparedRequest::Action(path, json!({"ResetType": kind})))
+    Ok(PreparedBmcRequest::Action(path, json!({"ResetType": kind})))
 }

@@ -2,17 +2,17 @@
 //! never fully in memory.
 
 use super::firmware_requests::{
-    PreparedRequest, action_not_offered_error, update_target_parameters,
+    PreparedBmcRequest, action_not_offered_error, update_target_parameters,
 };
-use super::redfish_client::{RedfishClient, RequestPayload};
-use super::update_service::UpdateService;
+use super::redfish_client::{RedfishClient, RedfishRequestBody};
+use super::update_service::BmcUpdateService;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
 use tiebeam_devices::action_request::ImageUpload;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
 use tokio::io::AsyncReadExt;
 
@@ -29,19 +29,19 @@ pub fn supports_upload(service: &Value) -> bool {
 /// Builds the path and the body of an upload request.
 pub async fn build_upload_request(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
+    bmc: &BmcUpdateService<'_>,
     upload: &ImageUpload,
-) -> Result<PreparedRequest, CheckFailure> {
+) -> Result<PreparedBmcRequest, DeviceCheckFailure> {
     let service = &bmc.service;
     let max_bytes = service["MaxImageSizeBytes"].as_u64();
     if let Some(max_bytes) = max_bytes.filter(|max_bytes| upload.file.bytes > *max_bytes) {
-        return Err(CheckFailureKind::Refused
+        return Err(DeviceCheckFailureKind::Refused
             .into_failure(format!("the BMC takes {max_bytes} bytes at most")));
     }
     let Some(path) = sanitized_string(&service[MULTIPART]) else {
         let path = sanitized_string(&service[PLAIN]).ok_or_else(action_not_offered_error)?;
         let kind = "application/octet-stream".to_owned();
-        return Ok(PreparedRequest::Upload(
+        return Ok(PreparedBmcRequest::Upload(
             path,
             streamed_file_payload(upload, kind, Default::default()).await?,
         ));
@@ -66,7 +66,7 @@ pub async fn build_upload_request(
         + &start(&file, "application/octet-stream");
     let around = (before, format!("\r\n--{boundary}--\r\n"));
     let kind = format!("multipart/form-data; boundary={boundary}");
-    Ok(PreparedRequest::Upload(path, streamed_file_payload(upload, kind, around).await?))
+    Ok(PreparedBmcRequest::Upload(path, streamed_file_payload(upload, kind, around).await?))
 }
 
 /// Streams the node's copy of the file, between the strings `before` and `after`.
@@ -74,9 +74,9 @@ async fn streamed_file_payload(
     upload: &ImageUpload,
     kind: String,
     (before, after): (String, String),
-) -> Result<RequestPayload, CheckFailure> {
+) -> Result<RedfishRequestBody, DeviceCheckFailure> {
     let lacking =
-        || CheckFailureKind::Failed.into_failure("the node has no complete copy of the file");
+        || DeviceCheckFailureKind::Failed.into_failure("the node has no complete copy of the file");
     let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;
     let pieces = stream::try_unfold(file.map_err(|_| lacking())?, |mut file| async {
         let mut piece = Vec::with_capacity(CHUNK_BYTES);
@@ -86,7 +86,7 @@ async fn streamed_file_payload(
     let bytes = upload.file.bytes + (before.len() + after.len()) as u64;
     let as_stream = |text: String| stream::iter((!text.is_empty()).then(|| Ok(Bytes::from(text))));
     let frames = as_stream(before).chain(pieces).chain(as_stream(after)).map_ok(Frame::data);
-    Ok(RequestPayload {
+    Ok(RedfishRequestBody {
         type_and_length: Some((kind, bytes)),
         body: StreamBody::new(frames).boxed_unsync(),
         if_match: None,

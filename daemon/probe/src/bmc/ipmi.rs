@@ -4,15 +4,15 @@
 //! give up on a dead BMC. This module therefore first checks with an unauthenticated request that
 //! the BMC responds.
 
-use super::{BmcContext, BmcOperation, BmcReport};
+use super::{BmcContext, BmcOperation, BmcOperationReport};
 use crate::concurrency_limits::with_socket_permit;
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{action_deadline, net};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::action_request::PowerRequest;
-use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind};
-use tiebeam_devices::device_config::{MachineIdentity, Pins};
+use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity};
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tokio::net::UdpSocket;
 
@@ -26,24 +26,30 @@ const CIPHERS: [u8; 2] = [17, 3];
 const EXCHANGES: u32 = 4;
 
 /// Checks that a BMC responds at `address`.
-pub async fn check_presence(address: SocketAddr) -> Result<(), CheckFailure> {
+pub async fn check_presence(address: SocketAddr) -> Result<(), DeviceCheckFailure> {
     with_socket_permit(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = UdpSocket::bind(any).await.map_err(|error| net::local_send_failure(&error))?;
         let is_rmcp = |packet: &[u8]| packet.starts_with(&PRESENCE_REQUEST[..2]);
-        match net::has_datagram_reply(&socket, (address, &PRESENCE_REQUEST), is_rmcp).await? {
+        match net::send_datagram_and_await_reply(&socket, (address, &PRESENCE_REQUEST), is_rmcp)
+            .await?
+        {
             true => Ok(()),
-            false => Err(CheckFailureKind::Silent.into_failure("the BMC does not answer IPMI")),
+            false => {
+                Err(DeviceCheckFailureKind::Silent.into_failure("the BMC does not answer IPMI"))
+            }
         }
     })
     .await
 }
 
 /// Performs one BMC operation over IPMI.
-pub async fn run_operation(mut conversation: BmcContext<'_>) -> Result<BmcReport, CheckFailure> {
+pub async fn run_operation(
+    mut conversation: BmcContext<'_>,
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     if !conversation.login.ipmi {
         return Err(
-            CheckFailureKind::Failed.into_failure("the credential does not say `ipmi: true`")
+            DeviceCheckFailureKind::Failed.into_failure("the credential does not say `ipmi: true`")
         );
     }
     check_presence(conversation.address).await?;
@@ -64,16 +70,16 @@ pub async fn run_operation(mut conversation: BmcContext<'_>) -> Result<BmcReport
         action_deadline::ensure_time_left(needed_s)?;
         let ended = run_ipmitool(&conversation, cipher, &["chassis", "power", word]).await?;
         if ended.errors.contains("Insufficient privilege") {
-            return Err(CheckFailureKind::Refused.into_failure(ended.last_error_line()));
+            return Err(DeviceCheckFailureKind::Refused.into_failure(ended.last_error_line()));
         }
         sent =
             check_result::sanitize_line(&format!("power {word}: {}{}", ended.output, ended.errors));
     }
-    Ok(BmcReport {
-        pins: Pins { cipher: Some(cipher), ..Pins::default() },
+    Ok(BmcOperationReport {
+        pins: DeviceTrustPins { cipher: Some(cipher), ..DeviceTrustPins::default() },
         systems: vec![system],
         sent,
-        ..BmcReport::default()
+        ..BmcOperationReport::default()
     })
 }
 
@@ -81,7 +87,7 @@ async fn run_ipmitool(
     conversation: &BmcContext<'_>,
     cipher: u8,
     args: &[&str],
-) -> Result<SubprocessOutput, CheckFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let BmcContext { address, login, operation: purpose, .. } = conversation;
     // Request the lowest privilege level that suffices, so that a read-only account can still poll.
     let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
@@ -100,7 +106,7 @@ async fn run_ipmitool(
 /// Reads the power state. Also returns the cipher suite with which the login succeeded.
 async fn read_power_state(
     conversation: &mut BmcContext<'_>,
-) -> Result<(u8, PowerRequest), CheckFailure> {
+) -> Result<(u8, PowerRequest), DeviceCheckFailure> {
     conversation.check_login_allowed("")?;
     let pinned =
         conversation.target.pins.cipher.filter(|_| conversation.operation != BmcOperation::Trust);
@@ -117,32 +123,37 @@ async fn read_power_state(
         }
         // If the BMC ignores a suite, ipmitool retries it beyond our timeout. Treat that as a
         // rejected suite.
-        let is_ignored = ended.timed_out.then_some(LoginFailure::Suite);
-        if LoginFailure::from_stderr(&ended.errors).or(is_ignored) != Some(LoginFailure::Suite) {
+        let is_ignored = ended.timed_out.then_some(IpmiLoginFailure::Suite);
+        if IpmiLoginFailure::from_stderr(&ended.errors).or(is_ignored)
+            != Some(IpmiLoginFailure::Suite)
+        {
             break;
         }
     }
     let login = conversation.login;
-    Err(match LoginFailure::from_stderr(&ended.errors) {
-        Some(LoginFailure::Denied) => conversation.state.logins.record_denied(login, "", ""),
-        Some(LoginFailure::BmcKey) => CheckFailureKind::Refused
+    Err(match IpmiLoginFailure::from_stderr(&ended.errors) {
+        Some(IpmiLoginFailure::Denied) => conversation.state.logins.record_denied(login, "", ""),
+        Some(IpmiLoginFailure::BmcKey) => DeviceCheckFailureKind::Refused
             .into_failure("the BMC wants a BMC key (Kg); remove that key, or use `kind: redfish`"),
-        Some(LoginFailure::Suite) if ended.errors.contains("Error in open session") => {
-            CheckFailureKind::Failed
+        Some(IpmiLoginFailure::Suite) if ended.errors.contains("Error in open session") => {
+            DeviceCheckFailureKind::Failed
                 .into_failure("the BMC opens no session with the cipher suites 17 and 3")
         }
-        Some(LoginFailure::Suite | LoginFailure::NoResponse) => CheckFailureKind::Silent
-            .into_failure("the BMC did not answer the login in time; see bmc.answer_s"),
-        None if ended.timed_out => {
-            CheckFailureKind::Silent.into_failure("the BMC did not answer ipmitool in time")
+        Some(IpmiLoginFailure::Suite | IpmiLoginFailure::NoResponse) => {
+            DeviceCheckFailureKind::Silent
+                .into_failure("the BMC did not answer the login in time; see bmc.answer_s")
         }
-        None => CheckFailureKind::Failed.into_failure(format!("ipmitool: {}", ended.errors.trim())),
+        None if ended.timed_out => {
+            DeviceCheckFailureKind::Silent.into_failure("the BMC did not answer ipmitool in time")
+        }
+        None => DeviceCheckFailureKind::Failed
+            .into_failure(format!("ipmitool: {}", ended.errors.trim())),
     })
 }
 
 /// The step at which a login failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LoginFailure {
+enum IpmiLoginFailure {
     /// The BMC refused or ignored the cipher suite, before any password was tried.
     Suite,
     /// The BMC did not answer a later step.
@@ -153,22 +164,22 @@ enum LoginFailure {
     BmcKey,
 }
 
-impl LoginFailure {
+impl IpmiLoginFailure {
     /// Parses the messages of `ipmitool -v`. Returns `None` if a session was opened or the BMC has
     /// no free session.
-    fn from_stderr(errors: &str) -> Option<LoginFailure> {
+    fn from_stderr(errors: &str) -> Option<IpmiLoginFailure> {
         let has = |text: &str| errors.contains(text);
         // A late response arrives during the next attempt, where it looks like a wrong password.
         if has("no response from RAKP") || has("Unexpected RAKP") {
-            Some(LoginFailure::NoResponse)
+            Some(IpmiLoginFailure::NoResponse)
         } else if !has("Unable to establish") || has("insufficient resources") {
             None
         } else if has("RAKP 4 message has invalid integrity") {
-            Some(LoginFailure::BmcKey)
+            Some(IpmiLoginFailure::BmcKey)
         } else if has("RAKP 2 HMAC is invalid") || has("message indicates an error") {
-            Some(LoginFailure::Denied)
+            Some(IpmiLoginFailure::Denied)
         } else {
-            Some(LoginFailure::Suite)
+            Some(IpmiLoginFailure::Suite)
         }
     }
 }
@@ -177,13 +188,12 @@ impl LoginFailure {
 async fn read_identity(
     conversation: &BmcContext<'_>,
     cipher: u8,
-) -> Result<MachineIdentity, CheckFailure> {
+) -> Result<MachineIdentity, DeviceCheckFailure> {
     let guid = run_ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
     let inventory = run_ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
     if guid.timed_out || guid.errors.contains("Unable to establish") {
-        return Err(
-            CheckFailureKind::Silent.into_failure("the BMC did not say which machine it manages")
-        );
+        return Err(DeviceCheckFailureKind::Silent
+            .into_failure("the BMC did not say which machine it manages"));
     }
     let field = |name: &str| {
         let mut pairs = inventory.output.lines().filter_map(|line| line.split_once(':'));

@@ -4,7 +4,9 @@
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, DENIED, TRIED_AGAIN};
+use tiebeam_devices::check_result::{
+    DENIED, DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN,
+};
 use tiebeam_devices::probe_protocol::DeviceCredential;
 
 /// The pause after a denial of a credential that is assumed to be wrong.
@@ -20,13 +22,13 @@ fn fingerprint(login: &DeviceCredential, key: &str) -> Fingerprint {
 }
 
 #[derive(Default)]
-struct LoginHistory {
+struct BmcLoginAttempts {
     has_worked: bool,
     denials_in_a_row: usize,
-    last_denial: Option<(Instant, CheckFailure)>,
+    last_denial: Option<(Instant, DeviceCheckFailure)>,
 }
 
-impl LoginHistory {
+impl BmcLoginAttempts {
     fn pause_after_denial(&self) -> Duration {
         let short = SHORT_PAUSES.get(self.denials_in_a_row.saturating_sub(1));
         short.filter(|_| self.has_worked).copied().unwrap_or(PAUSE_AFTER_DENIAL)
@@ -36,8 +38,8 @@ impl LoginHistory {
 /// Throttles logins to one BMC. Tracks accepted and denied logins for each pair of credential
 /// revision and BMC key.
 #[derive(Default)]
-pub struct LoginPacer {
-    histories: BTreeMap<(u64, String), LoginHistory>,
+pub struct BmcLoginPacer {
+    histories: BTreeMap<(u64, String), BmcLoginAttempts>,
     /// Fingerprint of the last accepted credential. It recognises a credential that was stored
     /// again unchanged, which has a new revision.
     accepted: Option<Fingerprint>,
@@ -48,11 +50,11 @@ pub struct LoginPacer {
     retry_after: Option<Duration>,
 }
 
-impl LoginPacer {
-    fn login_history_mut(&mut self, login: &DeviceCredential, key: &str) -> &mut LoginHistory {
+impl BmcLoginPacer {
+    fn login_history_mut(&mut self, login: &DeviceCredential, key: &str) -> &mut BmcLoginAttempts {
         let has_worked = self.is_first_proven && self.histories.is_empty()
             || self.accepted == Some(fingerprint(login, key));
-        let new = || LoginHistory { has_worked, ..LoginHistory::default() };
+        let new = || BmcLoginAttempts { has_worked, ..BmcLoginAttempts::default() };
         self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
     }
 
@@ -62,7 +64,7 @@ impl LoginPacer {
         login: &DeviceCredential,
         key: &str,
         pause_max: Duration,
-    ) -> Result<(), CheckFailure> {
+    ) -> Result<(), DeviceCheckFailure> {
         let history = self.login_history_mut(login, key);
         match &history.last_denial {
             Some((when, failure))
@@ -76,7 +78,7 @@ impl LoginPacer {
 
     pub fn record_accepted(&mut self, login: &DeviceCredential, key: &str) {
         *self.login_history_mut(login, key) =
-            LoginHistory { has_worked: true, ..LoginHistory::default() };
+            BmcLoginAttempts { has_worked: true, ..BmcLoginAttempts::default() };
         self.accepted = Some(fingerprint(login, key));
     }
 
@@ -87,7 +89,7 @@ impl LoginPacer {
         login: &DeviceCredential,
         key: &str,
         detail: &str,
-    ) -> CheckFailure {
+    ) -> DeviceCheckFailure {
         let history = self.login_history_mut(login, key);
         history.denials_in_a_row += 1;
         let pause = history.pause_after_denial();
@@ -96,7 +98,8 @@ impl LoginPacer {
             _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
         };
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
-        let failure = CheckFailureKind::Refused.into_failure(format!("{DENIED}{detail}; {remedy}"));
+        let failure =
+            DeviceCheckFailureKind::Refused.into_failure(format!("{DENIED}{detail}; {remedy}"));
         history.last_denial = Some((Instant::now(), failure.clone()));
         self.accepted.take_if(|_| pause == PAUSE_AFTER_DENIAL);
         self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);
@@ -114,7 +117,7 @@ impl LoginPacer {
 mod tests {
     use super::*;
 
-    fn pauses_s(pacer: &mut LoginPacer, revision: u64) -> Vec<u64> {
+    fn pauses_s(pacer: &mut BmcLoginPacer, revision: u64) -> Vec<u64> {
         let login = DeviceCredential { revision, ..DeviceCredential::default() };
         let deny = |_| {
             assert!(pacer.record_denied(&login, "key", "").is_login_denied());
@@ -127,7 +130,7 @@ mod tests {
 
     #[test]
     fn only_a_proven_credential_gets_short_pauses() {
-        let mut pacer = LoginPacer::default();
+        let mut pacer = BmcLoginPacer::default();
         assert_eq!(pauses_s(&mut pacer, 1), [600; 5]);
         pacer.record_accepted(
             &DeviceCredential { revision: 1, ..DeviceCredential::default() },
@@ -142,7 +145,7 @@ mod tests {
         );
         assert_eq!(pauses_s(&mut pacer, 3), [1, 2, 30, 600, 600], "stored again, unchanged");
 
-        let mut restarted = LoginPacer { is_first_proven: true, ..LoginPacer::default() };
+        let mut restarted = BmcLoginPacer { is_first_proven: true, ..BmcLoginPacer::default() };
         assert_eq!(pauses_s(&mut restarted, 1), [1, 2, 30, 600, 600]);
         assert_eq!(pauses_s(&mut restarted, 2), [600; 5]);
     }

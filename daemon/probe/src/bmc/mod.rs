@@ -15,16 +15,16 @@ mod update_service;
 use crate::concurrency_limits::with_socket_permit;
 use crate::result_cache::lock_ignoring_poison;
 use crate::{credential_lookup, net};
-use login_pacer::LoginPacer;
+use login_pacer::BmcLoginPacer;
 pub use login_pacer::PAUSE_AFTER_DENIAL;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tiebeam_devices::action_request::{PowerRequest, UpdateRequest, UpdateResponse};
-use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
-use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, Pins, ProbeTarget};
-use tiebeam_devices::firmware::bmc_inventory::{Inventory, PollDepth};
+use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, PowerRequest, UpdateResponse};
+use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, DeviceTrustPins, ProbeTarget};
+use tiebeam_devices::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCredential, DeviceCredentials};
 
 /// The maximum pause after a denied login when a machine has to be powered on.
@@ -39,12 +39,12 @@ static BMC_STATES: Mutex<BTreeMap<SocketAddr, Arc<tokio::sync::Mutex<BmcLoginSta
 
 #[derive(Default)]
 struct BmcLoginState {
-    logins: LoginPacer,
+    logins: BmcLoginPacer,
     /// Whether the BMC accepts only session logins, not HTTP Basic.
     needs_session: bool,
     /// The time at which the BMC last failed to respond. Queued requests for its other systems fail
     /// immediately instead of timing out again.
-    last_timeout: Option<(Instant, CheckFailure)>,
+    last_timeout: Option<(Instant, DeviceCheckFailure)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,23 +61,23 @@ pub enum BmcOperation<'a> {
     /// before the deadline.
     Switch { to: PowerRequest, needed_s: u64 },
     /// Reads the machine's status and firmware inventory.
-    Inventory(&'a PollDepth),
+    Inventory(&'a FirmwarePollDepth),
     /// Verifies the machine's identity and sends one firmware update request.
-    Update(&'a UpdateRequest),
+    Update(&'a BmcFirmwareUpdateRequest),
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct BmcReport {
+pub struct BmcOperationReport {
     /// The TLS key, Redfish system path and IPMI cipher suite with which the system was reached.
     /// `device_trust` stores these values.
-    pub pins: Pins,
+    pub pins: DeviceTrustPins,
     /// The device's system, or all systems for a discovery.
     pub systems: Vec<BmcSystem>,
     /// A description of the power request that was sent and of the BMC's response. Only a later
     /// poll shows whether the request took effect.
     pub sent: String,
     /// The firmware inventory. Set only by [`BmcOperation::Inventory`].
-    pub firmware: Option<Inventory>,
+    pub firmware: Option<BmcFirmwareInventory>,
     /// The BMC's response to an update request. Set only by [`BmcOperation::Update`].
     pub receipt: UpdateResponse,
 }
@@ -97,7 +97,7 @@ impl BmcContext<'_> {
     }
 
     /// Fails while the credential is paused after a denial.
-    fn check_login_allowed(&mut self, key: &str) -> Result<(), CheckFailure> {
+    fn check_login_allowed(&mut self, key: &str) -> Result<(), DeviceCheckFailure> {
         let pause_max = match self.operation {
             BmcOperation::Switch { to: PowerRequest::On, .. } => PAUSE_BEFORE_ON,
             _ => self.bmc.denial_pause_ms.map_or(PAUSE_AFTER_DENIAL, Duration::from_millis),
@@ -107,16 +107,16 @@ impl BmcContext<'_> {
 
     /// Fails if the system is not the expected machine. BMC addresses get reassigned, and a report
     /// on the wrong machine would be misleading.
-    fn check_identity(&self, system: &BmcSystem) -> Result<(), CheckFailure> {
+    fn check_identity(&self, system: &BmcSystem) -> Result<(), DeviceCheckFailure> {
         let other = self.target.is.describe_mismatch(&system.is);
         other.map_or(Ok(()), |why| {
-            Err(CheckFailureKind::Changed.into_failure(format!("{why}; see device_trust")))
+            Err(DeviceCheckFailureKind::Changed.into_failure(format!("{why}; see device_trust")))
         })
     }
 }
 
 /// Resolves the BMC's socket address.
-pub async fn resolve_address(bmc: &BmcConnection) -> Result<SocketAddr, CheckFailure> {
+pub async fn resolve_address(bmc: &BmcConnection) -> Result<SocketAddr, DeviceCheckFailure> {
     net::resolve_first_address(
         &bmc.address.host,
         bmc.address.port.unwrap_or(bmc.kind.default_port()),
@@ -132,7 +132,7 @@ pub async fn check_reachable(bmc: &BmcConnection) -> Cell {
         BmcProtocol::Ipmi => ipmi::check_presence(address).await?,
         BmcProtocol::Redfish => drop(with_socket_permit(tls::connect(bmc, address, limit)).await?),
     }
-    check_result::ok_cell()
+    check_result::ok_check_result()
 }
 
 /// Performs one operation on a device's BMC. An error means that nothing was sent that could change
@@ -141,11 +141,11 @@ pub async fn run_operation(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     operation: BmcOperation<'_>,
-) -> Result<BmcReport, CheckFailure> {
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let bmc = target
         .bmc
         .as_ref()
-        .ok_or_else(|| CheckFailureKind::Failed.into_failure("the device has no BMC"))?;
+        .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the device has no BMC"))?;
     let login = credential_lookup::find_credential(logins, bmc.credential.as_ref())?;
     let address = resolve_address(bmc).await?;
     let memory = lock_ignoring_poison(&BMC_STATES).entry(address).or_default().clone();
@@ -177,7 +177,8 @@ pub async fn run_operation(
         }
         has_retried = true;
     };
-    let silence = report.as_ref().err().filter(|failure| failure.fault == CheckFailureKind::Silent);
+    let silence =
+        report.as_ref().err().filter(|failure| failure.fault == DeviceCheckFailureKind::Silent);
     memory.last_timeout = silence.map(|failure| (Instant::now(), failure.clone()));
     report
 }

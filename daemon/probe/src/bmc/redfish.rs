@@ -2,18 +2,21 @@
 //! comes from the BMC's own links, because vendors name their systems differently.
 
 use super::redfish_client::RedfishClient;
-use super::update_service::UpdateService;
+use super::update_service::BmcUpdateService;
 use super::{
-    BmcContext, BmcOperation, BmcReport, firmware_inventory, firmware_requests, redfish_tasks,
+    BmcContext, BmcOperation, BmcOperationReport, firmware_inventory, firmware_requests,
+    redfish_tasks,
 };
 use crate::action_deadline;
 use serde_json::{Value, json};
 use tiebeam_devices::action_request::PowerRequest;
-use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind, sanitized_string};
-use tiebeam_devices::device_config::{MachineIdentity, Pins};
+use tiebeam_devices::check_result::{
+    self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
+};
+use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
-use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::vendor_profiles::{self, RedfishResources};
 use tiebeam_devices::probe_protocol::BmcSystem;
 
@@ -27,7 +30,9 @@ const PAGES_MAX: usize = 64;
 const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 501];
 
 /// Performs one BMC operation over Redfish.
-pub async fn run_operation(conversation: BmcContext<'_>) -> Result<BmcReport, CheckFailure> {
+pub async fn run_operation(
+    conversation: BmcContext<'_>,
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let mut client = RedfishClient::connect(conversation).await?;
     let report = match client.conversation.operation {
         BmcOperation::Discover => discover_systems(&mut client).await,
@@ -35,11 +40,14 @@ pub async fn run_operation(conversation: BmcContext<'_>) -> Result<BmcReport, Ch
     };
     let bmc = Some(client.key_pin());
     client.close().await;
-    report.map(|report| BmcReport { pins: Pins { bmc, ..report.pins }, ..report })
+    report
+        .map(|report| BmcOperationReport { pins: DeviceTrustPins { bmc, ..report.pins }, ..report })
 }
 
-async fn discover_systems(client: &mut RedfishClient<'_>) -> Result<BmcReport, CheckFailure> {
-    let mut report = BmcReport::default();
+async fn discover_systems(
+    client: &mut RedfishClient<'_>,
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
+    let mut report = BmcOperationReport::default();
     for path in list_systems(client).await? {
         let resource = read_system(client, &path).await?;
         let reset_types = allowed_reset_types(client, &resource).await?;
@@ -48,7 +56,9 @@ async fn discover_systems(client: &mut RedfishClient<'_>) -> Result<BmcReport, C
     Ok(report)
 }
 
-async fn operate_on_system(client: &mut RedfishClient<'_>) -> Result<BmcReport, CheckFailure> {
+async fn operate_on_system(
+    client: &mut RedfishClient<'_>,
+) -> Result<BmcOperationReport, DeviceCheckFailure> {
     let (path, resource) = find_system(client).await?;
     let mut system = parse_system(&path, &resource);
     client.conversation.check_identity(&system)?;
@@ -72,7 +82,7 @@ async fn operate_on_system(client: &mut RedfishClient<'_>) -> Result<BmcReport, 
         let task = Box::pin(running_update_task(client, &resource)).await;
         (system.has_told_tasks, system.updating) = (task.is_ok(), task.unwrap_or_default());
     }
-    let mut report = BmcReport::default();
+    let mut report = BmcOperationReport::default();
     match client.conversation.operation {
         BmcOperation::Switch { to, needed_s } => {
             report.sent = send_power_request(client, &resource, to, needed_s).await?
@@ -88,29 +98,31 @@ async fn operate_on_system(client: &mut RedfishClient<'_>) -> Result<BmcReport, 
         }
         _ => {}
     }
-    let pins = Pins { system: Some(path), ..Pins::default() };
-    Ok(BmcReport { pins, systems: vec![system], ..report })
+    let pins = DeviceTrustPins { system: Some(path), ..DeviceTrustPins::default() };
+    Ok(BmcOperationReport { pins, systems: vec![system], ..report })
 }
 
 /// The name of a running task that writes firmware.
 async fn running_update_task(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Option<String>, CheckFailure> {
-    let bmc = UpdateService::fetch_from_bmc(client, system).await?;
+) -> Result<Option<String>, DeviceCheckFailure> {
+    let bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
     for (task, resource) in redfish_tasks::list_update_tasks(client, &bmc).await? {
         let state = resource["TaskState"].as_str().unwrap_or_default();
-        let has_handed_over = state == "Completed" && task.phase == TaskPhase::Running;
+        let has_handed_over = state == "Completed" && task.phase == BmcTaskPhase::Running;
         if has_handed_over || ["Starting", "Running"].contains(&state) {
             return Ok(Some(sanitized_string(&resource["Name"]).unwrap_or(task.path)));
         }
     }
     let own = bmc.vendor_profile().update_service_status(&bmc.service);
-    Ok(own.filter(|task| task.phase == TaskPhase::Running).map(|task| task.said))
+    Ok(own.filter(|task| task.phase == BmcTaskPhase::Running).map(|task| task.said))
 }
 
 /// Finds the device's system, at its pinned path or otherwise among the systems that the BMC lists.
-async fn find_system(client: &mut RedfishClient<'_>) -> Result<(String, Value), CheckFailure> {
+async fn find_system(
+    client: &mut RedfishClient<'_>,
+) -> Result<(String, Value), DeviceCheckFailure> {
     let BmcContext { target, bmc, .. } = client.conversation;
     let is_selected = |path: &&String| bmc.system.as_ref().is_none_or(|id| id == resource_id(path));
     if let Some(path) = target.pins.system.as_ref().filter(is_selected)
@@ -121,31 +133,34 @@ async fn find_system(client: &mut RedfishClient<'_>) -> Result<(String, Value), 
     let paths = list_systems(client).await?;
     let [path] = paths.iter().filter(is_selected).collect::<Vec<_>>()[..] else {
         let ids: Vec<&str> = paths.iter().map(|path| resource_id(path)).collect();
-        return Err(CheckFailureKind::Failed
+        return Err(DeviceCheckFailureKind::Failed
             .into_failure(format!("set bmc.system to one of {}", ids.join(", "))));
     };
     Ok((path.clone(), read_system(client, path).await?))
 }
 
-async fn read_system(client: &mut RedfishClient<'_>, path: &str) -> Result<Value, CheckFailure> {
+async fn read_system(
+    client: &mut RedfishClient<'_>,
+    path: &str,
+) -> Result<Value, DeviceCheckFailure> {
     let resource = Some(client.get(path).await?).filter(Value::is_object);
     resource.ok_or_else(|| {
-        CheckFailureKind::Failed.into_failure(format!("the BMC lists {path} and lacks it"))
+        DeviceCheckFailureKind::Failed.into_failure(format!("the BMC lists {path} and lacks it"))
     })
 }
 
 /// The paths of the systems; for a controller without systems, the path of its enclosure.
-async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, CheckFailure> {
+async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, DeviceCheckFailure> {
     // Read the root without a login first, so that a web server that is not a BMC never sees a
     // password.
     let answer = client.get_unauthenticated(ROOT).await?;
     if matches!(answer.status().as_u16(), 401 | 403 | 429 | 500..) {
         let why = format!("the service root answers {}", client.describe_response(&answer));
-        return Err(CheckFailureKind::Failed.into_failure(why));
+        return Err(DeviceCheckFailureKind::Failed.into_failure(why));
     }
     let root = answer.into_body();
     if !root["RedfishVersion"].is_string() {
-        return Err(CheckFailureKind::Failed.into_failure("no Redfish service answers there"));
+        return Err(DeviceCheckFailureKind::Failed.into_failure("no Redfish service answers there"));
     }
     let systems = collection_member_paths(client, &root["Systems"]).await?;
     if !systems.is_empty() {
@@ -156,14 +171,15 @@ async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, Che
             return Ok(vec![path]);
         }
     }
-    Err(CheckFailureKind::Failed.into_failure("the BMC lists neither a system nor an enclosure"))
+    Err(DeviceCheckFailureKind::Failed
+        .into_failure("the BMC lists neither a system nor an enclosure"))
 }
 
 /// Reads the resource that a link points to. Returns null if the link or the resource is missing.
 pub async fn get_linked_resource(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Value, CheckFailure> {
+) -> Result<Value, DeviceCheckFailure> {
     let Some(path) = link["@odata.id"].as_str() else { return Ok(Value::Null) };
     client.get(path).await
 }
@@ -172,12 +188,12 @@ pub async fn get_linked_resource(
 pub async fn collection_member_paths(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<String>, CheckFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     let entries = read_collection(client, link).await?;
     let paths =
         Vec::from_iter(entries.iter().filter_map(|entry| sanitized_string(&entry["@odata.id"])));
     if paths.len() > MEMBERS_MAX {
-        return Err(CheckFailureKind::Failed
+        return Err(DeviceCheckFailureKind::Failed
             .into_failure(format!("the BMC lists more than {MEMBERS_MAX} members")));
     }
     Ok(paths)
@@ -187,14 +203,14 @@ pub async fn collection_member_paths(
 pub async fn read_collection(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<Value>, CheckFailure> {
+) -> Result<Vec<Value>, DeviceCheckFailure> {
     let mut entries = Vec::new();
     let mut pages = Vec::new();
     let mut next = link["@odata.id"].as_str().map(str::to_owned);
     while let Some(path) = next.filter(|path| !pages.contains(path)) {
         if pages.len() == PAGES_MAX {
             let why = format!("{} has more than {PAGES_MAX} pages", pages[0]);
-            return Err(CheckFailureKind::Failed.into_failure(why));
+            return Err(DeviceCheckFailureKind::Failed.into_failure(why));
         }
         let mut page = client.get(&path).await?;
         next = sanitized_string(&page["Members@odata.nextLink"])
@@ -249,7 +265,7 @@ fn reset_action(system: &Value) -> &Value {
 async fn allowed_reset_types(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Vec<String>, CheckFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     allowed_parameter_values(client, reset_action(system), "ResetType").await
 }
 
@@ -259,7 +275,7 @@ pub async fn allowed_parameter_values(
     client: &mut RedfishClient<'_>,
     action: &Value,
     name: &str,
-) -> Result<Vec<String>, CheckFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     let mut allowed = action[format!("{name}@Redfish.AllowableValues")].clone();
     if let (Value::Null, Some(path)) = (&allowed, action["@Redfish.ActionInfo"].as_str()) {
         let about = client.get(path).await?;
@@ -276,7 +292,7 @@ async fn send_power_request(
     system: &Value,
     to: PowerRequest,
     needed_s: u64,
-) -> Result<String, CheckFailure> {
+) -> Result<String, DeviceCheckFailure> {
     let Some(target_url) = reset_action(system)["target"].as_str() else {
         let reason = match system["Actions"].get("#Chassis.Reset") {
             Some(_) => {
@@ -285,7 +301,7 @@ async fn send_power_request(
             }
             None => "the BMC offers no power action",
         };
-        return Err(CheckFailureKind::Refused.into_failure(reason));
+        return Err(DeviceCheckFailureKind::Refused.into_failure(reason));
     };
     let listed = allowed_reset_types(client, system).await?;
     let fitting: &[&str] = match to {
@@ -298,7 +314,7 @@ async fn send_power_request(
     };
     let is_listed = |kind: &&&str| listed.is_empty() || listed.iter().any(|one| one == **kind);
     let Some(kind) = fitting.iter().find(is_listed) else {
-        return Err(CheckFailureKind::Refused
+        return Err(DeviceCheckFailureKind::Refused
             .into_failure(format!("the BMC offers only {}", listed.join(", "))));
     };
     action_deadline::ensure_time_left(needed_s)?;
@@ -315,7 +331,7 @@ async fn send_power_request(
         return Err(client.record_denial(&message));
     }
     if FINAL_STATUSES.contains(&answer.status().as_u16()) {
-        return Err(CheckFailureKind::Refused.into_failure(message));
+        return Err(DeviceCheckFailureKind::Refused.into_failure(message));
     }
     Ok(message)
 }

@@ -17,7 +17,9 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::check_result::{
+    self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
+};
 use tiebeam_devices::device_config::BmcConnection;
 
 /// Maximum size of a response. The largest system resource in recordings of real BMCs is about 2%
@@ -36,7 +38,7 @@ type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// The body of a request. The default is an empty body.
 #[derive(Default)]
-pub struct RequestPayload {
+pub struct RedfishRequestBody {
     /// The media type and the length. BMCs do not accept chunked bodies.
     pub type_and_length: Option<(String, u64)>,
     pub body: Body,
@@ -44,12 +46,12 @@ pub struct RequestPayload {
     pub if_match: Option<String>,
 }
 
-impl From<&Value> for RequestPayload {
-    fn from(value: &Value) -> RequestPayload {
+impl From<&Value> for RedfishRequestBody {
+    fn from(value: &Value) -> RedfishRequestBody {
         let text = Bytes::from(value.to_string());
         let type_and_length = Some(("application/json".to_owned(), text.len() as u64));
         let body = Full::new(text).map_err(|never| match never {}).boxed_unsync();
-        RequestPayload { type_and_length, body, if_match: None }
+        RedfishRequestBody { type_and_length, body, if_match: None }
     }
 }
 
@@ -72,12 +74,13 @@ pub struct RedfishClient<'a> {
     link: PinnedConnection,
 }
 
-fn http_failure(error: impl std::fmt::Display) -> CheckFailure {
-    CheckFailureKind::Failed.into_failure(format!("HTTP to the BMC failed: {error}"))
+fn http_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Failed.into_failure(format!("HTTP to the BMC failed: {error}"))
 }
 
-fn certificate_changed() -> CheckFailure {
-    CheckFailureKind::Changed.into_failure("the BMC's certificate has changed; see device_trust")
+fn certificate_changed() -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Changed
+        .into_failure("the BMC's certificate has changed; see device_trust")
 }
 
 /// The path of a link. Any host in the link is dropped, so that requests only go to the trusted
@@ -97,7 +100,10 @@ pub fn location_path(answer: &Response<Value>) -> Option<String> {
 }
 
 impl PinnedConnection {
-    async fn handshake(&mut self, peer: tls::UntrustedPeer) -> Result<(), CheckFailure> {
+    async fn handshake(
+        &mut self,
+        peer: tls::UntrustedTlsConnection,
+    ) -> Result<(), DeviceCheckFailure> {
         if peer.key != self.key {
             return Err(certificate_changed());
         }
@@ -110,7 +116,7 @@ impl PinnedConnection {
         Ok(())
     }
 
-    async fn connected_sender(&mut self) -> Result<SendRequest<Body>, CheckFailure> {
+    async fn reuse_or_connect_sender(&mut self) -> Result<SendRequest<Body>, DeviceCheckFailure> {
         if let Some(mut sender) = self.open.take()
             && sender.ready().await.is_ok()
         {
@@ -126,8 +132,8 @@ impl PinnedConnection {
         &mut self,
         method: Method,
         link: &str,
-        RequestPayload { type_and_length: about, body, if_match }: RequestPayload,
-    ) -> Result<Response<Value>, CheckFailure> {
+        RedfishRequestBody { type_and_length: about, body, if_match }: RedfishRequestBody,
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         let limit =
             if method == Method::POST { self.timeout.max(ACTION_TIMEOUT) } else { self.timeout };
         let path = url_path(link).ok_or_else(|| http_failure("a link is no path"))?;
@@ -145,14 +151,14 @@ impl PinnedConnection {
             request = request.header(IF_MATCH, tag);
         }
         let (request, mut sender) =
-            (request.body(body).map_err(http_failure)?, self.connected_sender().await?);
+            (request.body(body).map_err(http_failure)?, self.reuse_or_connect_sender().await?);
         let exchange = async {
             let (head, body) =
                 sender.send_request(request).await.map_err(http_failure)?.into_parts();
             let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
                 Ok(body) => body.to_bytes(),
                 Err(error) if error.is::<LengthLimitError>() => {
-                    return Err(CheckFailureKind::Failed
+                    return Err(DeviceCheckFailureKind::Failed
                         .into_failure("the BMC's answer is larger than 1 MiB"));
                 }
                 Err(error) => return Err(http_failure(error)),
@@ -166,7 +172,7 @@ impl PinnedConnection {
             Ok(Response::from_parts(head, body))
         };
         let silent = |_| {
-            CheckFailureKind::Silent
+            DeviceCheckFailureKind::Silent
                 .into_failure(format!("the BMC did not answer within {limit:?}; see bmc.answer_s"))
         };
         let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
@@ -174,10 +180,13 @@ impl PinnedConnection {
         Ok(answer)
     }
 
-    async fn get_with_redirects(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
+    async fn get_with_redirects(
+        &mut self,
+        path: &str,
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         let mut link = path.to_owned();
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.send(Method::GET, &link, RequestPayload::default()).await?;
+            let answer = self.send(Method::GET, &link, RedfishRequestBody::default()).await?;
             match header_value(&answer, LOCATION.as_str())
                 .filter(|_| answer.status().is_redirection())
             {
@@ -185,14 +194,14 @@ impl PinnedConnection {
                 None => return Ok(answer),
             }
         }
-        Err(CheckFailureKind::Failed
+        Err(DeviceCheckFailureKind::Failed
             .into_failure(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
     }
 
     async fn log_out(&mut self) {
         if let Some(session) = self.session.take() {
             // Ignore errors, because the BMC expires the session by itself.
-            let _ = self.send(Method::DELETE, &session, RequestPayload::default()).await;
+            let _ = self.send(Method::DELETE, &session, RedfishRequestBody::default()).await;
         }
     }
 }
@@ -213,7 +222,9 @@ impl Drop for RedfishClient<'_> {
 
 impl<'a> RedfishClient<'a> {
     /// Connects, and fails unless the BMC's key is trusted to receive a password.
-    pub async fn connect(conversation: BmcContext<'a>) -> Result<RedfishClient<'a>, CheckFailure> {
+    pub async fn connect(
+        conversation: BmcContext<'a>,
+    ) -> Result<RedfishClient<'a>, DeviceCheckFailure> {
         let BmcContext { bmc, address, target, operation: purpose, .. } = conversation;
         let limit = conversation.response_timeout();
         let peer = tls::connect(bmc, address, limit).await?;
@@ -223,7 +234,7 @@ impl<'a> RedfishClient<'a> {
             (None, BmcOperation::Trust | BmcOperation::Discover) => peer.key.clone(),
             (None, _) => {
                 let why = "the BMC's certificate is not pinned; run device_trust";
-                return Err(CheckFailureKind::Refused.into_failure(why));
+                return Err(DeviceCheckFailureKind::Refused.into_failure(why));
             }
         };
         let bmc = bmc.clone();
@@ -249,7 +260,7 @@ impl<'a> RedfishClient<'a> {
     pub async fn get_unauthenticated(
         &mut self,
         path: &str,
-    ) -> Result<Response<Value>, CheckFailure> {
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         self.link.get_with_redirects(path).await
     }
 
@@ -270,7 +281,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Reads a resource; null if there is none.
-    pub async fn get(&mut self, path: &str) -> Result<Value, CheckFailure> {
+    pub async fn get(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
         if self.link.login.is_none() {
             self.log_in().await?;
         }
@@ -292,7 +303,7 @@ impl<'a> RedfishClient<'a> {
                     "the BMC's user may not read {path}: {}",
                     self.describe_response(&answer)
                 );
-                Err(CheckFailureKind::Refused.into_failure(why))
+                Err(DeviceCheckFailureKind::Refused.into_failure(why))
             }
             StatusCode::NOT_FOUND => Ok(Value::Null),
             StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
@@ -309,7 +320,7 @@ impl<'a> RedfishClient<'a> {
                     "the BMC answers {}, no resource, at {path}",
                     self.describe_response(&answer)
                 );
-                Err(CheckFailureKind::Failed.into_failure(why))
+                Err(DeviceCheckFailureKind::Failed.into_failure(why))
             }
         }
     }
@@ -322,12 +333,12 @@ impl<'a> RedfishClient<'a> {
         path: &str,
         body: &Value,
         etag: Option<&str>,
-    ) -> Result<Response<Value>, CheckFailure> {
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         let mut path = path.to_owned();
         let mut if_match = None;
         let mut repeats = 0;
         loop {
-            let payload = RequestPayload { if_match: if_match.clone(), ..body.into() };
+            let payload = RedfishRequestBody { if_match: if_match.clone(), ..body.into() };
             let answer = self.link.send(Method::POST, &path, payload).await?;
             match (answer.status().as_u16(), location_path(&answer)) {
                 _ if repeats > REDIRECTS_MAX => return Ok(answer),
@@ -350,8 +361,8 @@ impl<'a> RedfishClient<'a> {
 
     /// Reconnects if the BMC has closed the connection. If this call fails, the caller knows that
     /// no request was sent.
-    pub async fn reconnect(&mut self) -> Result<(), CheckFailure> {
-        self.link.open = Some(self.link.connected_sender().await?);
+    pub async fn reconnect_if_closed(&mut self) -> Result<(), DeviceCheckFailure> {
+        self.link.open = Some(self.link.reuse_or_connect_sender().await?);
         Ok(())
     }
 
@@ -360,19 +371,19 @@ impl<'a> RedfishClient<'a> {
         &mut self,
         method: Method,
         path: &str,
-        body: RequestPayload,
-    ) -> Result<Response<Value>, CheckFailure> {
+        body: RedfishRequestBody,
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         self.link.send(method, path, body).await
     }
 
     /// Reads a task. Call `get` first, which logs in. A task monitor may signal a running task by
     /// its HTTP status alone, and BMCs return all kinds of errors for an expired task.
-    pub async fn get_task(&mut self, path: &str) -> Result<Value, CheckFailure> {
+    pub async fn get_task(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
         let answer = self.link.get_with_redirects(path).await?;
         match answer.status() {
             StatusCode::UNAUTHORIZED => Err(self.record_denial("")),
             StatusCode::SERVICE_UNAVAILABLE => {
-                Err(CheckFailureKind::Failed.into_failure("the BMC is busy"))
+                Err(DeviceCheckFailureKind::Failed.into_failure("the BMC is busy"))
             }
             StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
                 Ok(json!({"TaskState": "Running"}))
@@ -387,7 +398,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Records that the BMC has denied the login, and returns the failure.
-    pub fn record_denial(&mut self, detail: &str) -> CheckFailure {
+    pub fn record_denial(&mut self, detail: &str) -> DeviceCheckFailure {
         self.conversation.state.logins.record_denied(
             self.conversation.login,
             &self.link.key,
@@ -396,7 +407,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Sets up authentication. HTTP Basic is preferred, because it leaves no session on the BMC.
-    async fn log_in(&mut self) -> Result<(), CheckFailure> {
+    async fn log_in(&mut self) -> Result<(), DeviceCheckFailure> {
         let login = self.conversation.login;
         self.conversation.check_login_allowed(&self.link.key)?;
         if self.conversation.state.needs_session {
@@ -407,7 +418,7 @@ impl<'a> RedfishClient<'a> {
         Ok(())
     }
 
-    async fn open_session(&mut self) -> Result<(), CheckFailure> {
+    async fn open_session(&mut self) -> Result<(), DeviceCheckFailure> {
         let login = self.conversation.login;
         self.link.login = None;
         let root = self.get_unauthenticated(ROOT).await?.into_body();
@@ -419,7 +430,7 @@ impl<'a> RedfishClient<'a> {
             if is_full || matches!(answer.status().as_u16(), 429 | 500..) {
                 let why =
                     format!("the BMC has no session free: {}", self.describe_response(&answer));
-                return Err(CheckFailureKind::Failed.into_failure(why));
+                return Err(DeviceCheckFailureKind::Failed.into_failure(why));
             }
             // HTTP Basic has already been denied, so the password may be wrong regardless of this
             // status.

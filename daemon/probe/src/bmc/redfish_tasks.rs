@@ -3,11 +3,11 @@
 
 use super::redfish::{get_linked_resource, read_collection};
 use super::redfish_client::RedfishClient;
-use super::update_service::UpdateService;
+use super::update_service::BmcUpdateService;
 use serde_json::{Value, json};
-use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
-use tiebeam_devices::firmware::bmc_task::{BmcTask, TaskPhase};
+use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 
 /// Number of the newest tasks or jobs that are read from one list. Each costs a request.
 const TASKS_MAX: usize = 12;
@@ -15,9 +15,9 @@ const TASKS_MAX: usize = 12;
 /// Reads the task at a path, or otherwise the Redfish job with the same id.
 pub async fn read_task(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
+    bmc: &BmcUpdateService<'_>,
     path: &str,
-) -> Result<Option<BmcTask>, CheckFailure> {
+) -> Result<Option<BmcTask>, DeviceCheckFailure> {
     let lists = bmc.vendor_profile().job_collection_paths(bmc.resources());
     let jobs = lists.iter().map(|list| format!("{list}/{}", resource_id(path)));
     for candidate in [path.to_owned()].into_iter().chain(jobs) {
@@ -33,22 +33,22 @@ pub async fn read_task(
 /// under the task's path.
 async fn parse_task_or_job(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
+    bmc: &BmcUpdateService<'_>,
     path: &str,
     resource: &Value,
-) -> Result<Option<BmcTask>, CheckFailure> {
+) -> Result<Option<BmcTask>, DeviceCheckFailure> {
     let task = bmc.vendor_profile().parse_task(path, resource);
     let Some(job) = BmcTask::successor_job_path(resource) else { return Ok(task) };
     let job = bmc.vendor_profile().parse_task(path, &client.get_task(job).await?);
     // If the job is missing, the outcome of the write is unknown.
-    Ok(job.or(task.map(|task| BmcTask { phase: TaskPhase::Failed, is_unclear: true, ..task })))
+    Ok(job.or(task.map(|task| BmcTask { phase: BmcTaskPhase::Failed, is_unclear: true, ..task })))
 }
 
 /// The newest tasks that write firmware, the newest first, each with its resource.
 pub async fn list_update_tasks(
     client: &mut RedfishClient<'_>,
-    bmc: &UpdateService<'_>,
-) -> Result<Vec<(BmcTask, Value)>, CheckFailure> {
+    bmc: &BmcUpdateService<'_>,
+) -> Result<Vec<(BmcTask, Value)>, DeviceCheckFailure> {
     // The root's link to the task service and the service's link to its collection are both named
     // `Tasks`.
     let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
@@ -75,7 +75,7 @@ pub async fn list_update_tasks(
 async fn newest_task_paths(
     client: &mut RedfishClient<'_>,
     list: &Value,
-) -> Result<Vec<String>, CheckFailure> {
+) -> Result<Vec<String>, DeviceCheckFailure> {
     let links = read_collection(client, list).await?;
     let mut paths =
         Vec::from_iter(links.iter().filter_map(|link| sanitized_string(&link["@odata.id"])));

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::BmcConnection;
 use tiebeam_proto::canonical::hex;
 use tokio::net::TcpStream;
@@ -25,7 +25,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 /// A TLS connection to a server that is not trusted yet.
-pub struct UntrustedPeer {
+pub struct UntrustedTlsConnection {
     pub stream: TlsStream<TcpStream>,
     /// The pin of the peer's public key.
     pub key: String,
@@ -35,9 +35,9 @@ pub struct UntrustedPeer {
 
 /// Accepts any certificate, but verifies the handshake signatures.
 #[derive(Debug)]
-struct KeyProofVerifier;
+struct SignatureOnlyCertVerifier;
 
-impl ServerCertVerifier for KeyProofVerifier {
+impl ServerCertVerifier for SignatureOnlyCertVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -115,23 +115,25 @@ pub async fn connect(
     bmc: &BmcConnection,
     address: SocketAddr,
     limit: Duration,
-) -> Result<UntrustedPeer, CheckFailure> {
+) -> Result<UntrustedTlsConnection, DeviceCheckFailure> {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| tls_failure(&error))?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(KeyProofVerifier));
+    let builder =
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(SignatureOnlyCertVerifier));
     let mut config = builder.with_no_client_auth();
     config.resumption = Resumption::disabled();
     let name = ServerName::try_from(bmc.address.host.clone()).unwrap_or(address.ip().into());
     let tcp = net::connect_tcp(address).await?;
     let handshake = TlsConnector::from(Arc::new(config)).connect(name.clone(), tcp);
-    let silent =
-        |_| CheckFailureKind::Silent.into_failure("the BMC accepts connections and says nothing");
+    let silent = |_| {
+        DeviceCheckFailureKind::Silent.into_failure("the BMC accepts connections and says nothing")
+    };
     let stream =
         tokio::time::timeout(limit, handshake).await.map_err(silent)?.map_err(|error| {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
             inner.map_or_else(
-                || CheckFailureKind::Failed.into_failure(format!("no TLS: {error}")),
+                || DeviceCheckFailureKind::Failed.into_failure(format!("no TLS: {error}")),
                 tls_failure,
             )
         })?;
@@ -142,7 +144,7 @@ pub async fn connect(
     let is_vouched_for = bmc.authority.as_deref().and_then(ca_verifier).is_some_and(|verifier| {
         verifier.verify_server_cert(leaf, links, &name, &[], UnixTime::now()).is_ok()
     });
-    Ok(UntrustedPeer { stream, key, is_ca_signed: is_vouched_for })
+    Ok(UntrustedTlsConnection { stream, key, is_ca_signed: is_vouched_for })
 }
 
 fn ca_verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
@@ -152,10 +154,10 @@ fn ca_verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), PROVIDER.clone()).build().ok()
 }
 
-fn tls_failure(error: &Error) -> CheckFailure {
+fn tls_failure(error: &Error) -> DeviceCheckFailure {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     const KEYS: &str = "an RSA key of 2,048 bits or more, P-256 or P-384, but not P-521";
-    CheckFailureKind::Failed.into_failure(match error {
+    DeviceCheckFailureKind::Failed.into_failure(match error {
         Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
         }

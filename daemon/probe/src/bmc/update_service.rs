@@ -3,13 +3,13 @@
 use super::redfish::{ROOT, collection_member_paths, get_linked_resource};
 use super::redfish_client::RedfishClient;
 use serde_json::Value;
-use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
+use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::vendor_profiles::{self, RedfishResources, VendorProfile};
 
 /// A BMC's update service and related resources. `manager` and `enclosure` are null until they are
 /// read.
-pub struct UpdateService<'a> {
+pub struct BmcUpdateService<'a> {
     pub root: Value,
     pub system: &'a Value,
     pub service: Value,
@@ -17,14 +17,14 @@ pub struct UpdateService<'a> {
     enclosure: Value,
 }
 
-impl<'a> UpdateService<'a> {
+impl<'a> BmcUpdateService<'a> {
     pub async fn fetch_from_bmc(
         client: &mut RedfishClient<'_>,
         system: &'a Value,
-    ) -> Result<Self, CheckFailure> {
+    ) -> Result<Self, DeviceCheckFailure> {
         let root = client.get(ROOT).await?;
         let service = get_linked_resource(client, &root["UpdateService"]).await?;
-        Ok(UpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
+        Ok(BmcUpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
     }
 
     /// Reads the BMC's manager resource. Prefers a manager that can be restarted, because blades
@@ -32,7 +32,7 @@ impl<'a> UpdateService<'a> {
     pub async fn read_manager(
         &mut self,
         client: &mut RedfishClient<'_>,
-    ) -> Result<(), CheckFailure> {
+    ) -> Result<(), DeviceCheckFailure> {
         let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
         if self.manager.is_null() {
             self.manager =
@@ -53,7 +53,7 @@ impl<'a> UpdateService<'a> {
     pub async fn read_enclosure(
         &mut self,
         client: &mut RedfishClient<'_>,
-    ) -> Result<Vec<String>, CheckFailure> {
+    ) -> Result<Vec<String>, DeviceCheckFailure> {
         let paths = collection_member_paths(client, &self.root["Chassis"]).await?;
         if let Some(path) = paths.iter().find(|path| resource_id(path) == "Enclosure") {
             self.enclosure = client.get(path).await?;
@@ -62,7 +62,7 @@ impl<'a> UpdateService<'a> {
     }
 
     pub fn resources(&self) -> RedfishResources<'_> {
-        let UpdateService { root, system, service, manager, enclosure } = self;
+        let BmcUpdateService { root, system, service, manager, enclosure } = self;
         RedfishResources { root, system, service, manager, enclosure }
     }
 

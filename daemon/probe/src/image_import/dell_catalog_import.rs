@@ -8,10 +8,10 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
-use tiebeam_devices::firmware::dell_catalog::{self, Checksum, DellPackage};
-use tiebeam_devices::firmware::image::{Image, ImageFile};
+use tiebeam_devices::firmware::dell_catalog::{self, DellPackage, DellPackageChecksum};
+use tiebeam_devices::firmware::image::{FirmwareImageMetadata, ImageFile};
 use tiebeam_devices::firmware::image_store_protocol::{
-    CatalogSelection, ImportResult, ListedPackage,
+    CatalogSelection, DryRunFirmwarePackage, FirmwareImportResult,
 };
 use tiebeam_proto::canonical::hex;
 
@@ -45,11 +45,14 @@ pub struct DellCatalog<'a> {
 }
 
 fn is_package_selected(package: &DellPackage, selection: &CatalogSelection) -> bool {
-    let Ok(Image { fits, .. }) = Image::parse(&package.fields) else { return false };
+    let Ok(FirmwareImageMetadata { fits, .. }) = FirmwareImageMetadata::parse(&package.fields)
+    else {
+        return false;
+    };
     let mut machines = selection.machines.iter().filter(|(system, _)| fits.matches_model(system));
     (selection.tools || !package.is_tool)
         && (selection.all
-            || fits.has_model_like(&selection.models)
+            || fits.has_model_matching_pattern(&selection.models)
             || machines.any(|(system, items)| {
                 items.iter().any(|i| fits.find_mismatch(system, i).is_none())
             }))
@@ -84,7 +87,7 @@ impl DellCatalog<'_> {
     pub async fn import_selected_packages(
         &self,
         selection: &CatalogSelection,
-        loaded: &mut ImportResult,
+        loaded: &mut FirmwareImportResult,
     ) -> Result<(), String> {
         let mut count = 0;
         let mut packages = Vec::new();
@@ -106,7 +109,7 @@ impl DellCatalog<'_> {
             let file = split_path(&package.path).1.to_owned();
             if selection.is_dry_run {
                 let bytes = package.bytes.unwrap_or(0);
-                loaded.listed.push(ListedPackage { image: package.name, file, bytes });
+                loaded.listed.push(DryRunFirmwarePackage { image: package.name, file, bytes });
                 continue;
             }
             let fetched = self.fetch_package(&package, selection.download.then_some(&base)).await;
@@ -122,9 +125,9 @@ impl DellCatalog<'_> {
     pub fn import_file_if_listed(
         &self,
         file: &ImageFile,
-        loaded: &mut ImportResult,
+        loaded: &mut FirmwareImportResult,
     ) -> Result<bool, String> {
-        let checksums = [Checksum::Sha256(file.sha256.clone()), md5_of(file)?];
+        let checksums = [DellPackageChecksum::Sha256(file.sha256.clone()), md5_of(file)?];
         let mut by_checksum = None;
         let mut by_name = None;
         self.for_each_component(|package| match package {
@@ -137,7 +140,7 @@ impl DellCatalog<'_> {
             _ => {}
         })?;
         let Some(package) = by_checksum.or(by_name) else { return Ok(false) };
-        Image::parse(&package.fields).map_err(|error| error.message)?;
+        FirmwareImageMetadata::parse(&package.fields).map_err(|error| error.message)?;
         self.verify_and_add_image(package, file, loaded).map(|()| true)
     }
 
@@ -177,14 +180,14 @@ impl DellCatalog<'_> {
         &self,
         mut package: DellPackage,
         file: &ImageFile,
-        loaded: &mut ImportResult,
+        loaded: &mut FirmwareImportResult,
     ) -> Result<(), String> {
         if let Some(bytes) = package.bytes.filter(|bytes| *bytes != file.bytes) {
             return Err(format!("its size is {} bytes, and the catalog says {bytes}", file.bytes));
         }
         let is_intact = match package.checksums.first() {
-            Some(Checksum::Sha256(sum)) => *sum == file.sha256,
-            Some(md5 @ Checksum::Md5(_)) => *md5 == md5_of(file)?,
+            Some(DellPackageChecksum::Sha256(sum)) => *sum == file.sha256,
+            Some(md5 @ DellPackageChecksum::Md5(_)) => *md5 == md5_of(file)?,
             None => true,
         };
         if !is_intact {
@@ -197,14 +200,14 @@ impl DellCatalog<'_> {
     }
 }
 
-fn md5_of(file: &ImageFile) -> Result<Checksum, String> {
-    let hash = || -> std::io::Result<Checksum> {
+fn md5_of(file: &ImageFile) -> Result<DellPackageChecksum, String> {
+    let hash = || -> std::io::Result<DellPackageChecksum> {
         let mut spooled = std::fs::File::open(&file.sha256)?;
         let mut hash = Md5::new();
         let mut buffer = vec![0; 1 << 16];
         loop {
             match spooled.read(&mut buffer)? {
-                0 => return Ok(Checksum::Md5(hex(&hash.finalize()))),
+                0 => return Ok(DellPackageChecksum::Md5(hex(&hash.finalize()))),
                 count => hash.update(&buffer[..count]),
             }
         }

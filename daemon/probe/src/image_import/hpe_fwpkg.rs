@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::path::Path;
 use tiebeam_devices::firmware::hpe_fwpkg;
 use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_store_protocol::ImportResult;
+use tiebeam_devices::firmware::image_store_protocol::FirmwareImportResult;
 
 const INNER_DESCRIPTION: &str = "payload.json";
 
@@ -28,7 +28,7 @@ pub async fn import_fwpkg(
     source: &ImageSource,
     name: &str,
     file: &ImageFile,
-    loaded: &mut ImportResult,
+    loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     let zip = ImageSource::open_zip(Path::new(&file.sha256));
     let description = match (source.fetch_file(&sidecar_name(name)).await, &zip) {

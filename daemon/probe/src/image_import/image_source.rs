@@ -1,6 +1,6 @@
 //! The sources of image files: a local directory, a web server or an S3 bucket.
 
-use super::spool_writer::SpoolWriter;
+use super::spool_writer::ImageSpoolWriter;
 use crate::{credential_lookup, http_client};
 use reqwest::{Client, Response, Url};
 use rusty_s3::actions::ListObjectsV2;
@@ -96,7 +96,7 @@ impl ImageSource {
                     Some(resolve_within_directory(folder, name)?).filter(|path| path.is_file());
                 let path =
                     path.ok_or_else(|| format!("{name} is not a file; end a directory with `/`"))?;
-                return SpoolWriter::spool_from_reader(
+                return ImageSpoolWriter::spool_from_reader(
                     name,
                     &mut std::fs::File::open(path).map_err(failed)?,
                 )
@@ -111,7 +111,7 @@ impl ImageSource {
                 let at = at.or_else(|| archive.index_for_name(&name.replace('/', "\\")));
                 let at = at.ok_or_else(|| format!("the zip lacks {name}"))?;
                 let mut member = archive.by_index(at).map_err(|error| failed(error.into()))?;
-                return SpoolWriter::spool_from_reader(name, &mut member).map_err(failed);
+                return ImageSpoolWriter::spool_from_reader(name, &mut member).map_err(failed);
             }
             ImageSource::Web(client) => http_get(client, name, name).await?,
             ImageSource::Bucket(client, at) => {
@@ -123,7 +123,7 @@ impl ImageSource {
                 .await?
             }
         };
-        let mut spool = SpoolWriter::new().map_err(failed)?;
+        let mut spool = ImageSpoolWriter::new().map_err(failed)?;
         while let Some(piece) = answer.chunk().await.map_err(http_client::error_without_url)? {
             spool.write_all(&piece).map_err(failed)?;
         }

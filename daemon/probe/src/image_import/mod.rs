@@ -18,8 +18,8 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_metadata::{self, ImageDescription};
-use tiebeam_devices::firmware::image_store_protocol::{ImportRequest, ImportResult};
+use tiebeam_devices::firmware::image_metadata::{self, PackagedImageDescription};
+use tiebeam_devices::firmware::image_store_protocol::{FirmwareImportResult, ImportRequest};
 
 /// Memory limit of this process. An archive declares its own dictionary size, which could be huge.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
@@ -50,9 +50,9 @@ fn extension(name: &str) -> String {
     name.rsplit_once('.').map(|(_, ending)| ending.to_lowercase()).unwrap_or_default()
 }
 
-async fn import_images(request: &ImportRequest) -> Result<ImportResult, String> {
+async fn import_images(request: &ImportRequest) -> Result<FirmwareImportResult, String> {
     let source = ImageSource::from_request(request)?;
-    let mut loaded = ImportResult::default();
+    let mut loaded = FirmwareImportResult::default();
     let is_folder = split_path(&request.from).1.is_empty();
     let names = if is_folder {
         list_package_files(&source, &request.from).await?
@@ -63,7 +63,7 @@ async fn import_images(request: &ImportRequest) -> Result<ImportResult, String> 
         && request.selection.is_none()
         && names.iter().any(|n| dell_catalog_import::has_xml_extension(n))
     {
-        return Ok(ImportResult { needs_selection: true, ..loaded });
+        return Ok(FirmwareImportResult { needs_selection: true, ..loaded });
     }
     for name in &names {
         let read = match fetch_file_or_repository(request, &source, name).await {
@@ -73,7 +73,10 @@ async fn import_images(request: &ImportRequest) -> Result<ImportResult, String> 
         };
         loaded.refused.extend(read.err().map(|why| (split_path(name).1.to_owned(), why)));
         if loaded.needs_selection {
-            return Ok(ImportResult { needs_selection: true, ..ImportResult::default() });
+            return Ok(FirmwareImportResult {
+                needs_selection: true,
+                ..FirmwareImportResult::default()
+            });
         }
     }
     Ok(loaded)
@@ -96,7 +99,7 @@ async fn list_package_files(source: &ImageSource, folder: &str) -> Result<Vec<St
     Ok(names)
 }
 
-enum OpenedFile {
+enum FirmwareFileOrRepository {
     File(ImageFile),
     /// A zip, with the name of the catalog in it.
     Repository(ImageSource, String),
@@ -106,13 +109,13 @@ async fn fetch_file_or_repository(
     request: &ImportRequest,
     source: &ImageSource,
     name: &str,
-) -> Result<OpenedFile, String> {
+) -> Result<FirmwareFileOrRepository, String> {
     let repository = |path: PathBuf| {
         let (zip, names) = ImageSource::open_zip(&path)
             .filter(|_| request.bare.is_none() && extension(name) == "zip")?;
         let catalog =
             names.into_iter().filter(|name| dell_catalog_import::is_catalog_name(name)).min()?;
-        Some(OpenedFile::Repository(zip, catalog))
+        Some(FirmwareFileOrRepository::Repository(zip, catalog))
     };
     // Read a local repository export in place, because it may exceed the size limit of a spooled
     // file.
@@ -128,19 +131,19 @@ async fn fetch_file_or_repository(
             file.name, file.sha256
         ));
     }
-    Ok(repository(PathBuf::from(&file.sha256)).unwrap_or(OpenedFile::File(file)))
+    Ok(repository(PathBuf::from(&file.sha256)).unwrap_or(FirmwareFileOrRepository::File(file)))
 }
 
 async fn import_file(
     request: &ImportRequest,
     source: &ImageSource,
     name: &str,
-    opened: OpenedFile,
-    loaded: &mut ImportResult,
+    opened: FirmwareFileOrRepository,
+    loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     let file = match opened {
-        OpenedFile::File(file) => file,
-        OpenedFile::Repository(zip, inner) => {
+        FirmwareFileOrRepository::File(file) => file,
+        FirmwareFileOrRepository::Repository(zip, inner) => {
             let file = zip.fetch_file(&inner).await?;
             let catalog = DellCatalog {
                 source: &zip,
@@ -171,7 +174,7 @@ async fn import_file(
 async fn import_catalog(
     request: &ImportRequest,
     catalog: &DellCatalog<'_>,
-    loaded: &mut ImportResult,
+    loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     match &request.selection {
         Some(selection) => catalog.import_selected_packages(selection, loaded).await,
@@ -189,7 +192,7 @@ async fn import_dell_package(
     source: &ImageSource,
     name: &str,
     file: &ImageFile,
-    loaded: &mut ImportResult,
+    loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     let mut catalogs = request.known_catalogs.clone();
     let folders = name.rmatch_indices('/').map(|(at, _)| &name[..=at]).chain([""]);
@@ -204,8 +207,8 @@ async fn import_dell_package(
         // Skip a catalog that has been removed since it was imported.
         let spooled = match fetch_file_or_repository(&ImportRequest::default(), source, name).await
         {
-            Ok(OpenedFile::File(spooled)) => spooled,
-            Ok(OpenedFile::Repository(zip, inner)) => zip.fetch_file(&inner).await?,
+            Ok(FirmwareFileOrRepository::File(spooled)) => spooled,
+            Ok(FirmwareFileOrRepository::Repository(zip, inner)) => zip.fetch_file(&inner).await?,
             Err(_) => continue,
         };
         let catalog = DellCatalog { source, name, path: Path::new(&spooled.sha256), origin: name };
@@ -217,7 +220,7 @@ async fn import_dell_package(
 }
 
 fn add_image(
-    loaded: &mut ImportResult,
+    loaded: &mut FirmwareImportResult,
     name: String,
     mut fields: serde_json::Value,
     file: &ImageFile,
@@ -245,11 +248,13 @@ fn default_image_name(file: &ImageFile, nth: usize, count: usize) -> String {
 }
 
 /// The descriptions in a file, each with the name of its image.
-fn parse_named_descriptions(file: &ImageFile) -> Result<Vec<(String, ImageDescription)>, String> {
+fn parse_named_descriptions(
+    file: &ImageFile,
+) -> Result<Vec<(String, PackagedImageDescription)>, String> {
     let all = image_metadata::parse_image_descriptions(&read_description_file(file)?)?;
     all.iter().try_for_each(|one| unpack_archive::check_relative_path(&one.file))?;
     let count = all.len();
-    let named = |(nth, one): (usize, ImageDescription)| {
+    let named = |(nth, one): (usize, PackagedImageDescription)| {
         (one.name.clone().unwrap_or_else(|| default_image_name(file, nth, count)), one)
     };
     Ok((1..).zip(all).map(named).collect())
@@ -259,9 +264,9 @@ async fn import_described_files(
     source: &ImageSource,
     name: &str,
     file: &ImageFile,
-    loaded: &mut ImportResult,
+    loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
-    for (image, ImageDescription { file, fields, .. }) in parse_named_descriptions(file)? {
+    for (image, PackagedImageDescription { file, fields, .. }) in parse_named_descriptions(file)? {
         add_image(
             loaded,
             image,
@@ -272,12 +277,12 @@ async fn import_described_files(
     Ok(())
 }
 
-fn import_archive(file: &ImageFile, loaded: &mut ImportResult) -> Result<(), String> {
+fn import_archive(file: &ImageFile, loaded: &mut FirmwareImportResult) -> Result<(), String> {
     let entries = unpack_archive::unpack_package(file)?;
     // Skip hidden files, because macOS adds a hidden copy of each file to an archive.
     let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');
     for (name, entry) in entries.iter().filter(|(name, entry)| describes(name) || entry.is_err()) {
-        let add_one = |(image, ImageDescription { file, fields, .. })| {
+        let add_one = |(image, PackagedImageDescription { file, fields, .. })| {
             let found =
                 entries.get(&format!("{}{}", split_path(name).0, file.trim_start_matches("./")));
             let found = found.ok_or_else(|| format!("the package lacks {file}"))?;

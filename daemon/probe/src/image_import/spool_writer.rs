@@ -12,19 +12,19 @@ const TEMP_FILE_NAME: &str = "spool";
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// A writer that stores a file while it counts and hashes the bytes.
-pub struct SpoolWriter {
+pub struct ImageSpoolWriter {
     file: std::fs::File,
     hash: Sha256,
     bytes: u64,
     bytes_max: u64,
 }
 
-impl SpoolWriter {
+impl ImageSpoolWriter {
     /// Creates an empty spool file.
-    pub fn new() -> io::Result<SpoolWriter> {
+    pub fn new() -> io::Result<ImageSpoolWriter> {
         let disk = rustix::fs::statvfs(".")?;
         let bytes_max = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_BYTES_MIN);
-        Ok(SpoolWriter {
+        Ok(ImageSpoolWriter {
             file: std::fs::File::create(TEMP_FILE_NAME)?,
             hash: Sha256::new(),
             bytes: 0,
@@ -34,7 +34,7 @@ impl SpoolWriter {
 
     /// Spools the entire content of a reader.
     pub fn spool_from_reader(name: &str, reader: &mut impl Read) -> io::Result<ImageFile> {
-        let mut spool = SpoolWriter::new()?;
+        let mut spool = ImageSpoolWriter::new()?;
         io::copy(reader, &mut spool)?;
         spool.finish(name)
     }
@@ -49,7 +49,7 @@ impl SpoolWriter {
     }
 }
 
-impl Write for SpoolWriter {
+impl Write for ImageSpoolWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         if self.bytes > FILE_BYTES_MAX {

@@ -1,6 +1,6 @@
 //! Unpacks zip and rpm packages.
 
-use super::spool_writer::SpoolWriter;
+use super::spool_writer::ImageSpoolWriter;
 use rustix::fs::FileType;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read};
@@ -58,7 +58,7 @@ fn spool_entry(
         name.replace('\\', "/").trim_start_matches("./"),
     );
     let entry = match check_relative_path(&name) {
-        Ok(()) if is_plain => Ok(SpoolWriter::spool_from_reader(&name, reader)?),
+        Ok(()) if is_plain => Ok(ImageSpoolWriter::spool_from_reader(&name, reader)?),
         checked => checked.and(Err(format!("{name} is a link, or no plain file"))),
     };
     let duplicate = entries.insert(name, entry);

@@ -3,8 +3,8 @@
 use super::{LOGIN_TIMEOUT, shell_quote};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tiebeam_devices::site_program::parse_number;
@@ -24,25 +24,25 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The check results that one ssh login collected, or the reason why the login failed.
-pub type SshFacts = Result<BTreeMap<Check, Cell>, CheckFailure>;
+pub type SshFacts = Result<BTreeMap<DeviceCheck, Cell>, DeviceCheckFailure>;
 
 /// The shell command whose output is the value of `check`.
-fn shell_command_for_check(target: &ProbeTarget, check: &Check) -> Option<String> {
+fn shell_command_for_check(target: &ProbeTarget, check: &DeviceCheck) -> Option<String> {
     let boot_id = target.ssh.as_ref().map_or(&[][..], |config| &config.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
-        Check::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
-        Check::Boot => first_word("sys/kernel/random/boot_id"),
-        Check::Uptime => first_word("uptime"),
-        Check::Load => first_word("loadavg"),
-        Check::Users => r#"a=$(who) && echo "$a" | sed /^$/d | wc -l"#.to_owned(),
-        Check::Jobs => concat!(
+        DeviceCheck::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
+        DeviceCheck::Boot => first_word("sys/kernel/random/boot_id"),
+        DeviceCheck::Uptime => first_word("uptime"),
+        DeviceCheck::Load => first_word("loadavg"),
+        DeviceCheck::Users => r#"a=$(who) && echo "$a" | sed /^$/d | wc -l"#.to_owned(),
+        DeviceCheck::Jobs => concat!(
             r#"a=$($t ps -eo args) && echo "$a" | "#,
             r"sed -n 's/^slurmstepd: \[\([0-9]*\)\..*/\1/p' | sort -u | wc -l"
         )
         .to_owned(),
-        Check::Df(path) => format!("$t df -Pk {}", shell_quote(path)),
-        Check::Mount(path) => format!(
+        DeviceCheck::Df(path) => format!("$t df -Pk {}", shell_quote(path)),
+        DeviceCheck::Mount(path) => format!(
             "if command -v mountpoint >/dev/null; then $t mountpoint {path}; \
              else $t sh -c {} sh {path}; fi",
             shell_quote(IS_MOUNTED),
@@ -57,7 +57,7 @@ fn shell_command_for_check(target: &ProbeTarget, check: &Check) -> Option<String
 pub async fn collect_facts(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
-    checks: &[&Check],
+    checks: &[&DeviceCheck],
 ) -> SshFacts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
         Some(format!(
@@ -78,25 +78,29 @@ pub async fn collect_facts(
 }
 
 /// Parses a line that consists of an exit status and the command's output.
-fn parse_fact(check: &Check, line: &str) -> Cell {
+fn parse_fact(check: &DeviceCheck, line: &str) -> Cell {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
-        (Check::Ssh, _) | (Check::Mount(_), "0") => return check_result::ok_cell(),
+        (DeviceCheck::Ssh, _) | (DeviceCheck::Mount(_), "0") => {
+            return check_result::ok_check_result();
+        }
         (_, KILLED) => {
             return Err(
-                CheckFailureKind::Silent.into_failure(format!("the device hangs at {check}"))
+                DeviceCheckFailureKind::Silent.into_failure(format!("the device hangs at {check}"))
             );
         }
-        (Check::Df(_) | Check::Mount(_), "1" | "32") => {
-            return Err(CheckFailureKind::Bad.into_failure(text));
+        (DeviceCheck::Df(_) | DeviceCheck::Mount(_), "1" | "32") => {
+            return Err(DeviceCheckFailureKind::Bad.into_failure(text));
         }
-        (Check::Boot, "0") => Some(json!(check_result::sanitize_line(text))),
-        (Check::Uptime, "0") => text.split('.').next().and_then(parse_number),
-        (Check::Df(_), "0") => parse_df_free_gib(text).map(|free| json!(free)),
+        (DeviceCheck::Boot, "0") => Some(json!(check_result::sanitize_line(text))),
+        (DeviceCheck::Uptime, "0") => text.split('.').next().and_then(parse_number),
+        (DeviceCheck::Df(_), "0") => parse_df_free_gib(text).map(|free| json!(free)),
         (_, "0") => parse_number(text),
         _ => None,
     };
-    value.ok_or_else(|| CheckFailureKind::Failed.into_failure(format!("the device says: {text}")))
+    value.ok_or_else(|| {
+        DeviceCheckFailureKind::Failed.into_failure(format!("the device says: {text}"))
+    })
 }
 
 /// Parses the free space from `df`. Uses the column before the percentage, because file system
@@ -114,14 +118,14 @@ mod tests {
 
     #[test]
     fn df_gives_the_free_space_and_not_the_size() {
-        let df = Check::from_name("df:/my disk");
+        let df = DeviceCheck::from_name("df:/my disk");
         let line = "0 Filesystem 1024-blocks Used Available Capacity Mounted on \
                     //nas/a b 9437184 7864320 1572864 84% /my disk";
         assert_eq!(parse_fact(&df, line), Ok(json!(1.5)));
         for (line, fault) in [
-            ("137", CheckFailureKind::Silent),
-            ("1 no", CheckFailureKind::Bad),
-            ("0 ?", CheckFailureKind::Failed),
+            ("137", DeviceCheckFailureKind::Silent),
+            ("1 no", DeviceCheckFailureKind::Bad),
+            ("0 ?", DeviceCheckFailureKind::Failed),
         ] {
             assert_eq!(parse_fact(&df, line).unwrap_err().fault, fault);
         }

@@ -3,11 +3,11 @@
 
 pub mod facts;
 
-use crate::result_cache::{Freshness, ResultCache};
+use crate::result_cache::{ProbeCacheFreshness, ProbeResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
@@ -27,7 +27,7 @@ const CHEAP_EXCHANGE: &str = "curve25519-sha256";
 /// The site's ssh configuration of a host is cached for this long.
 const CONFIG_CACHE_TTL: Duration = Duration::from_secs(600);
 
-static EXCHANGES: ResultCache<Option<String>> = ResultCache::new();
+static EXCHANGES: ProbeResultCache<Option<String>> = ProbeResultCache::new();
 
 /// ssh options that a site cannot override. A shared connection would bypass the pinned host key,
 /// and forwarding would give a device access to this node.
@@ -45,44 +45,43 @@ const OPTIONS: [&str; 10] = [
 ];
 
 /// Maps ssh's messages to failure kinds. The first match counts.
-const MESSAGES: [(&str, CheckFailureKind, &str); 12] = [
+const MESSAGES: [(&str, DeviceCheckFailureKind, &str); 12] = [
     (
         "IDENTIFICATION HAS CHANGED",
-        CheckFailureKind::Changed,
+        DeviceCheckFailureKind::Changed,
         "the host key has changed; see device_trust",
     ),
     (
         "Host key verification failed",
-        CheckFailureKind::Refused,
+        DeviceCheckFailureKind::Refused,
         "the host key is not pinned; run device_trust",
     ),
     (
         "Load key \"/dev/stdin\"",
-        CheckFailureKind::Failed,
+        DeviceCheckFailureKind::Failed,
         "the credential is no private key for ssh",
     ),
-    ("Permission denied (", CheckFailureKind::Refused, "the ssh login is denied"),
-    ("Too many authentication", CheckFailureKind::Refused, "the ssh login is denied"),
-    ("Connection refused", CheckFailureKind::Refused, "the port of ssh is closed"),
-    ("Connection timed out", CheckFailureKind::Silent, "no answer to ssh"),
-    ("Operation timed out", CheckFailureKind::Silent, "no answer to ssh"),
-    ("Timeout, server ", CheckFailureKind::Silent, "no answer to ssh"),
-    ("No route to host", CheckFailureKind::Silent, "no answer to ssh"),
-    ("Connection closed", CheckFailureKind::Refused, "sshd closed the connection"),
-    ("Connection reset", CheckFailureKind::Refused, "sshd closed the connection"),
+    ("Permission denied (", DeviceCheckFailureKind::Refused, "the ssh login is denied"),
+    ("Too many authentication", DeviceCheckFailureKind::Refused, "the ssh login is denied"),
+    ("Connection refused", DeviceCheckFailureKind::Refused, "the port of ssh is closed"),
+    ("Connection timed out", DeviceCheckFailureKind::Silent, "no answer to ssh"),
+    ("Operation timed out", DeviceCheckFailureKind::Silent, "no answer to ssh"),
+    ("Timeout, server ", DeviceCheckFailureKind::Silent, "no answer to ssh"),
+    ("No route to host", DeviceCheckFailureKind::Silent, "no answer to ssh"),
+    ("Connection closed", DeviceCheckFailureKind::Refused, "sshd closed the connection"),
+    ("Connection reset", DeviceCheckFailureKind::Refused, "sshd closed the connection"),
 ];
 
 /// A temporary file in the probe's directory, deleted on drop. It never holds a secret.
 struct ScratchFile(String);
 
 impl ScratchFile {
-    fn new(content: &str) -> Result<ScratchFile, CheckFailure> {
+    fn new(content: &str) -> Result<ScratchFile, DeviceCheckFailure> {
         let file = ScratchFile(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
         match std::fs::write(&file.0, content) {
             Ok(()) => Ok(file),
-            Err(error) => {
-                Err(CheckFailureKind::Failed.into_failure(format!("cannot write for ssh: {error}")))
-            }
+            Err(error) => Err(DeviceCheckFailureKind::Failed
+                .into_failure(format!("cannot write for ssh: {error}"))),
         }
     }
 
@@ -134,8 +133,9 @@ async fn invoke_ssh(
     target: &ProbeTarget,
     line: &str,
     limit: Duration,
-) -> Result<SubprocessOutput, CheckFailure> {
-    let fresh = Freshness { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
+    let fresh =
+        ProbeCacheFreshness { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
     ssh.args(
         EXCHANGES
             .get_or_compute(
@@ -153,17 +153,17 @@ async fn invoke_ssh(
 
 /// Classifies a failed login. ssh's messages include the server's banner, which may contain
 /// anything, so they are only matched if ssh itself has failed.
-fn classify_login_failure(ended: &SubprocessOutput) -> CheckFailure {
+fn classify_login_failure(ended: &SubprocessOutput) -> DeviceCheckFailure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
         let message = if printed.is_empty() { ended.last_error_line() } else { printed };
-        return CheckFailureKind::Refused
+        return DeviceCheckFailureKind::Refused
             .into_failure(format!("the ssh account cannot run `sh`: {message}"));
     }
     match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
         Some((_, fault, why)) => fault.into_failure(why),
-        None if ended.timed_out => CheckFailureKind::Silent.into_failure("no answer to ssh"),
-        None => CheckFailureKind::Failed.into_failure(ended.last_error_line()),
+        None if ended.timed_out => DeviceCheckFailureKind::Silent.into_failure("no answer to ssh"),
+        None => DeviceCheckFailureKind::Failed.into_failure(ended.last_error_line()),
     }
 }
 
@@ -173,11 +173,11 @@ pub async fn run_script(
     logins: &DeviceCredentials,
     script: &str,
     limit: Duration,
-) -> Result<SubprocessOutput, CheckFailure> {
+) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let config = target
         .ssh
         .as_ref()
-        .ok_or_else(|| CheckFailureKind::Skipped.into_failure("the device has no ssh"))?;
+        .ok_or_else(|| DeviceCheckFailureKind::Skipped.into_failure("the device has no ssh"))?;
     let mut ssh = subprocess::new_command("ssh");
     ssh.arg("-oStrictHostKeyChecking=yes");
     let pin = target.pins.ssh.as_ref().map(|key| ScratchFile::new(&format!("{ALIAS} {key}\n")));
@@ -209,7 +209,7 @@ pub async fn run_script(
 }
 
 /// Fetches the host key without logging in. A key that differs from the pinned key is an error.
-pub async fn fetch_host_key(target: &ProbeTarget) -> Result<String, CheckFailure> {
+pub async fn fetch_host_key(target: &ProbeTarget) -> Result<String, DeviceCheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = ScratchFile::new(&pinned.unwrap_or_default())?;
     let mut ssh = subprocess::new_command("ssh");

@@ -4,9 +4,9 @@ mod soap_session;
 
 use crate::action_deadline;
 use crate::action_output::{ActCompletion, print_progress};
-use soap_session::{VcenterSession, Xml, object_reference_xml};
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::device_config::{MachineIdentity, Pins, ProbeTarget};
+use soap_session::{SoapXmlFragment, VcenterSession, object_reference_xml};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity, ProbeTarget};
 use tiebeam_devices::probe_protocol::{DeviceCredentials, DeviceReport};
 use tiebeam_devices::vcenter::VcenterHost;
 
@@ -19,13 +19,13 @@ pub async fn query_hosts(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     name: Option<&str>,
-) -> Result<DeviceReport, CheckFailure> {
+) -> Result<DeviceReport, DeviceCheckFailure> {
     let mut session = VcenterSession::log_in(target, logins, name.is_none()).await?;
     let hosts = match name {
         Some(name) => fetch_host_details(&mut session, name).await.map(|one| vec![one]),
         None => list_hosts(&mut session).await,
     };
-    let pins = Pins { bmc: Some(session.key.clone()), ..Pins::default() };
+    let pins = DeviceTrustPins { bmc: Some(session.key.clone()), ..DeviceTrustPins::default() };
     session.log_out().await;
     Ok(DeviceReport {
         hosts: hosts?.into_iter().map(|(_, host)| host).collect(),
@@ -72,7 +72,7 @@ async fn retrieve_properties(
     (start, list): ((&str, &str), &str),
     kind: &str,
     properties: &[&str],
-) -> Result<String, CheckFailure> {
+) -> Result<String, DeviceCheckFailure> {
     let paths =
         String::from_iter(properties.iter().map(|path| format!("<pathSet>{path}</pathSet>")));
     let wanted = format!(
@@ -89,7 +89,7 @@ async fn retrieve_properties(
 /// Lists all hosts with their ids. vCenter destroys the container view when the session ends.
 async fn list_hosts(
     session: &mut VcenterSession,
-) -> Result<Vec<(String, VcenterHost)>, CheckFailure> {
+) -> Result<Vec<(String, VcenterHost)>, DeviceCheckFailure> {
     let root =
         object_reference_xml("container", ("Folder", &session.service_object_id("rootFolder")));
     let (manager, wanted) = (
@@ -98,17 +98,18 @@ async fn list_hosts(
     );
     let view =
         session.call_method("CreateContainerView", ("ViewManager", &manager), &wanted).await?;
-    let view = Xml(&view).find_first("returnval").sanitized_text();
+    let view = SoapXmlFragment(&view).find_first("returnval").sanitized_text();
     let answer =
         retrieve_properties(session, (("ContainerView", &view), "view"), HOST, &HOST_PROPERTIES)
             .await?;
-    Ok(Xml(&answer).find_all("returnval").into_iter().map(parse_host).collect())
+    Ok(SoapXmlFragment(&answer).find_all("returnval").into_iter().map(parse_host).collect())
 }
 
-fn parse_host(object: Xml<'_>) -> (String, VcenterHost) {
+fn parse_host(object: SoapXmlFragment<'_>) -> (String, VcenterHost) {
     let [name, system, connection, maintenance] =
         HOST_PROPERTIES.map(|fact| object.property_value(fact));
-    let non_empty = |part: Xml<'_>| Some(part.sanitized_text()).filter(|text| !text.is_empty());
+    let non_empty =
+        |part: SoapXmlFragment<'_>| Some(part.sanitized_text()).filter(|text| !text.is_empty());
     let tags = system.find_all("otherIdentifyingInfo");
     let tag = |key: &str| {
         non_empty(
@@ -135,25 +136,25 @@ fn parse_host(object: Xml<'_>) -> (String, VcenterHost) {
 async fn fetch_host_details(
     session: &mut VcenterSession,
     name: &str,
-) -> Result<(String, VcenterHost), CheckFailure> {
+) -> Result<(String, VcenterHost), DeviceCheckFailure> {
     let found = list_hosts(session).await?.into_iter().find(|(_, host)| host.name == name);
     let (id, mut host) = found.ok_or_else(|| {
-        CheckFailureKind::Refused.into_failure(format!("vCenter has no host {name}"))
+        DeviceCheckFailureKind::Refused.into_failure(format!("vCenter has no host {name}"))
     })?;
     let facts = ["name", "runtime.powerState"];
     let guests =
         retrieve_properties(session, ((HOST, &id), "vm"), "VirtualMachine", &facts).await?;
-    let running = Xml(&guests)
+    let running = SoapXmlFragment(&guests)
         .find_all("returnval")
         .into_iter()
         .filter(|vm| vm.property_value(facts[1]).0 == "poweredOn");
     host.guests = running.map(|vm| vm.property_value("name").sanitized_text()).collect();
     let tasks =
         retrieve_properties(session, ((HOST, &id), "recentTask"), "Task", &["info"]).await?;
-    let is_kind = |task: &Xml<'_>, word: &str| {
+    let is_kind = |task: &SoapXmlFragment<'_>, word: &str| {
         task.find_first("descriptionId").0.to_lowercase().contains(word)
     };
-    let tasks = Xml(&tasks)
+    let tasks = SoapXmlFragment(&tasks)
         .find_all("returnval")
         .into_iter()
         .filter(|task| is_kind(task, "maintenancemode"));

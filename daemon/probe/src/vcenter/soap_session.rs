@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
 use std::time::Duration;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
@@ -23,17 +23,19 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// A fragment of an XML response.
 #[derive(Clone, Copy, Default)]
-pub struct Xml<'a>(pub &'a str);
+pub struct SoapXmlFragment<'a>(pub &'a str);
 
-impl<'a> Xml<'a> {
+impl<'a> SoapXmlFragment<'a> {
     /// The content of each outermost element of this name.
-    pub fn find_all(self, name: &str) -> Vec<Xml<'a>> {
+    pub fn find_all(self, name: &str) -> Vec<SoapXmlFragment<'a>> {
         let (mut reader, mut found) = (quick_xml::Reader::from_str(self.0), Vec::new());
         loop {
             match reader.read_event() {
                 Ok(Event::Start(start)) if start.local_name().as_ref() == name => {
                     let span = reader.read_to_end(start.name()).unwrap_or_default();
-                    found.extend(self.0.get(span.start as usize..span.end as usize).map(Xml));
+                    found.extend(
+                        self.0.get(span.start as usize..span.end as usize).map(SoapXmlFragment),
+                    );
                 }
                 Ok(Event::Eof) | Err(_) => return found,
                 Ok(_) => {}
@@ -42,12 +44,12 @@ impl<'a> Xml<'a> {
     }
 
     /// The content of the first element with this name, or an empty fragment if there is none.
-    pub fn find_first(self, name: &str) -> Xml<'a> {
+    pub fn find_first(self, name: &str) -> SoapXmlFragment<'a> {
         self.find_all(name).first().copied().unwrap_or_default()
     }
 
     /// The value of an object's property.
-    pub fn property_value(self, name: &str) -> Xml<'a> {
+    pub fn property_value(self, name: &str) -> SoapXmlFragment<'a> {
         let found =
             self.find_all("propSet").into_iter().find(|one| one.find_first("name").0 == name);
         found.unwrap_or_default().find_first("val")
@@ -70,8 +72,8 @@ pub struct VcenterSession {
     pub key: String,
 }
 
-fn connection_failure(error: impl std::fmt::Display) -> CheckFailure {
-    CheckFailureKind::Silent.into_failure(format!("vCenter does not answer: {error}"))
+fn connection_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
+    DeviceCheckFailureKind::Silent.into_failure(format!("vCenter does not answer: {error}"))
 }
 
 /// Formats a managed object reference as an XML element.
@@ -85,7 +87,7 @@ impl VcenterSession {
         target: &ProbeTarget,
         logins: &DeviceCredentials,
         trust_on_first_use: bool,
-    ) -> Result<VcenterSession, CheckFailure> {
+    ) -> Result<VcenterSession, DeviceCheckFailure> {
         let endpoint = target.bmc.clone().unwrap_or_default();
         let login = credential_lookup::find_credential(logins, endpoint.credential.as_ref())?;
         let peer =
@@ -94,7 +96,7 @@ impl VcenterSession {
             .map_err(|failure| connection_failure(failure.why.replace("; use kind: ipmi", "")))?;
         if !target.pins.bmc.as_ref().map_or(trust_on_first_use, |pin| *pin == peer.key) {
             let why = format!("vCenter's key is not the pinned one: {}; see vcenter_set", peer.key);
-            return Err(CheckFailureKind::Changed.into_failure(why));
+            return Err(DeviceCheckFailureKind::Changed.into_failure(why));
         }
         let (sender, connection) =
             http1::handshake(TokioIo::new(peer.stream)).await.map_err(connection_failure)?;
@@ -116,17 +118,17 @@ impl VcenterSession {
 
     /// The id of one of vCenter's managers, or of its root folder.
     pub fn service_object_id(&self, name: &str) -> String {
-        Xml(&self.service_content).find_first(name).sanitized_text()
+        SoapXmlFragment(&self.service_content).find_first(name).sanitized_text()
     }
 
     /// Calls a method of a managed object. A SOAP fault is returned as
-    /// [`CheckFailureKind::Refused`].
+    /// [`DeviceCheckFailureKind::Refused`].
     pub async fn call_method(
         &mut self,
         method: &str,
         object: (&str, &str),
         arguments: &str,
-    ) -> Result<String, CheckFailure> {
+    ) -> Result<String, DeviceCheckFailure> {
         let this = object_reference_xml("_this", object);
         let body = format!(
             "<Envelope xmlns=\"http://schemas.xmlsoap.org/soap/envelope/\"><Body>\
@@ -157,10 +159,10 @@ impl VcenterSession {
             head.headers.get(SET_COOKIE).and_then(|all| all.to_str().ok()?.split(';').next());
         self.cookie = cookie.map(str::to_owned).or(self.cookie.take());
         let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-        match Xml(&text).find_all("Fault").first() {
+        match SoapXmlFragment(&text).find_all("Fault").first() {
             None if head.status.is_success() => Ok(text),
             None => Err(connection_failure(head.status)),
-            Some(fault) => Err(CheckFailureKind::Refused.into_failure(format!(
+            Some(fault) => Err(DeviceCheckFailureKind::Refused.into_failure(format!(
                 "vCenter refuses {method}: {}",
                 fault.find_first("faultstring").sanitized_text()
             ))),

@@ -8,7 +8,7 @@
 //! The module is public because the simulation lives outside this crate. It must stay
 //! deterministic, so that the same calls and seeds produce the same bytes.
 
-use super::{Disk, DiskError, FileId, OpenMode, Rng};
+use super::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -397,7 +397,7 @@ impl MemDiskState {
     }
 
     /// Counts a call that changes the disk, and crashes once `calls_left` is used up.
-    fn count_mutation(&mut self) -> Result<(), DiskError> {
+    fn count_mutation_or_crash(&mut self) -> Result<(), DiskError> {
         self.ensure_not_crashed()?;
         if let Some(left) = &mut self.calls_left {
             if *left == 0 {
@@ -409,14 +409,14 @@ impl MemDiskState {
         Ok(())
     }
 
-    fn file_by_handle(&mut self, file: FileId) -> Result<(&mut MemFile, &str), DiskError> {
+    fn file_by_handle(&mut self, file: OpenFileHandle) -> Result<(&mut MemFile, &str), DiskError> {
         let closed = || DiskError::NotFound { path: format!("handle {}", file.0) };
         let (inode, path) = self.handles.get(&file.0).ok_or_else(closed)?;
         let body = self.files.get_mut(inode).ok_or_else(closed)?;
         Ok((body, path))
     }
 
-    fn check_space(&mut self, file: FileId, end: u64) -> Result<(), DiskError> {
+    fn check_space(&mut self, file: OpenFileHandle, end: u64) -> Result<(), DiskError> {
         let Some(bytes_max) = self.bytes_max else { return Ok(()) };
         // A removed file uses no space once its last handle is closed.
         let open = self.handles.values().map(|(inode, _)| *inode);
@@ -442,10 +442,10 @@ impl Disk for MemDisk {
     }
 
     fn create_folder(&mut self, _folder: &str) -> Result<(), DiskError> {
-        self.lock().count_mutation()
+        self.lock().count_mutation_or_crash()
     }
 
-    fn open(&mut self, path: &str, mode: OpenMode) -> Result<FileId, DiskError> {
+    fn open(&mut self, path: &str, mode: OpenMode) -> Result<OpenFileHandle, DiskError> {
         let mut machine = self.lock();
         machine.ensure_not_crashed()?;
         let inode = match (machine.names.get(path).copied(), mode) {
@@ -454,20 +454,20 @@ impl Disk for MemDisk {
                 return Err(DiskError::NotFound { path: path.to_owned() });
             }
             (_, OpenMode::Create) => {
-                machine.count_mutation()?;
+                machine.count_mutation_or_crash()?;
                 machine.create_file(path)
             }
         };
         let handle = machine.next_id();
         machine.handles.insert(handle, (inode, path.to_owned()));
-        Ok(FileId(handle))
+        Ok(OpenFileHandle(handle))
     }
 
-    fn close(&mut self, file: FileId) {
+    fn close(&mut self, file: OpenFileHandle) {
         self.lock().handles.remove(&file.0);
     }
 
-    fn file_len(&mut self, file: FileId) -> Result<u64, DiskError> {
+    fn file_len(&mut self, file: OpenFileHandle) -> Result<u64, DiskError> {
         let mut machine = self.lock();
         machine.ensure_not_crashed()?;
         Ok(machine.file_by_handle(file)?.0.bytes.len() as u64)
@@ -475,7 +475,7 @@ impl Disk for MemDisk {
 
     fn read_at(
         &mut self,
-        file: FileId,
+        file: OpenFileHandle,
         offset: u64,
         buffer: &mut [u8],
     ) -> Result<usize, DiskError> {
@@ -488,26 +488,31 @@ impl Disk for MemDisk {
         Ok(end - start)
     }
 
-    fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+    fn write_at(
+        &mut self,
+        file: OpenFileHandle,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.count_mutation()?;
+        machine.count_mutation_or_crash()?;
         machine.check_space(file, offset + bytes.len() as u64)?;
         machine.calls.writes += 1;
         machine.file_by_handle(file)?.0.write(offset as usize, bytes);
         Ok(())
     }
 
-    fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {
+    fn set_len(&mut self, file: OpenFileHandle, len: u64) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.count_mutation()?;
+        machine.count_mutation_or_crash()?;
         machine.check_space(file, len)?;
         machine.file_by_handle(file)?.0.set_len(len as usize);
         Ok(())
     }
 
-    fn sync(&mut self, file: FileId) -> Result<(), DiskError> {
+    fn sync(&mut self, file: OpenFileHandle) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.count_mutation()?;
+        machine.count_mutation_or_crash()?;
         machine.calls.syncs += 1;
         let fails = match &mut machine.syncs_until_failure {
             Some(0) => true,
@@ -533,7 +538,7 @@ impl Disk for MemDisk {
 
     fn sync_folder(&mut self, folder: &str) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.count_mutation()?;
+        machine.count_mutation_or_crash()?;
         machine.calls.folder_syncs += 1;
         let (durable, waiting) = std::mem::take(&mut machine.unsynced_names)
             .into_iter()
@@ -548,7 +553,7 @@ impl Disk for MemDisk {
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.count_mutation()?;
+        machine.count_mutation_or_crash()?;
         let Some(inode) = machine.names.remove(from) else {
             return Err(DiskError::NotFound { path: from.to_owned() });
         };
@@ -560,7 +565,7 @@ impl Disk for MemDisk {
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.count_mutation()?;
+        machine.count_mutation_or_crash()?;
         if machine.names.remove(path).is_none() {
             return Err(DiskError::NotFound { path: path.to_owned() });
         }
@@ -588,7 +593,7 @@ impl Disk for MemDisk {
 mod tests {
     use super::*;
 
-    fn dirty_file(disk: &mut MemDisk) -> FileId {
+    fn dirty_file(disk: &mut MemDisk) -> OpenFileHandle {
         let file = disk.open("f/a", OpenMode::Create).unwrap();
         disk.write_at(file, 0, &[1; 1024]).unwrap();
         disk.sync(file).unwrap();

@@ -48,7 +48,7 @@ impl std::fmt::Display for LogCorruption {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FindingKind {
+pub enum RaftLogFindingKind {
     /// A harmless anomaly.
     Note,
     /// The remains of a write that was never acknowledged. The next start discards them.
@@ -63,8 +63,8 @@ pub enum FindingKind {
 
 /// A problem or note that an offline check reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    pub kind: FindingKind,
+pub struct RaftLogFinding {
+    pub kind: RaftLogFindingKind,
     /// Path of the affected file.
     pub path: String,
     /// Offset in the file.

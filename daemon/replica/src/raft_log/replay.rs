@@ -4,8 +4,8 @@
 //! the log from that index on, as when a new raft leader overwrites entries. The replaced entries
 //! are never erased on disk.
 
-use super::segment_format::{RecordKind, SegmentLink, decode_hard_state};
-use crate::log_types::{Entry, HardState, LogPosition};
+use super::segment_format::{RaftLogRecordKind, RaftSegmentLink, decode_hard_state};
+use crate::log_types::{HardState, LogPosition, RaftLogEntry};
 use bytes::Bytes;
 
 /// The entries and hard state that are rebuilt from the records on disk.
@@ -13,7 +13,7 @@ use bytes::Bytes;
 pub(crate) struct ReplayedLog {
     /// Position before the first entry.
     pub floor: LogPosition,
-    pub entries: Vec<Entry>,
+    pub entries: Vec<RaftLogEntry>,
     pub hard_state: HardState,
     /// Whether a link record has been replayed. The first one determines where the log begins.
     started: bool,
@@ -22,40 +22,40 @@ pub(crate) struct ReplayedLog {
 impl ReplayedLog {
     /// Position of the last entry.
     pub(crate) fn last_position(&self) -> LogPosition {
-        self.entries.last().map_or(self.floor, Entry::position)
+        self.entries.last().map_or(self.floor, RaftLogEntry::position)
     }
 
     /// Applies one valid record. Returns false if it cannot follow the previous records.
     pub(crate) fn apply_record(
         &mut self,
-        kind: RecordKind,
+        kind: RaftLogRecordKind,
         position: LogPosition,
         payload: &[u8],
     ) -> bool {
         match kind {
-            RecordKind::Opened => true,
-            RecordKind::HardState => match decode_hard_state(payload) {
+            RaftLogRecordKind::Opened => true,
+            RaftLogRecordKind::HardState => match decode_hard_state(payload) {
                 Some(hard_state) => {
                     self.hard_state = hard_state;
                     true
                 }
                 None => false,
             },
-            RecordKind::Link => match SegmentLink::decode(payload) {
+            RaftLogRecordKind::Link => match RaftSegmentLink::decode(payload) {
                 Some(link) => {
-                    self.apply_link(&link, position);
+                    self.apply_segment_link(&link, position);
                     true
                 }
                 None => false,
             },
-            RecordKind::Reset => {
+            RaftLogRecordKind::Reset => {
                 self.floor = position;
                 self.entries.clear();
                 true
             }
-            RecordKind::Entry(kind) => {
+            RaftLogRecordKind::Entry(kind) => {
                 let payload = Bytes::copy_from_slice(payload);
-                self.apply_entry(Entry {
+                self.apply_entry(RaftLogEntry {
                     index: position.index,
                     term: position.term,
                     kind,
@@ -65,7 +65,7 @@ impl ReplayedLog {
         }
     }
 
-    fn apply_link(&mut self, link: &SegmentLink, position: LogPosition) {
+    fn apply_segment_link(&mut self, link: &RaftSegmentLink, position: LogPosition) {
         self.hard_state = link.hard_state;
         if !self.started {
             self.floor = position;
@@ -73,7 +73,7 @@ impl ReplayedLog {
         }
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> bool {
+    fn apply_entry(&mut self, entry: RaftLogEntry) -> bool {
         if entry.index <= self.floor.index {
             // This entry overwrites entries whose segment was compacted, so a snapshot covers this
             // entry too. The log then begins after this entry.

@@ -5,9 +5,9 @@
 //! durable. A `seg-…` file without a readable head is therefore always corrupt, and never the
 //! result of a crash. Only the log writer uses this module.
 
-use super::segment_format::{HEAD_BYTES, HEAD_OFFSETS, RECORDS_START, SegmentHead};
+use super::segment_format::{HEAD_BYTES, HEAD_OFFSETS, RECORDS_START, RaftSegmentHeader};
 use super::segment_scan::segment_path;
-use crate::io_traits::{Disk, DiskError, FileId, OpenMode, Rng};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode, Rng};
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -23,37 +23,41 @@ const SPARES_MAX: usize = 2;
 /// A segment file whose headers are written, but which has no records yet.
 #[derive(Debug)]
 pub(crate) struct PreparedSegment {
-    pub file: FileId,
+    pub file: OpenFileHandle,
     pub path: String,
     pub sequence: u64,
     pub file_len: u64,
-    pub head: SegmentHead,
+    pub head: RaftSegmentHeader,
     pub head_slot: usize,
 }
 
 #[derive(Debug)]
-struct PartialSegment {
-    file: FileId,
+struct PartlyFilledRaftSegment {
+    file: OpenFileHandle,
     path: String,
     filled: u64,
 }
 
 /// Creates and recycles segment files.
 #[derive(Debug)]
-pub(crate) struct SegmentAllocator {
+pub(crate) struct RaftSegmentAllocator {
     folder: String,
     segment_bytes: u64,
     spares: Vec<String>,
-    filling: Option<PartialSegment>,
+    filling: Option<PartlyFilledRaftSegment>,
     /// Prepared segments, in sequence order. At startup there may be two: a preallocated segment,
     /// and its predecessor if a crash tore the predecessor's first (link) record.
     ready: VecDeque<PreparedSegment>,
     next_sequence: u64,
 }
 
-impl SegmentAllocator {
-    pub(crate) fn new(folder: &str, segment_bytes: u64, next_sequence: u64) -> SegmentAllocator {
-        SegmentAllocator {
+impl RaftSegmentAllocator {
+    pub(crate) fn new(
+        folder: &str,
+        segment_bytes: u64,
+        next_sequence: u64,
+    ) -> RaftSegmentAllocator {
+        RaftSegmentAllocator {
             folder: folder.to_owned(),
             segment_bytes,
             spares: Vec::new(),
@@ -188,22 +192,25 @@ impl SegmentAllocator {
         Ok(())
     }
 
-    fn create_spare<D: Disk>(&mut self, disk: &mut D) -> Result<PartialSegment, DiskError> {
+    fn create_spare<D: Disk>(
+        &mut self,
+        disk: &mut D,
+    ) -> Result<PartlyFilledRaftSegment, DiskError> {
         let path = format!("{}/spare-filling", self.folder);
         let file = disk.open(&path, OpenMode::Create)?;
-        Ok(PartialSegment { file, path, filled: 0 })
+        Ok(PartlyFilledRaftSegment { file, path, filled: 0 })
     }
 
     fn turn_spare_into_segment<D: Disk>(
         &mut self,
         disk: &mut D,
         rng: &mut dyn Rng,
-        file: FileId,
+        file: OpenFileHandle,
         path: &str,
         recycled: bool,
     ) -> Result<(), DiskError> {
         let sequence = self.next_sequence;
-        let head = SegmentHead {
+        let head = RaftSegmentHeader {
             recycled,
             generation: rng.next_u64(),
             sequence,
@@ -235,7 +242,11 @@ impl SegmentAllocator {
     }
 }
 
-fn write_zeros<D: Disk>(disk: &mut D, file: FileId, range: Range<u64>) -> Result<(), DiskError> {
+fn write_zeros<D: Disk>(
+    disk: &mut D,
+    file: OpenFileHandle,
+    range: Range<u64>,
+) -> Result<(), DiskError> {
     let end = range.end;
     range
         .step_by(ZEROS.len())

@@ -32,7 +32,7 @@ const MAGIC: &[u8; 8] = b"TBRAFTLG";
 
 /// The header of a segment, stored in each of its two head sectors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SegmentHead {
+pub(crate) struct RaftSegmentHeader {
     /// Whether the bytes after the last record may be old data instead of zeros.
     pub recycled: bool,
     /// A random number that changes each time the file is reused.
@@ -46,7 +46,7 @@ pub(crate) struct SegmentHead {
     pub durable_to: u64,
 }
 
-impl SegmentHead {
+impl RaftSegmentHeader {
     pub(crate) fn encode(&self) -> [u8; HEAD_BYTES] {
         let mut out = [0; HEAD_BYTES];
         out[..8].copy_from_slice(MAGIC);
@@ -70,11 +70,11 @@ impl SegmentHead {
     }
 
     /// Decodes the head in `sector`. Returns `None` if it is invalid or has another format version.
-    pub(crate) fn decode(sector: &[u8; HEAD_BYTES]) -> Option<SegmentHead> {
-        if SegmentHead::format_version(sector)? != FORMAT {
+    pub(crate) fn decode(sector: &[u8; HEAD_BYTES]) -> Option<RaftSegmentHeader> {
+        if RaftSegmentHeader::format_version(sector)? != FORMAT {
             return None;
         }
-        Some(SegmentHead {
+        Some(RaftSegmentHeader {
             recycled: read_u32(sector, 12) != 0,
             generation: read_u64(sector, 16),
             sequence: read_u64(sector, 24),
@@ -85,7 +85,7 @@ impl SegmentHead {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RecordKind {
+pub(crate) enum RaftLogRecordKind {
     /// A raft entry.
     Entry(EntryKind),
     /// A hard state.
@@ -99,28 +99,28 @@ pub(crate) enum RecordKind {
     Opened,
 }
 
-impl RecordKind {
+impl RaftLogRecordKind {
     fn code(self) -> u8 {
         match self {
-            RecordKind::Entry(EntryKind::Normal) => 1,
-            RecordKind::Entry(EntryKind::Conf) => 2,
-            RecordKind::Entry(EntryKind::Empty) => 3,
-            RecordKind::HardState => 4,
-            RecordKind::Reset => 5,
-            RecordKind::Link => 6,
-            RecordKind::Opened => 7,
+            RaftLogRecordKind::Entry(EntryKind::Normal) => 1,
+            RaftLogRecordKind::Entry(EntryKind::Conf) => 2,
+            RaftLogRecordKind::Entry(EntryKind::Empty) => 3,
+            RaftLogRecordKind::HardState => 4,
+            RaftLogRecordKind::Reset => 5,
+            RaftLogRecordKind::Link => 6,
+            RaftLogRecordKind::Opened => 7,
         }
     }
 
-    fn from_code(code: u8) -> Option<RecordKind> {
+    fn from_code(code: u8) -> Option<RaftLogRecordKind> {
         Some(match code {
-            1 => RecordKind::Entry(EntryKind::Normal),
-            2 => RecordKind::Entry(EntryKind::Conf),
-            3 => RecordKind::Entry(EntryKind::Empty),
-            4 => RecordKind::HardState,
-            5 => RecordKind::Reset,
-            6 => RecordKind::Link,
-            7 => RecordKind::Opened,
+            1 => RaftLogRecordKind::Entry(EntryKind::Normal),
+            2 => RaftLogRecordKind::Entry(EntryKind::Conf),
+            3 => RaftLogRecordKind::Entry(EntryKind::Empty),
+            4 => RaftLogRecordKind::HardState,
+            5 => RaftLogRecordKind::Reset,
+            6 => RaftLogRecordKind::Link,
+            7 => RaftLogRecordKind::Opened,
             _ => return None,
         })
     }
@@ -128,7 +128,7 @@ impl RecordKind {
 
 /// The decoded header of a record whose checksum is not verified yet.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RecordHeader {
+pub(crate) struct RaftLogRecordHeader {
     pub crc: u32,
     pub length: u32,
     pub index: u64,
@@ -136,9 +136,9 @@ pub(crate) struct RecordHeader {
     kind: u8,
 }
 
-impl RecordHeader {
-    pub(crate) fn decode(bytes: &[u8]) -> RecordHeader {
-        RecordHeader {
+impl RaftLogRecordHeader {
+    pub(crate) fn decode(bytes: &[u8]) -> RaftLogRecordHeader {
+        RaftLogRecordHeader {
             crc: read_u32(bytes, 0),
             length: read_u32(bytes, 4),
             index: read_u64(bytes, 8),
@@ -154,11 +154,16 @@ impl RecordHeader {
 
     /// Verifies `record` (header and payload) against `chain`, the checksum of the previous record.
     /// Returns the record's kind if it is valid.
-    pub(crate) fn verify(&self, generation: u64, chain: u32, record: &[u8]) -> Option<RecordKind> {
+    pub(crate) fn verify(
+        &self,
+        generation: u64,
+        chain: u32,
+        record: &[u8],
+    ) -> Option<RaftLogRecordKind> {
         if chained_checksum(generation, chain, &record[4..]) != self.crc {
             return None;
         }
-        RecordKind::from_code(self.kind)
+        RaftLogRecordKind::from_code(self.kind)
     }
 }
 
@@ -177,7 +182,13 @@ pub(crate) struct RecordEncoder<'a> {
 }
 
 impl RecordEncoder<'_> {
-    pub(crate) fn push_record(&mut self, kind: RecordKind, index: u64, term: u64, payload: &[u8]) {
+    pub(crate) fn push_record(
+        &mut self,
+        kind: RaftLogRecordKind,
+        index: u64,
+        term: u64,
+        payload: &[u8],
+    ) {
         let start = self.buffer.len();
         let length = u32::try_from(payload.len()).expect("a payload is far below 4 GiB");
         self.buffer.extend_from_slice(&[0; 4]);
@@ -192,13 +203,18 @@ impl RecordEncoder<'_> {
 
     pub(crate) fn push_hard_state(&mut self, hard_state: &HardState) {
         let payload = encode_hard_state(hard_state);
-        self.push_record(RecordKind::HardState, hard_state.commit, hard_state.term, &payload);
+        self.push_record(
+            RaftLogRecordKind::HardState,
+            hard_state.commit,
+            hard_state.term,
+            &payload,
+        );
     }
 }
 
-/// Payload of a `RecordKind::Link` record, which ties a segment to the end of the previous segment.
+/// Payload of a `RaftLogRecordKind::Link` record, which ties a segment to the end of the previous segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SegmentLink {
+pub(crate) struct RaftSegmentLink {
     /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
@@ -215,7 +231,7 @@ pub(crate) const LINK_BYTES: usize = 44;
 /// Bytes of a hard state's payload.
 pub(crate) const HARD_STATE_BYTES: usize = 24;
 
-impl SegmentLink {
+impl RaftSegmentLink {
     pub(crate) fn encode(&self) -> [u8; LINK_BYTES] {
         let mut out = [0; LINK_BYTES];
         out[..8].copy_from_slice(&self.previous_end.to_le_bytes());
@@ -225,11 +241,11 @@ impl SegmentLink {
         out
     }
 
-    pub(crate) fn decode(payload: &[u8]) -> Option<SegmentLink> {
+    pub(crate) fn decode(payload: &[u8]) -> Option<RaftSegmentLink> {
         if payload.len() != LINK_BYTES {
             return None;
         }
-        Some(SegmentLink {
+        Some(RaftSegmentLink {
             previous_end: read_u64(payload, 0),
             previous_chain: read_u32(payload, 8),
             nonce: read_u64(payload, 12),
@@ -274,14 +290,19 @@ mod tests {
 
     #[test]
     fn a_head_round_trips_and_any_flipped_bit_invalidates_it() {
-        let head =
-            SegmentHead { recycled: true, generation: 7, sequence: 3, stamp: 9, durable_to: 8192 };
+        let head = RaftSegmentHeader {
+            recycled: true,
+            generation: 7,
+            sequence: 3,
+            stamp: 9,
+            durable_to: 8192,
+        };
         let sector = head.encode();
-        assert_eq!(SegmentHead::decode(&sector), Some(head));
+        assert_eq!(RaftSegmentHeader::decode(&sector), Some(head));
         for bit in 0..HEAD_BYTES * 8 {
             let mut rotten = sector;
             rotten[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(SegmentHead::decode(&rotten), None, "bit {bit}");
+            assert_eq!(RaftSegmentHeader::decode(&rotten), None, "bit {bit}");
         }
     }
 
@@ -289,18 +310,18 @@ mod tests {
     fn a_record_is_valid_only_in_its_generation_and_behind_its_predecessor() {
         let mut buffer = Vec::new();
         let mut encoder = RecordEncoder { buffer: &mut buffer, generation: 5, chain: 11 };
-        encoder.push_record(RecordKind::Entry(EntryKind::Normal), 3, 2, b"payload");
+        encoder.push_record(RaftLogRecordKind::Entry(EntryKind::Normal), 3, 2, b"payload");
         assert_eq!(encoder.chain, read_u32(&buffer, 0));
-        let header = RecordHeader::decode(&buffer);
+        let header = RaftLogRecordHeader::decode(&buffer);
         assert_eq!(header.record_len(), buffer.len() as u64);
-        let entry = Some(RecordKind::Entry(EntryKind::Normal));
+        let entry = Some(RaftLogRecordKind::Entry(EntryKind::Normal));
         assert_eq!(header.verify(5, 11, &buffer), entry);
         assert_eq!(header.verify(6, 11, &buffer), None);
         assert_eq!(header.verify(5, 12, &buffer), None);
         for bit in 0..buffer.len() * 8 {
             let mut rotten = buffer.clone();
             rotten[bit / 8] ^= 1 << (bit % 8);
-            let header = RecordHeader::decode(&rotten);
+            let header = RaftLogRecordHeader::decode(&rotten);
             assert_eq!(header.verify(5, 11, &rotten), None, "bit {bit}");
         }
     }
@@ -308,7 +329,7 @@ mod tests {
     #[test]
     fn zeros_are_not_a_valid_record() {
         for generation in 0..100 {
-            let header = RecordHeader::decode(&[0; RECORD_HEADER]);
+            let header = RaftLogRecordHeader::decode(&[0; RECORD_HEADER]);
             assert_eq!(header.verify(generation, 0, &[0; RECORD_HEADER]), None);
         }
     }

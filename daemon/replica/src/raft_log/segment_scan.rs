@@ -7,11 +7,11 @@
 
 use super::replay::ReplayedLog;
 use super::segment_format::{
-    FORMAT, HEAD_BYTES, HEAD_OFFSETS, RECORD_HEADER, RECORDS_START, RecordHeader, RecordKind,
-    SegmentHead, SegmentLink,
+    FORMAT, HEAD_BYTES, HEAD_OFFSETS, RECORD_HEADER, RECORDS_START, RaftLogRecordHeader,
+    RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLink,
 };
-use super::{CorruptionReason, Finding, FindingKind, LogCorruption};
-use crate::io_traits::{Disk, DiskError, FileId, OpenMode};
+use super::{CorruptionReason, LogCorruption, RaftLogFinding, RaftLogFindingKind};
+use crate::io_traits::{Disk, DiskError, OpenFileHandle, OpenMode};
 use crate::log_types::LogPosition;
 
 /// Bytes read at once.
@@ -26,7 +26,7 @@ pub(crate) struct ScannedSegment {
     pub sequence: u64,
     pub path: String,
     pub file_len: u64,
-    pub head: SegmentHead,
+    pub head: RaftSegmentHeader,
     /// Index (0 or 1) of the header sector from which `head` was read.
     pub head_slot: usize,
     /// The end offset of the last valid record. `chain` is that record's checksum.
@@ -45,7 +45,7 @@ pub(crate) struct LogScan {
     pub spares: Vec<String>,
     pub damage: Option<LogCorruption>,
     pub torn_bytes: u64,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<RaftLogFinding>,
 }
 
 /// Path of a segment.
@@ -80,8 +80,8 @@ pub(crate) fn scan_segments<D: Disk>(disk: &mut D, folder: &str) -> Result<LogSc
 
 impl LogScan {
     fn add_note(&mut self, path: &str, description: &str) {
-        self.findings.push(Finding {
-            kind: FindingKind::Note,
+        self.findings.push(RaftLogFinding {
+            kind: RaftLogFindingKind::Note,
             path: path.to_owned(),
             offset: 0,
             description: description.to_owned(),
@@ -95,8 +95,8 @@ impl LogScan {
             reason,
             intact_to: self.replay.last_position(),
         };
-        self.findings.push(Finding {
-            kind: FindingKind::Damage,
+        self.findings.push(RaftLogFinding {
+            kind: RaftLogFindingKind::Damage,
             path: path.to_owned(),
             offset,
             description: damage.to_string(),
@@ -127,7 +127,7 @@ impl LogScan {
     fn scan_open_segment<D: Disk>(
         &mut self,
         disk: &mut D,
-        file: FileId,
+        file: OpenFileHandle,
         path: &str,
         sequence: u64,
     ) -> Result<(), DiskError> {
@@ -143,8 +143,8 @@ impl LogScan {
         };
         for (slot, head) in heads.iter().enumerate() {
             if head.is_none() {
-                self.findings.push(Finding {
-                    kind: FindingKind::HeadUnreadable,
+                self.findings.push(RaftLogFinding {
+                    kind: RaftLogFindingKind::HeadUnreadable,
                     path: path.to_owned(),
                     offset: HEAD_OFFSETS[slot],
                     description: "one of two head sectors is unreadable; the other one serves"
@@ -185,12 +185,12 @@ impl LogScan {
     fn replay_records<D: Disk>(
         &mut self,
         disk: &mut D,
-        file: FileId,
+        file: OpenFileHandle,
         found: &mut ScannedSegment,
     ) -> Result<Result<(), (String, u64, CorruptionReason)>, DiskError> {
         let mut window = ReadWindow::new(file, found.file_len);
         while let Some(header) = window.bytes_at(disk, found.end, RECORD_HEADER)? {
-            let header = RecordHeader::decode(header);
+            let header = RaftLogRecordHeader::decode(header);
             let record_bytes = header.record_len();
             let Some(record) = window.bytes_at(disk, found.end, record_bytes as usize)? else {
                 break;
@@ -199,12 +199,12 @@ impl LogScan {
                 break;
             };
             let payload = &record[RECORD_HEADER..];
-            if found.linked == (kind == RecordKind::Link) {
+            if found.linked == (kind == RaftLogRecordKind::Link) {
                 let reason = CorruptionReason::OutOfOrder;
                 return Ok(Err((found.path.clone(), found.end, reason)));
             }
-            if kind == RecordKind::Link
-                && let Err(damage) = self.check_segment_link(SegmentLink::decode(payload))
+            if kind == RaftLogRecordKind::Link
+                && let Err(damage) = self.check_segment_link(RaftSegmentLink::decode(payload))
             {
                 return Ok(Err(damage));
             }
@@ -213,7 +213,7 @@ impl LogScan {
                 let reason = CorruptionReason::OutOfOrder;
                 return Ok(Err((found.path.clone(), found.end, reason)));
             }
-            if let RecordKind::Entry(_) | RecordKind::Reset = kind {
+            if let RaftLogRecordKind::Entry(_) | RaftLogRecordKind::Reset = kind {
                 found.max_index = found.max_index.max(header.index);
             }
             found.linked = true;
@@ -226,7 +226,7 @@ impl LogScan {
     /// Checks that `link` matches the end of the previously scanned segment.
     fn check_segment_link(
         &self,
-        link: Option<SegmentLink>,
+        link: Option<RaftSegmentLink>,
     ) -> Result<(), (String, u64, CorruptionReason)> {
         let Some(before) = self.segments.last() else { return Ok(()) };
         let fits = link.is_some_and(|link| {
@@ -256,8 +256,8 @@ impl LogScan {
             let torn = torn?;
             if torn > 0 {
                 self.torn_bytes += torn;
-                self.findings.push(Finding {
-                    kind: FindingKind::TornTail,
+                self.findings.push(RaftLogFinding {
+                    kind: RaftLogFindingKind::TornTail,
                     path: found.path.clone(),
                     offset: found.end,
                     description: format!("{torn} bytes of a write that was never acknowledged"),
@@ -270,25 +270,25 @@ impl LogScan {
 
 fn read_segment_heads<D: Disk>(
     disk: &mut D,
-    file: FileId,
+    file: OpenFileHandle,
     sequence: u64,
-) -> Result<[Option<SegmentHead>; 2], DiskError> {
+) -> Result<[Option<RaftSegmentHeader>; 2], DiskError> {
     let mut heads = [None, None];
     for (offset, head) in HEAD_OFFSETS.iter().zip(&mut heads) {
         let mut sector = [0; HEAD_BYTES];
         if disk.read_at(file, *offset, &mut sector)? == HEAD_BYTES {
-            *head = SegmentHead::decode(&sector).filter(|head| head.sequence == sequence);
+            *head = RaftSegmentHeader::decode(&sector).filter(|head| head.sequence == sequence);
         }
     }
     Ok(heads)
 }
 
 /// Whether the segment has an intact head with an unsupported format version.
-fn has_unsupported_format<D: Disk>(disk: &mut D, file: FileId) -> Result<bool, DiskError> {
+fn has_unsupported_format<D: Disk>(disk: &mut D, file: OpenFileHandle) -> Result<bool, DiskError> {
     for offset in HEAD_OFFSETS {
         let mut sector = [0; HEAD_BYTES];
         if disk.read_at(file, offset, &mut sector)? == HEAD_BYTES
-            && SegmentHead::format_version(&sector).is_some_and(|format| format != FORMAT)
+            && RaftSegmentHeader::format_version(&sector).is_some_and(|format| format != FORMAT)
         {
             return Ok(true);
         }
@@ -298,14 +298,14 @@ fn has_unsupported_format<D: Disk>(disk: &mut D, file: FileId) -> Result<bool, D
 
 /// A read buffer that holds a range of a file.
 struct ReadWindow {
-    file: FileId,
+    file: OpenFileHandle,
     file_len: u64,
     start: u64,
     buffer: Vec<u8>,
 }
 
 impl ReadWindow {
-    fn new(file: FileId, file_len: u64) -> ReadWindow {
+    fn new(file: OpenFileHandle, file_len: u64) -> ReadWindow {
         ReadWindow { file, file_len, start: 0, buffer: Vec::new() }
     }
 

@@ -8,33 +8,37 @@ use bytes::Bytes;
 
 const SEGMENT: &str = "log/seg-00000000000000000001";
 
-fn settings() -> LogSettings {
-    LogSettings { segment_bytes: 16 << 10, first_segment_bytes: 16 << 10, syncs_per_watermark: 1 }
+fn settings() -> RaftLogSettings {
+    RaftLogSettings {
+        segment_bytes: 16 << 10,
+        first_segment_bytes: 16 << 10,
+        syncs_per_watermark: 1,
+    }
 }
 
-fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {
+fn entry(index: u64, term: u64, payload: &[u8]) -> RaftLogEntry {
     let payload = Bytes::copy_from_slice(payload);
-    Entry { index, term, kind: EntryKind::Normal, payload }
+    RaftLogEntry { index, term, kind: EntryKind::Normal, payload }
 }
 
-fn synced_batch(entries: Vec<Entry>) -> WriteBatch {
-    WriteBatch { entries, must_sync: true, ..WriteBatch::default() }
+fn synced_batch(entries: Vec<RaftLogEntry>) -> RaftLogWriteBatch {
+    RaftLogWriteBatch { entries, must_sync: true, ..RaftLogWriteBatch::default() }
 }
 
-fn open_seeded<D: Disk>(disk: D, seed: u64) -> (Log<D>, RecoveredLog) {
-    match Log::open(disk, "log", settings(), Box::new(SeededRng::new(seed))).unwrap() {
+fn open_seeded<D: Disk>(disk: D, seed: u64) -> (RaftLogWriter<D>, RecoveredLog) {
+    match RaftLogWriter::open(disk, "log", settings(), Box::new(SeededRng::new(seed))).unwrap() {
         LogOpenResult::Intact(log, recovered) => (log, recovered),
         LogOpenResult::Damaged(damage, _) => panic!("unexpected damage: {damage}"),
     }
 }
 
-fn open(disk: &MemDisk) -> (Log<MemDisk>, RecoveredLog) {
+fn open(disk: &MemDisk) -> (RaftLogWriter<MemDisk>, RecoveredLog) {
     open_seeded(disk.clone(), 1)
 }
 
 fn expect_damage(disk: &MemDisk) -> LogCorruption {
     let rng = Box::new(SeededRng::new(1));
-    match Log::open(disk.clone(), "log", settings(), rng).unwrap() {
+    match RaftLogWriter::open(disk.clone(), "log", settings(), rng).unwrap() {
         LogOpenResult::Intact(_, recovered) => {
             panic!("no damage seen, last {:?}", recovered.last_position())
         }
@@ -63,9 +67,9 @@ fn a_batch_costs_one_write_one_sync_and_a_header_update() {
     let after = disk.call_counts();
     assert_eq!(after.syncs - before.syncs, 1);
     assert_eq!(after.writes - before.writes, 2, "the group and the head's mark");
-    let unsynced = WriteBatch {
+    let unsynced = RaftLogWriteBatch {
         hard_state: Some(HardState { term: 1, vote: 1, commit: 33 }),
-        ..WriteBatch::default()
+        ..RaftLogWriteBatch::default()
     };
     log.append(&unsynced).unwrap();
     assert_eq!(disk.call_counts().syncs, after.syncs, "a commit index alone is not synced");
@@ -79,8 +83,13 @@ fn all_synced_data_is_recovered() {
     let hard_state = HardState { term: 3, vote: 65_537, commit: 9 };
     let reset = Some(LogPosition { index: 7, term: 2 });
     let entries = vec![entry(8, 2, b"a"), entry(9, 3, b"")];
-    let written =
-        WriteBatch { number: 1, reset, hard_state: Some(hard_state), entries, must_sync: true };
+    let written = RaftLogWriteBatch {
+        number: 1,
+        reset,
+        hard_state: Some(hard_state),
+        entries,
+        must_sync: true,
+    };
     log.append(&written).unwrap();
     disk.crash_and_restart(CrashMode::LoseAll);
     let (log, recovered) = open(&disk);
@@ -96,8 +105,8 @@ fn all_synced_data_is_recovered() {
 fn torn_disk(segment: &[u8], cut: u64, durable_to: u64) -> MemDisk {
     let mut content = segment.to_vec();
     content[cut as usize..].fill(0);
-    let head = SegmentHead::decode(content[..512].try_into().unwrap()).unwrap();
-    let older = SegmentHead { durable_to, ..head };
+    let head = RaftSegmentHeader::decode(content[..512].try_into().unwrap()).unwrap();
+    let older = RaftSegmentHeader { durable_to, ..head };
     content[..512].copy_from_slice(&older.encode());
     content[4096..4608].copy_from_slice(&older.encode());
     let disk = MemDisk::new();
@@ -134,7 +143,7 @@ fn a_torn_batch_does_not_commit_the_suffix_that_it_replaces() {
     let (mut log, _) = open(&disk);
     let entries = vec![entry(2, 2, b"new"), entry(3, 2, b"new")];
     let hard_state = Some(HardState { term: 2, vote: 1, commit: 3 });
-    log.append(&WriteBatch { hard_state, ..synced_batch(entries) }).unwrap();
+    log.append(&RaftLogWriteBatch { hard_state, ..synced_batch(entries) }).unwrap();
     let end = log.current.offset;
     let segment = disk.file_content(SEGMENT).unwrap();
     for cut in ends[2]..=end {
@@ -164,7 +173,7 @@ fn a_bit_flip_in_durable_data_is_reported_with_its_offset() {
         assert_eq!((damage.offset, damage.intact_to.index), (at, intact_to));
         assert_eq!(damage.reason, CorruptionReason::RecordInvalid);
         let findings = verify(&mut rotten.clone(), "log").unwrap();
-        assert_eq!(findings[0].kind, FindingKind::Damage);
+        assert_eq!(findings[0].kind, RaftLogFindingKind::Damage);
         // Opening and verifying a damaged log must not modify it.
         assert_eq!(rotten.file_content(SEGMENT).map(|c| c.len()), Some(16 << 10));
     }
@@ -178,7 +187,7 @@ fn one_corrupt_header_copy_is_tolerated_and_two_are_damage() {
         let rotten = disk.deep_copy();
         rotten.flip_bit(SEGMENT, slot + 40, 0);
         let findings = verify(&mut rotten.clone(), "log").unwrap();
-        assert_eq!(findings[0].kind, FindingKind::HeadUnreadable);
+        assert_eq!(findings[0].kind, RaftLogFindingKind::HeadUnreadable);
         let (mut log, recovered) = open(&rotten);
         assert_eq!(recovered.last_position().index, 3);
         log.append(&synced_batch(vec![entry(4, 1, b"heals")])).unwrap();
@@ -191,7 +200,7 @@ fn one_corrupt_header_copy_is_tolerated_and_two_are_damage() {
 }
 
 /// Returns a log that has used many small segments, and has recycled them after compaction.
-fn recycled_log(disk: &MemDisk) -> Log<MemDisk> {
+fn recycled_log(disk: &MemDisk) -> RaftLogWriter<MemDisk> {
     let (mut log, _) = open(disk);
     for index in 1..=400 {
         log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
@@ -239,8 +248,9 @@ fn a_missing_or_corrupt_middle_segment_is_damage() {
     let mut content = disk.file_content(&middle).unwrap();
     for slot in HEAD_OFFSETS {
         let slot = slot as usize;
-        let head = SegmentHead::decode(content[slot..slot + 512].try_into().unwrap()).unwrap();
-        let head = SegmentHead { durable_to: RECORDS_START, ..head };
+        let head =
+            RaftSegmentHeader::decode(content[slot..slot + 512].try_into().unwrap()).unwrap();
+        let head = RaftSegmentHeader { durable_to: RECORDS_START, ..head };
         content[slot..slot + 512].copy_from_slice(&head.encode());
     }
     content[12 << 10] ^= 1;
@@ -309,7 +319,10 @@ fn a_failed_sync_or_a_full_disk_poisons_the_log() {
 fn recovery_makes_unsynced_entries_durable() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
-    let lazy = WriteBatch { entries: vec![entry(1, 1, b"written")], ..WriteBatch::default() };
+    let lazy = RaftLogWriteBatch {
+        entries: vec![entry(1, 1, b"written")],
+        ..RaftLogWriteBatch::default()
+    };
     log.append(&lazy).unwrap();
     disk.crash_and_restart(CrashMode::Kill);
     assert_eq!(open(&disk).1.last_position().index, 1);
@@ -335,7 +348,10 @@ fn compaction_syncs_the_new_first_segment_before_dropping_old_ones() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
     log.append(&synced_batch(vec![entry(1, 1, &[1; 7 << 10])])).unwrap();
-    let lazy = WriteBatch { entries: vec![entry(2, 1, &[2; 2 << 10])], ..WriteBatch::default() };
+    let lazy = RaftLogWriteBatch {
+        entries: vec![entry(2, 1, &[2; 2 << 10])],
+        ..RaftLogWriteBatch::default()
+    };
     log.append(&lazy).unwrap();
     assert_eq!(log.counters().rolls, 1);
     assert_eq!(log.compact_to(1).unwrap(), 1);
@@ -361,12 +377,12 @@ fn a_failed_directory_sync_does_not_block_later_compaction() {
 #[derive(Default, Clone)]
 struct Model {
     floor: LogPosition,
-    entries: Vec<Entry>,
+    entries: Vec<RaftLogEntry>,
     hard_state: HardState,
 }
 
 impl Model {
-    fn apply(&mut self, batch: &WriteBatch) {
+    fn apply(&mut self, batch: &RaftLogWriteBatch) {
         if let Some(reset) = batch.reset {
             self.floor = reset;
             self.entries.clear();
@@ -383,8 +399,13 @@ impl Model {
     }
 }
 
-fn random_batch(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -> WriteBatch {
-    let mut group = WriteBatch { must_sync: !rng.one_in(6), ..WriteBatch::default() };
+fn random_batch(
+    rng: &mut SeededRng,
+    model: &Model,
+    committed: u64,
+    term: u64,
+) -> RaftLogWriteBatch {
+    let mut group = RaftLogWriteBatch { must_sync: !rng.one_in(6), ..RaftLogWriteBatch::default() };
     let committed = committed.max(model.floor.index);
     let mut next = model.last_index() + 1;
     if rng.one_in(40) {
@@ -411,17 +432,17 @@ fn random_batch(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -
 /// plus a prefix of its batch's records.
 fn find_matching_model(
     recovered: &RecoveredLog,
-    since: &[(Model, WriteBatch)],
+    since: &[(Model, RaftLogWriteBatch)],
 ) -> Result<Model, String> {
     for (before, group) in since.iter().rev() {
         let parts = group.entries.len() + 2;
         for records in (0..=parts).rev() {
             let mut state = before.clone();
-            state.apply(&WriteBatch {
+            state.apply(&RaftLogWriteBatch {
                 reset: group.reset.filter(|_| records > 0),
                 hard_state: group.hard_state.filter(|_| records > 1),
                 entries: group.entries[..records.saturating_sub(2)].to_vec(),
-                ..WriteBatch::default()
+                ..RaftLogWriteBatch::default()
             });
             if matches_model(&state, recovered) {
                 return Ok(state);
@@ -442,13 +463,16 @@ fn matches_model(model: &Model, recovered: &RecoveredLog) -> bool {
 }
 
 /// Opens the log, retrying after crashes that are injected at random.
-fn reopen(disk: &MemDisk, rng: &mut SeededRng) -> Result<(Log<MemDisk>, RecoveredLog), String> {
+fn reopen(
+    disk: &MemDisk,
+    rng: &mut SeededRng,
+) -> Result<(RaftLogWriter<MemDisk>, RecoveredLog), String> {
     loop {
         if rng.one_in(3) {
             disk.crash_after_mutations(rng.random_below(8));
         }
         let seed = Box::new(SeededRng::new(rng.next_u64()));
-        match Log::open(disk.clone(), "log", settings(), seed) {
+        match RaftLogWriter::open(disk.clone(), "log", settings(), seed) {
             Ok(LogOpenResult::Intact(log, recovered)) => return Ok((log, recovered)),
             Ok(LogOpenResult::Damaged(damage, _)) => return Err(damage.to_string()),
             Err(_) => disk.crash_and_restart(CrashMode::Random(rng.next_u64())),
@@ -463,25 +487,25 @@ fn run_crash_scenario(seed: u64, early: bool) -> Result<(), String> {
     let disk = MemDisk::new();
     let mut model = Model::default();
     let mut committed = 0;
-    let mut since = vec![(model.clone(), WriteBatch::default())];
+    let mut since = vec![(model.clone(), RaftLogWriteBatch::default())];
     for term in 1..=6 {
         let (mut log, recovered) = reopen(&disk, &mut rng)?;
         model = find_matching_model(&recovered, &since)?;
         if model.last_index() < committed {
             return Err(format!("{} was acknowledged and is gone", committed));
         }
-        since = vec![(model.clone(), WriteBatch::default())];
+        since = vec![(model.clone(), RaftLogWriteBatch::default())];
         disk.crash_after_mutations(rng.random_below(160));
         loop {
             let group = random_batch(&mut rng, &model, committed, term);
             since.push((model.clone(), group.clone()));
             let must_sync = group.must_sync && !early;
-            if log.append(&WriteBatch { must_sync, ..group.clone() }).is_err() {
+            if log.append(&RaftLogWriteBatch { must_sync, ..group.clone() }).is_err() {
                 break;
             }
             model.apply(&group);
             if group.must_sync {
-                since = vec![(model.clone(), WriteBatch::default())];
+                since = vec![(model.clone(), RaftLogWriteBatch::default())];
                 committed = committed.max(model.last_index().saturating_sub(rng.random_below(8)));
             }
             if rng.one_in(10) && log.compact_to(committed).is_err()

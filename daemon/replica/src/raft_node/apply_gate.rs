@@ -1,8 +1,8 @@
 //! Releases committed entries for apply. A conf change waits until its commit index is on disk,
 //! because a voter that removes its only peer cannot learn that index again.
 
-use super::{Node, Output, memory_storage};
-use crate::log_types::{Entry, EntryKind};
+use super::{RaftNode, RaftNodeOutput, memory_storage};
+use crate::log_types::{EntryKind, RaftLogEntry};
 use crate::membership::decode_raw_change;
 use raft::eraftpb;
 
@@ -12,12 +12,12 @@ use raft::eraftpb;
 ///
 /// A torn write may persist both changes but lose the commit index. Without this inference, the
 /// node could campaign with the old membership and be elected alongside the current leader.
-pub(super) fn inferred_commit_index(entries: &[Entry]) -> u64 {
+pub(super) fn inferred_commit_index(entries: &[RaftLogEntry]) -> u64 {
     let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Conf);
     changes.nth(1).map_or(0, |entry| entry.index)
 }
 
-impl Node {
+impl RaftNode {
     /// Emits committed entries for apply. A conf change, and all entries after it, wait until the
     /// batch with its commit index is durable.
     pub(super) fn emit_committed(&mut self, committed: &[eraftpb::Entry]) {
@@ -31,7 +31,7 @@ impl Node {
         };
         match awaited_batch {
             Some(group) => self.held_entries.push_back((group, entries)),
-            None => self.release_entries(entries),
+            None => self.emit_committed_entries(entries),
         }
     }
 
@@ -39,29 +39,29 @@ impl Node {
     pub(super) fn release_held_entries(&mut self, group: u64) {
         while self.held_entries.front().is_some_and(|(waits, _)| *waits <= group) {
             if let Some((_, entries)) = self.held_entries.pop_front() {
-                self.release_entries(entries);
+                self.emit_committed_entries(entries);
             }
         }
     }
 
-    fn release_entries(&mut self, entries: Vec<Entry>) {
+    fn emit_committed_entries(&mut self, entries: Vec<RaftLogEntry>) {
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Conf) {
             let change =
                 decode_raw_change(&entry.payload).expect("raft parsed it when it was proposed");
             self.conf_waiting.insert(entry.index, change);
         }
-        self.outputs.push(Output::Committed(entries));
+        self.outputs.push(RaftNodeOutput::Committed(entries));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::log_types::{Entry, EntryKind};
+    use crate::log_types::{EntryKind, RaftLogEntry};
     use crate::membership::{Membership, RaftMemberChange};
     use crate::raft_node::test_network::{initial_state, test_node_settings};
     use crate::raft_node::tests::{committed_payloads, propose, run_until_idle, single_node};
-    use crate::raft_node::{Input, Node, Output};
-    use crate::recovery::NodeStartState;
+    use crate::raft_node::{RaftNode, RaftNodeInput, RaftNodeOutput};
+    use crate::recovery::RaftNodeStartState;
     use bytes::Bytes;
     use protobuf::Message as _;
 
@@ -70,13 +70,13 @@ mod tests {
         let add = |index, member| {
             let raw = RaftMemberChange::AddVoter(member).to_conf_change(Bytes::new());
             let payload = raw.write_to_bytes().unwrap().into();
-            Entry { index, term: 1, kind: EntryKind::Conf, payload }
+            RaftLogEntry { index, term: 1, kind: EntryKind::Conf, payload }
         };
         for (entries, commit) in [(vec![add(2, 4)], 1), (vec![add(2, 4), add(3, 5)], 2)] {
             let recovered =
-                NodeStartState { entries, ..initial_state(Membership::from_voters([1, 2, 3])) };
+                RaftNodeStartState { entries, ..initial_state(Membership::from_voters([1, 2, 3])) };
             assert_eq!(
-                Node::new(test_node_settings(1), recovered).unwrap().status().commit,
+                RaftNode::new(test_node_settings(1), recovered).unwrap().status().commit,
                 commit
             );
         }
@@ -86,25 +86,29 @@ mod tests {
     fn entries_after_a_conf_change_wait_only_for_its_commit_index() {
         let mut node = single_node();
         run_until_idle(&mut node);
-        let group = |outputs: &[Output]| {
+        let group = |outputs: &[RaftNodeOutput]| {
             let group = outputs.iter().find_map(|one| match one {
-                Output::Persist(group) => Some(group.number),
+                RaftNodeOutput::Persist(group) => Some(group.number),
                 _ => None,
             });
             group.unwrap_or_else(|| panic!("nothing is written: {outputs:?}"))
         };
         let add = RaftMemberChange::AddLearner(2);
         let change =
-            node.step(Input::ProposeConf { ticket: 1, change: add, context: Bytes::new() });
+            node.step(RaftNodeInput::ProposeConf { ticket: 1, change: add, context: Bytes::new() });
         let first = node.step(propose(2, "a"));
         // The change is committed, and this batch persists that commit index.
-        let commit_batch = group(&node.step(Input::Persisted { group: group(&change) }));
+        let commit_batch = group(&node.step(RaftNodeInput::Persisted { group: group(&change) }));
         // Keep a later batch pending, as under constant load.
         let more = node.step(propose(3, "b"));
         assert!(
-            committed_payloads(&node.step(Input::Persisted { group: group(&first) })).is_empty()
+            committed_payloads(&node.step(RaftNodeInput::Persisted { group: group(&first) }))
+                .is_empty()
         );
         assert!(group(&more) > commit_batch);
-        assert_eq!(committed_payloads(&node.step(Input::Persisted { group: commit_batch })), ["a"]);
+        assert_eq!(
+            committed_payloads(&node.step(RaftNodeInput::Persisted { group: commit_batch })),
+            ["a"]
+        );
     }
 }

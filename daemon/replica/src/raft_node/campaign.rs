@@ -1,10 +1,10 @@
 //! Decides when this node campaigns: after the election timeout, at once if it is the only voter,
 //! and never during a snapshot install.
 
-use super::Node;
+use super::RaftNode;
 use raft::StateRole;
 
-impl Node {
+impl RaftNode {
     /// Ticks raft with an election timeout derived from this node's seed. Raft would draw the
     /// timeout from a thread-local RNG, which a simulation cannot reproduce. Each election gets a
     /// new timeout, because two nodes with the same fixed timeout would split the vote forever.
@@ -44,17 +44,18 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use crate::log_types::{Entry, EntryKind};
+    use crate::log_types::{EntryKind, RaftLogEntry};
     use crate::membership::{Membership, RaftMemberChange};
     use crate::raft_node::test_network::{RaftTestNetwork, initial_state, test_node_settings};
-    use crate::raft_node::{Input, Node, OutgoingRaftMessage, Output, Role};
+    use crate::raft_node::{OutgoingRaftMessage, RaftNode, RaftNodeInput, RaftNodeOutput, Role};
     use bytes::Bytes;
     use raft::eraftpb::{self, MessageType};
 
     #[test]
     fn a_node_does_not_campaign_during_a_snapshot_install() {
         let members = Membership::from_voters([1, 2, 3]);
-        let mut node = Node::new(test_node_settings(3), initial_state(members.clone())).unwrap();
+        let mut node =
+            RaftNode::new(test_node_settings(3), initial_state(members.clone())).unwrap();
         let message = |kind| {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(kind);
@@ -66,24 +67,28 @@ mod tests {
         (meta.index, meta.term) = (100, 1);
         meta.set_conf_state(members.to_conf_state());
         offer.mut_snapshot().data = Bytes::from_static(b"chunks");
-        let deliver = |node: &mut Node, message| {
+        let deliver = |node: &mut RaftNode, message| {
             let bytes = OutgoingRaftMessage { message }.encode().into();
-            node.step(Input::Message { from: 1, bytes })
+            node.step(RaftNodeInput::Message { from: 1, bytes })
         };
         let outputs = deliver(&mut node, offer);
-        assert!(outputs.iter().any(|one| matches!(one, Output::InstallSnapshot { .. })));
-        let campaigns = |node: &mut Node| {
-            let mut outputs: Vec<Output> = (0..100).flat_map(|_| node.step(Input::Tick)).collect();
+        assert!(outputs.iter().any(|one| matches!(one, RaftNodeOutput::InstallSnapshot { .. })));
+        let campaigns = |node: &mut RaftNode| {
+            let mut outputs: Vec<RaftNodeOutput> =
+                (0..100).flat_map(|_| node.step(RaftNodeInput::Tick)).collect();
             outputs.extend(deliver(node, message(MessageType::MsgTimeoutNow)));
-            outputs
-                .iter()
-                .any(|one| matches!(one, Output::Role(role) if role.role == Role::Candidate))
+            outputs.iter().any(
+                |one| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Candidate),
+            )
         };
         assert!(!campaigns(&mut node), "it is not written");
-        let written = node.step(Input::Persisted { group: 1 });
-        assert!(written.iter().any(|one| matches!(one, Output::Send(_))), "it is acknowledged");
+        let written = node.step(RaftNodeInput::Persisted { group: 1 });
+        assert!(
+            written.iter().any(|one| matches!(one, RaftNodeOutput::Send(_))),
+            "it is acknowledged"
+        );
         assert!(!campaigns(&mut node), "it is not applied");
-        node.step(Input::Applied { index: 100 });
+        node.step(RaftNodeInput::Applied { index: 100 });
         assert!(campaigns(&mut node));
     }
 
@@ -91,14 +96,17 @@ mod tests {
     fn a_sole_voter_sends_nothing_before_its_term_is_durable() {
         let members =
             Membership::from_voters([1]).with_change(RaftMemberChange::AddLearner(2)).unwrap();
-        let mut node = Node::new(test_node_settings(1), initial_state(members)).unwrap();
-        let sends = |outputs: &[Output]| outputs.iter().any(|one| matches!(one, Output::Send(_)));
-        let ticks =
-            |node: &mut Node| (0..10).flat_map(|_| node.step(Input::Tick)).collect::<Vec<_>>();
+        let mut node = RaftNode::new(test_node_settings(1), initial_state(members)).unwrap();
+        let sends = |outputs: &[RaftNodeOutput]| {
+            outputs.iter().any(|one| matches!(one, RaftNodeOutput::Send(_)))
+        };
+        let ticks = |node: &mut RaftNode| {
+            (0..10).flat_map(|_| node.step(RaftNodeInput::Tick)).collect::<Vec<_>>()
+        };
         let outputs = ticks(&mut node);
-        let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
+        let leads = |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Leader);
         assert!(outputs.iter().any(leads) && !sends(&outputs), "{outputs:?}");
-        assert!(sends(&node.step(Input::Persisted { group: 1 })));
+        assert!(sends(&node.step(RaftNodeInput::Persisted { group: 1 })));
         // Once the term is durable, the leader sends without waiting for its writes.
         assert!(sends(&ticks(&mut node)));
     }
@@ -111,18 +119,18 @@ mod tests {
         let leader = bus.tick_until_elected();
         bus.outputs.clear();
         let (change, context) = (RaftMemberChange::Remove(3 - leader), Bytes::from_static(b"why"));
-        bus.send_input(leader, Input::ProposeConf { ticket: 9, change, context });
+        bus.send_input(leader, RaftNodeInput::ProposeConf { ticket: 9, change, context });
         let outputs = bus.outputs_of(leader);
-        let is_change = |one: &Entry| one.kind == EntryKind::Conf;
+        let is_change = |one: &RaftLogEntry| one.kind == EntryKind::Conf;
         let committed = outputs.iter().enumerate().find_map(|(at, output)| match output {
-            Output::Committed(entries) => {
+            RaftNodeOutput::Committed(entries) => {
                 Some((at, entries.iter().find(|one| is_change(one))?.index))
             }
             _ => None,
         });
         let (at, index) = committed.expect("the change is committed");
-        let syncs_commit = |output: &Output| match output {
-            Output::Persist(group) => {
+        let syncs_commit = |output: &RaftNodeOutput| match output {
+            RaftNodeOutput::Persist(group) => {
                 group.must_sync && group.hard_state.is_some_and(|state| state.commit >= index)
             }
             _ => false,

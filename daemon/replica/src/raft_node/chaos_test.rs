@@ -6,9 +6,9 @@
 use super::*;
 use crate::io_traits::Rng;
 use crate::io_traits::memory_disk::{CrashMode, MemDisk, SeededRng};
-use crate::log_types::{Entry, EntryKind};
-use crate::raft_log::{Log, LogSettings};
-use crate::recovery::{FIRST_POSITION, SNAPSHOT_FOLDER, bootstrap, recover};
+use crate::log_types::{EntryKind, RaftLogEntry};
+use crate::raft_log::{RaftLogSettings, RaftLogWriter};
+use crate::recovery::{FIRST_POSITION, SNAPSHOT_FOLDER, bootstrap, recover_data_folder};
 use crate::snapshot::{self, SnapshotMeta};
 use std::collections::BTreeSet;
 
@@ -18,12 +18,12 @@ const IN_TRANSIT_MAX: usize = 60;
 
 struct ChaosMember {
     disk: MemDisk,
-    node: Node,
-    log: Log<MemDisk>,
+    node: RaftNode,
+    log: RaftLogWriter<MemDisk>,
     /// The batches that the log writer has not persisted yet, each with an optional snapshot to
     /// install first.
-    batches: VecDeque<(WriteBatch, Option<(SnapshotMeta, Bytes)>)>,
-    committed: VecDeque<Entry>,
+    batches: VecDeque<(RaftLogWriteBatch, Option<(SnapshotMeta, Bytes)>)>,
+    committed: VecDeque<RaftLogEntry>,
     state: Vec<u64>,
     applied: LogPosition,
     snapshot_index: u64,
@@ -49,8 +49,12 @@ struct ChaosCluster {
     last_ticket: u64,
 }
 
-fn log_settings() -> LogSettings {
-    LogSettings { segment_bytes: 12 << 10, first_segment_bytes: 12 << 10, syncs_per_watermark: 1 }
+fn log_settings() -> RaftLogSettings {
+    RaftLogSettings {
+        segment_bytes: 12 << 10,
+        first_segment_bytes: 12 << 10,
+        syncs_per_watermark: 1,
+    }
 }
 
 fn encode_state(state: &[u64]) -> Bytes {
@@ -63,17 +67,17 @@ fn decode_state(body: &[u8]) -> Vec<u64> {
 
 fn recover_member(id: u64, disk: MemDisk, rng: &mut SeededRng) -> ChaosMember {
     let seed = Box::new(SeededRng::new(rng.next_u64()));
-    let found = recover(disk.clone(), log_settings(), seed).unwrap();
+    let found = recover_data_folder(disk.clone(), log_settings(), seed).unwrap();
     let applied = found.start.snapshot.position;
     let manifest = Bytes::from(found.body.clone());
     let membership = found.start.snapshot.membership.clone();
-    let settings = NodeSettings {
+    let settings = RaftNodeSettings {
         run_nonce: rng.next_u64(),
         election_extra: 3 * id as usize,
-        ..NodeSettings::new(id, id)
+        ..RaftNodeSettings::new(id, id)
     };
-    let mut node = Node::new(settings, found.start).unwrap();
-    node.receive_input(Input::SnapshotTaken { position: applied, membership, manifest });
+    let mut node = RaftNode::new(settings, found.start).unwrap();
+    node.receive_input(RaftNodeInput::SnapshotTaken { position: applied, membership, manifest });
     ChaosMember {
         disk,
         node,
@@ -126,17 +130,17 @@ impl ChaosCluster {
                 self.cut.extend(others.flat_map(|other| [(id, other), (other, id)]));
             }
             6..=8 => self.cut.clear(),
-            9..=59 => self.send_input(id, Input::Tick),
+            9..=59 => self.send_input(id, RaftNodeInput::Tick),
             60..=99 => self.propose(id),
             100..=114 => {
                 self.last_ticket += 1;
                 self.oracle.reads.insert(self.last_ticket, self.oracle.acknowledged);
-                self.send_input(id, Input::Read { ticket: self.last_ticket });
+                self.send_input(id, RaftNodeInput::Read { ticket: self.last_ticket });
             }
-            115 => self.send_input(id, Input::Transfer { to: None }),
+            115 => self.send_input(id, RaftNodeInput::Transfer { to: None }),
             116..=119 => {
                 let peer = self.random_member();
-                self.send_input(id, Input::Unreachable { peer });
+                self.send_input(id, RaftNodeInput::Unreachable { peer });
             }
             120..=199 => self.persist_next_batch(id),
             200..=249 => self.apply_next_entry(id),
@@ -147,7 +151,7 @@ impl ChaosCluster {
     fn propose(&mut self, id: u64) {
         self.last_ticket += 1;
         let payload = Bytes::copy_from_slice(&self.last_ticket.to_le_bytes());
-        self.send_input(id, Input::Propose { ticket: self.last_ticket, payload });
+        self.send_input(id, RaftNodeInput::Propose { ticket: self.last_ticket, payload });
     }
 
     fn deliver_random_message(&mut self) {
@@ -160,7 +164,7 @@ impl ChaosCluster {
             _ => self.in_transit.swap_remove(nth),
         };
         if !self.rng.one_in(12) && !self.cut.contains(&(from, to)) {
-            self.send_input(to, Input::Message { from, bytes });
+            self.send_input(to, RaftNodeInput::Message { from, bytes });
         }
     }
 
@@ -190,14 +194,14 @@ impl ChaosCluster {
         if self.rng.one_in(8) {
             member.log.preallocate_step().unwrap();
         }
-        self.send_input(id, Input::Persisted { group: group.number });
+        self.send_input(id, RaftNodeInput::Persisted { group: group.number });
         if let Some((meta, body)) = install {
             let member = self.members.get_mut(&id).unwrap();
             member.state = decode_state(&body);
             member.applied = meta.position;
             member.snapshot_index = meta.position.index;
             self.oracle.installs += 1;
-            self.send_input(id, Input::Applied { index: meta.position.index });
+            self.send_input(id, RaftNodeInput::Applied { index: meta.position.index });
         }
     }
 
@@ -216,7 +220,7 @@ impl ChaosCluster {
         if self.oracle.proposed.remove(&(entry.index, id)) == Some(entry.term) {
             self.oracle.acknowledged = self.oracle.acknowledged.max(entry.index);
         }
-        self.send_input(id, Input::Applied { index: entry.index });
+        self.send_input(id, RaftNodeInput::Applied { index: entry.index });
         self.snapshot_if_due(id);
     }
 
@@ -234,11 +238,11 @@ impl ChaosCluster {
         let index =
             snapshot::oldest_retained_index(&mut member.disk, SNAPSHOT_FOLDER).unwrap().unwrap();
         member.log.compact_to(index).unwrap();
-        self.send_input(id, Input::SnapshotTaken { position, membership, manifest });
-        self.send_input(id, Input::Compact { index });
+        self.send_input(id, RaftNodeInput::SnapshotTaken { position, membership, manifest });
+        self.send_input(id, RaftNodeInput::Compact { index });
     }
 
-    fn send_input(&mut self, id: u64, input: Input) {
+    fn send_input(&mut self, id: u64, input: RaftNodeInput) {
         let Some(member) = self.members.get_mut(&id) else { return };
         member.node.receive_input(input);
         if !self.rng.one_in(4) {
@@ -251,13 +255,15 @@ impl ChaosCluster {
         for output in self.members.get_mut(&id).unwrap().node.ready() {
             let member = self.members.get_mut(&id).unwrap();
             match output {
-                Output::Persist(group) => member.batches.push_back((group, install.take())),
-                Output::Committed(entries) => member.committed.extend(entries),
-                Output::InstallSnapshot { position: mark, membership, manifest, .. } => {
+                RaftNodeOutput::Persist(group) => member.batches.push_back((group, install.take())),
+                RaftNodeOutput::Committed(entries) => member.committed.extend(entries),
+                RaftNodeOutput::InstallSnapshot {
+                    position: mark, membership, manifest, ..
+                } => {
                     member.committed.clear();
                     install = Some((SnapshotMeta { position: mark, membership }, manifest));
                 }
-                Output::Send(envelopes) => {
+                RaftNodeOutput::Send(envelopes) => {
                     for envelope in envelopes {
                         let peer = envelope.recipient_id();
                         let snapshot = envelope.offered_snapshot_index().is_some();
@@ -266,24 +272,24 @@ impl ChaosCluster {
                             self.in_transit.push((id, peer, envelope.encode().into()));
                         }
                         if snapshot {
-                            let report = Input::SnapshotSent { peer, delivered: !lost };
+                            let report = RaftNodeInput::SnapshotSent { peer, delivered: !lost };
                             self.members.get_mut(&id).unwrap().node.receive_input(report);
                         }
                     }
                 }
-                Output::Proposed { position: mark, .. } => {
+                RaftNodeOutput::Proposed { position: mark, .. } => {
                     self.oracle.proposed.insert((mark.index, id), mark.term);
                 }
-                Output::ReadReady { ticket, index } => {
+                RaftNodeOutput::ReadReady { ticket, index } => {
                     let least = self.oracle.reads[&ticket];
                     assert!(index >= least, "read {ticket} at {index}, {least} was acknowledged");
                     self.oracle.reads_answered += 1;
                 }
-                Output::Role(report) if report.role == Role::Leader => {
+                RaftNodeOutput::Role(report) if report.role == Role::Leader => {
                     let leader = *self.oracle.leaders.entry(report.term).or_insert(id);
                     assert_eq!(leader, id, "two leaders in term {}", report.term);
                 }
-                Output::Halted(halt) => panic!("node {id}: {halt:?}"),
+                RaftNodeOutput::Halted(halt) => panic!("node {id}: {halt:?}"),
                 _ => {}
             }
         }
@@ -294,7 +300,7 @@ impl ChaosCluster {
         self.cut.clear();
         for round in 0..600 {
             for id in IDS {
-                self.send_input(id, Input::Tick);
+                self.send_input(id, RaftNodeInput::Tick);
             }
             for _ in 0..40 {
                 for id in IDS {
@@ -302,7 +308,7 @@ impl ChaosCluster {
                     self.apply_next_entry(id);
                 }
                 for (from, to, bytes) in std::mem::take(&mut self.in_transit) {
-                    self.send_input(to, Input::Message { from, bytes });
+                    self.send_input(to, RaftNodeInput::Message { from, bytes });
                 }
             }
             if round == 300 {

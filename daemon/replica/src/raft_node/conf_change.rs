@@ -1,13 +1,13 @@
 //! Membership changes. They are proposed one at a time, and take effect once the state machine has
 //! accepted them.
 
-use super::{Node, Output, RaftRefusalReason};
+use super::{RaftNode, RaftNodeOutput, RaftRefusalReason};
 use crate::membership::{Membership, RaftMemberChange};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb;
 
-impl Node {
+impl RaftNode {
     pub(super) fn propose_conf_change(
         &mut self,
         ticket: u64,
@@ -48,7 +48,7 @@ impl Node {
         let state = self.raw.apply_conf_change(&change).expect("checked before it was proposed");
         self.membership = Membership::from_conf_state(&state);
         let membership = self.membership.clone();
-        self.outputs.push(Output::MembersChanged { index, membership });
+        self.outputs.push(RaftNodeOutput::MembersChanged { index, membership });
         if self.is_leader() && !self.membership.voters.contains(&self.settings.raft_id) {
             // This node was elected with its own removal in its log. Raft would keep leading, and
             // panic after the next write.

@@ -5,9 +5,9 @@
 //! such voter, all disks are stalled and a transfer would not help. A stalled node neither requests
 //! votes nor accepts a leadership transfer.
 
-use super::{Node, Output};
+use super::{RaftNode, RaftNodeOutput};
 
-impl Node {
+impl RaftNode {
     /// Whether this node may be leader: it is electable and its disk is not stalled.
     pub(super) fn can_lead(&self) -> bool {
         self.electable && !self.is_stalled
@@ -20,7 +20,7 @@ impl Node {
         if is_stalled != self.is_stalled {
             self.is_stalled = is_stalled;
             self.update_raft_priority();
-            self.outputs.push(Output::LogStalled(is_stalled));
+            self.outputs.push(RaftNodeOutput::LogStalled(is_stalled));
         }
         // Raft aborts a transfer after an election timeout. The next candidate is tried then.
         if is_stalled && self.is_leader() && self.raw.raft.lead_transferee.is_none() {
@@ -47,19 +47,19 @@ impl Node {
 mod tests {
     use crate::raft_node::test_network::RaftTestNetwork;
     use crate::raft_node::tests::propose;
-    use crate::raft_node::{Input, Node, Output, Role};
+    use crate::raft_node::{RaftNode, RaftNodeInput, RaftNodeOutput, Role};
     use std::collections::VecDeque;
 
     /// Processes the inputs and all that follows from them. The nodes in `hanging` persist nothing.
     fn process_inputs(
         bus: &mut RaftTestNetwork,
         hanging: &[u64],
-        inputs: impl IntoIterator<Item = (u64, Input)>,
+        inputs: impl IntoIterator<Item = (u64, RaftNodeInput)>,
     ) {
         let mut queue: VecDeque<_> = inputs.into_iter().collect();
         while let Some((id, input)) = queue.pop_front() {
             for output in bus.nodes.get_mut(&id).expect("a node").step(input) {
-                if !hanging.contains(&id) || !matches!(output, Output::Persist(_)) {
+                if !hanging.contains(&id) || !matches!(output, RaftNodeOutput::Persist(_)) {
                     bus.handle_output(id, &output, &mut queue);
                 }
             }
@@ -71,9 +71,9 @@ mod tests {
     fn leaders_after(bus: &mut RaftTestNetwork, hanging: &[u64], ticks: usize) -> Vec<u64> {
         let ids: Vec<u64> = bus.nodes.keys().copied().collect();
         for _ in 0..ticks {
-            process_inputs(bus, hanging, ids.iter().map(|id| (*id, Input::Tick)));
+            process_inputs(bus, hanging, ids.iter().map(|id| (*id, RaftNodeInput::Tick)));
         }
-        let leads = |node: &Node| node.status().role.role == Role::Leader;
+        let leads = |node: &RaftNode| node.status().role.role == Role::Leader;
         bus.nodes.iter().filter(|(_, node)| leads(node)).map(|(id, _)| *id).collect()
     }
 
@@ -88,7 +88,7 @@ mod tests {
         bus.nodes
             .get_mut(&newest)
             .expect("it leads")
-            .receive_input(Input::Transfer { to: Some(first) });
+            .receive_input(RaftNodeInput::Transfer { to: Some(first) });
         let later = leaders_after(&mut bus, &[first], 60);
         assert!(!later.contains(&first), "{later:?}");
     }
@@ -103,7 +103,9 @@ mod tests {
         assert!(leads.iter().all(|id| *id == first), "{leads:?}");
         for node in bus.nodes.values_mut() {
             let written = node.unpersisted.back().map(|newest| newest.group);
-            written.into_iter().for_each(|group| node.receive_input(Input::Persisted { group }));
+            written
+                .into_iter()
+                .for_each(|group| node.receive_input(RaftNodeInput::Persisted { group }));
         }
         bus.tick_until_elected();
     }

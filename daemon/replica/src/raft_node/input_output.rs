@@ -1,17 +1,17 @@
 //! The inputs and outputs of a raft node.
 //!
-//! The caller (driver) turns external events into [`Input`]s, and carries out the [`Output`]s in
+//! The caller (driver) turns external events into [`RaftNodeInput`]s, and carries out the [`RaftNodeOutput`]s in
 //! order.
 
-use crate::log_types::{Entry, LogPosition, WriteBatch};
-use crate::membership::{ChangeError, Membership, RaftMemberChange};
+use crate::log_types::{LogPosition, RaftLogEntry, RaftLogWriteBatch};
+use crate::membership::{Membership, RaftMemberChange, RaftMemberChangeError};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb;
 
 /// An event that the driver passes to a node.
 #[derive(Debug, Clone)]
-pub enum Input {
+pub enum RaftNodeInput {
     /// The next tick of the driver's monotonic clock (100 ms in production).
     Tick,
     /// A message of a peer whose identity the driver has verified.
@@ -21,14 +21,14 @@ pub enum Input {
         /// The bytes from the sender's [`OutgoingRaftMessage::encode`].
         bytes: Bytes,
     },
-    /// Propose an entry. Answered by [`Output::Proposed`] or [`Output::Refused`].
+    /// Propose an entry. Answered by [`RaftNodeOutput::Proposed`] or [`RaftNodeOutput::Refused`].
     Propose {
         /// An id that the caller chooses, to match the response to this request.
         ticket: u64,
         /// The entry's payload, not empty.
         payload: Bytes,
     },
-    /// Propose a change of membership. Answered like [`Input::Propose`].
+    /// Propose a change of membership. Answered like [`RaftNodeInput::Propose`].
     ProposeConf {
         /// An id that the caller chooses, to match the response to this request.
         ticket: u64,
@@ -36,8 +36,8 @@ pub enum Input {
         /// The application's data about the member, which is applied together with the change.
         context: Bytes,
     },
-    /// Ask for an index that makes a read linearizable. Answered by [`Output::ReadReady`] or
-    /// [`Output::ReadFailed`], or refused.
+    /// Ask for an index that makes a read linearizable. Answered by [`RaftNodeOutput::ReadReady`] or
+    /// [`RaftNodeOutput::ReadFailed`], or refused.
     Read {
         /// An id that the caller chooses, to match the response to this request.
         ticket: u64,
@@ -109,10 +109,10 @@ pub enum Input {
 
 /// An action for the driver. Actions must be performed in order.
 #[derive(Debug, Clone)]
-pub enum Output {
-    /// Pass the batch to the log writer, in order. Then send [`Input::Persisted`] or
-    /// [`Input::PersistFailed`].
-    Persist(WriteBatch),
+pub enum RaftNodeOutput {
+    /// Pass the batch to the log writer, in order. Then send [`RaftNodeInput::Persisted`] or
+    /// [`RaftNodeInput::PersistFailed`].
+    Persist(RaftLogWriteBatch),
     /// Send these messages immediately. The node has already held back each message that depends on
     /// a log write until that write was persisted.
     Send(Vec<OutgoingRaftMessage>),
@@ -130,7 +130,7 @@ pub enum Output {
         reason: RaftRefusalReason,
     },
     /// Apply these entries, in order, each once. All are durable on this node.
-    Committed(Vec<Entry>),
+    Committed(Vec<RaftLogEntry>),
     /// The read may be answered once `index` is applied on this node.
     ReadReady {
         /// The caller's id of the read request.
@@ -155,8 +155,8 @@ pub enum Output {
         membership: Membership,
     },
     /// The leader sent a snapshot. Fetch the chunks listed in `manifest`, make them durable, and
-    /// restore the state from them. Then pass the following [`Output::Persist`] with the number
-    /// `group` to the log writer, and send [`Input::Applied`]. On failure, do none of this and
+    /// restore the state from them. Then pass the following [`RaftNodeOutput::Persist`] with the number
+    /// `group` to the log writer, and send [`RaftNodeInput::Applied`]. On failure, do none of this and
     /// restart the node.
     InstallSnapshot {
         /// Number of the batch that replaces the log with the snapshot.
@@ -165,7 +165,7 @@ pub enum Output {
         position: LogPosition,
         /// The membership at that position.
         membership: Membership,
-        /// The manifest from the leader's [`Input::SnapshotTaken`].
+        /// The manifest from the leader's [`RaftNodeInput::SnapshotTaken`].
         manifest: Bytes,
     },
     /// Take a snapshot. `peer` needs a snapshot that covers at least `index`, and no such snapshot
@@ -177,7 +177,7 @@ pub enum Output {
         index: u64,
     },
     /// The node has halted permanently. It sends, acknowledges and proposes nothing further.
-    Halted(HaltReason),
+    Halted(RaftHaltReason),
 }
 
 /// The reason for a refusal. Nothing was proposed, so the call may go to another node.
@@ -195,7 +195,7 @@ pub enum RaftRefusalReason {
     /// The payload is empty or longer than an entry may be.
     InvalidPayload,
     /// The change of membership is not possible.
-    InvalidChange(ChangeError),
+    InvalidChange(RaftMemberChangeError),
     /// The leader does not remove or demote itself: transfer leadership first.
     IsLeader,
     /// The node has stopped.
@@ -203,7 +203,7 @@ pub enum RaftRefusalReason {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HaltReason {
+pub enum RaftHaltReason {
     /// The log could not be written.
     PersistFailed,
     /// The log ends before an index that, according to the leader, this raft id has acknowledged.
@@ -255,7 +255,7 @@ impl OutgoingRaftMessage {
     }
 
     /// The index of the snapshot that this message offers, if any. The chunks are transferred
-    /// separately, and the driver must report the result with [`Input::SnapshotSent`].
+    /// separately, and the driver must report the result with [`RaftNodeInput::SnapshotSent`].
     pub fn offered_snapshot_index(&self) -> Option<u64> {
         (self.message.get_msg_type() == eraftpb::MessageType::MsgSnapshot)
             .then(|| self.message.get_snapshot().get_metadata().index)
@@ -266,7 +266,7 @@ impl OutgoingRaftMessage {
         self.message.get_entries().len()
     }
 
-    /// Encodes the message for [`Input::Message`]. Call this on the sending thread, to keep the
+    /// Encodes the message for [`RaftNodeInput::Message`]. Call this on the sending thread, to keep the
     /// work off the raft thread.
     pub fn encode(&self) -> Vec<u8> {
         self.message.write_to_bytes().expect("a message of a proto3 type without required fields")
@@ -275,7 +275,7 @@ impl OutgoingRaftMessage {
 
 /// A peer as the leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerReport {
+pub struct RaftPeerProgress {
     /// The peer's raft id.
     pub id: u64,
     /// The highest index that the peer has acknowledged.
@@ -288,7 +288,7 @@ pub struct PeerReport {
 
 /// A raft node's current status, for metrics and status calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub struct RaftNodeStatus {
     /// This node's raft id.
     pub id: u64,
     /// Role, term, leader.
@@ -306,7 +306,7 @@ pub struct Status {
     /// Position of the last log entry.
     pub last: LogPosition,
     /// The peers; empty unless this node leads.
-    pub peers: Vec<PeerReport>,
+    pub peers: Vec<RaftPeerProgress>,
     /// The reason for the halt, if the node has halted.
-    pub halted: Option<HaltReason>,
+    pub halted: Option<RaftHaltReason>,
 }

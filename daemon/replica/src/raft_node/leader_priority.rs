@@ -8,10 +8,10 @@
 //! Raft compares only the last indexes here, so a voter with stale entries that no other node has
 //! would reject the only candidate that can win.
 
-use super::Node;
+use super::RaftNode;
 use raft::eraftpb::{Message, MessageType};
 
-impl Node {
+impl RaftNode {
     pub(super) fn set_electable(&mut self, electable: bool) {
         self.electable = electable;
         self.update_raft_priority();

@@ -3,7 +3,7 @@
 //! Entries are stored here before they are on disk, because raft reads them immediately. The node
 //! reports to raft separately which ones are persisted. Only [`super::Node`] uses this.
 
-use crate::log_types::{Entry, EntryKind, HardState, LogPosition};
+use crate::log_types::{EntryKind, HardState, LogPosition, RaftLogEntry};
 use crate::membership::Membership;
 use bytes::Bytes;
 use raft::eraftpb;
@@ -28,7 +28,7 @@ pub(super) struct MemStorage {
 impl MemStorage {
     pub(super) fn new(
         floor: LogPosition,
-        entries: &[Entry],
+        entries: &[RaftLogEntry],
         hard_state: HardState,
         membership: Membership,
     ) -> MemStorage {
@@ -173,7 +173,7 @@ impl Storage for MemStorage {
 /// An entry's overhead in a message: tags, index, term.
 const ENTRY_OVERHEAD: u64 = 24;
 
-pub(super) fn to_raft_entry(entry: &Entry) -> eraftpb::Entry {
+pub(super) fn to_raft_entry(entry: &RaftLogEntry) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry::default();
     (raft.index, raft.term) = (entry.index, entry.term);
     raft.data = entry.payload.clone();
@@ -183,7 +183,7 @@ pub(super) fn to_raft_entry(entry: &Entry) -> eraftpb::Entry {
     raft
 }
 
-pub(super) fn from_raft_entry(entry: &eraftpb::Entry) -> Entry {
+pub(super) fn from_raft_entry(entry: &eraftpb::Entry) -> RaftLogEntry {
     let kind = match entry.get_entry_type() {
         eraftpb::EntryType::EntryConfChangeV2 => EntryKind::Conf,
         eraftpb::EntryType::EntryConfChange => {
@@ -192,7 +192,7 @@ pub(super) fn from_raft_entry(entry: &eraftpb::Entry) -> Entry {
         eraftpb::EntryType::EntryNormal if entry.data.is_empty() => EntryKind::Empty,
         eraftpb::EntryType::EntryNormal => EntryKind::Normal,
     };
-    Entry { index: entry.index, term: entry.term, kind, payload: entry.data.clone() }
+    RaftLogEntry { index: entry.index, term: entry.term, kind, payload: entry.data.clone() }
 }
 
 /// Whether an entry changes the members.
@@ -205,13 +205,13 @@ mod tests {
     use super::*;
 
     fn sample_storage() -> MemStorage {
-        let entry = |index| Entry {
+        let entry = |index| RaftLogEntry {
             index,
             term: 2,
             kind: EntryKind::Normal,
             payload: Bytes::from(vec![0; 100]),
         };
-        let entries: Vec<Entry> = (6..=10).map(entry).collect();
+        let entries: Vec<RaftLogEntry> = (6..=10).map(entry).collect();
         MemStorage::new(
             LogPosition { index: 5, term: 1 },
             &entries,

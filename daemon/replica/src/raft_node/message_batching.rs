@@ -8,11 +8,11 @@
 //! for a separate message. The last commit index sent is tracked per member, so that it can be
 //! resent to a member that missed it.
 
-use super::Node;
+use super::RaftNode;
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
-impl Node {
+impl RaftNode {
     /// Whether the caller should submit proposals. Returns false on a leader whose previous
     /// proposals are not committed yet.
     pub fn accepts_proposals(&self) -> bool {
@@ -59,7 +59,7 @@ impl Node {
 mod tests {
     use crate::raft_node::test_network::RaftTestNetwork;
     use crate::raft_node::tests::propose;
-    use crate::raft_node::{Input, Output, Role};
+    use crate::raft_node::{RaftNodeInput, RaftNodeOutput, Role};
     use std::collections::VecDeque;
 
     #[test]
@@ -97,12 +97,12 @@ mod tests {
             "nothing was said for that alone"
         );
         assert_eq!(lagging(&bus), others);
-        bus.send_input(leader, Input::SendCommit { to: others[0] });
+        bus.send_input(leader, RaftNodeInput::SendCommit { to: others[0] });
         assert!(has_applied(&bus, others[0]) && !has_applied(&bus, others[1]));
         assert_eq!(lagging(&bus), [others[1]]);
         bus.send_input(leader, propose(2, "b"));
         assert_eq!(bus.applied[&others[1]], ["a"], "with the next entries");
-        let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
+        let leads = |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Leader);
         assert!(!bus.outputs_of(others[0]).iter().any(leads));
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 const ROUNDS_MAX: usize = 4;
 
 #[derive(Debug)]
-struct ReadRound {
+struct RaftReadIndexRound {
     requested_tick: u64,
     reads: Vec<PendingRead>,
 }
@@ -30,7 +30,7 @@ pub(super) struct PendingReads {
     nonce: u64,
     next_round: u64,
     waiting: VecDeque<PendingRead>,
-    rounds: BTreeMap<u64, ReadRound>,
+    rounds: BTreeMap<u64, RaftReadIndexRound>,
     retry_ticks: u64,
     give_up_ticks: u64,
     count: usize,
@@ -68,7 +68,7 @@ impl PendingReads {
         let number = self.next_round;
         self.next_round += 1;
         let reads = self.waiting.drain(..).collect();
-        self.rounds.insert(number, ReadRound { requested_tick: tick, reads });
+        self.rounds.insert(number, RaftReadIndexRound { requested_tick: tick, reads });
         let mut context = self.nonce.to_le_bytes().to_vec();
         context.extend_from_slice(&number.to_le_bytes());
         Some(context)
@@ -95,7 +95,7 @@ impl PendingReads {
     /// Requeues the reads of rounds that timed out, and returns the tickets of reads that have
     /// waited too long.
     pub(super) fn handle_timeouts(&mut self, tick: u64) -> Vec<u64> {
-        let late = |round: &ReadRound| tick >= round.requested_tick + self.retry_ticks;
+        let late = |round: &RaftReadIndexRound| tick >= round.requested_tick + self.retry_ticks;
         let late: Vec<u64> =
             self.rounds.iter().filter(|(_, round)| late(round)).map(|(nr, _)| *nr).collect();
         for number in late {
@@ -117,7 +117,7 @@ impl PendingReads {
     }
 
     /// Requeues all reads in flight, because their requests went to the previous leader.
-    pub(super) fn on_leader_change(&mut self) {
+    pub(super) fn requeue_in_flight_reads(&mut self) {
         for (_, round) in std::mem::take(&mut self.rounds) {
             self.waiting.extend(round.reads);
         }
@@ -125,7 +125,7 @@ impl PendingReads {
 
     /// Abandons all pending reads and returns their tickets.
     pub(super) fn abandon_all(&mut self) -> Vec<u64> {
-        self.on_leader_change();
+        self.requeue_in_flight_reads();
         self.count = 0;
         self.waiting.drain(..).map(|read| read.ticket).collect()
     }

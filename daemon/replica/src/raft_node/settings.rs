@@ -4,7 +4,7 @@
 
 /// Limits and timing of a node. Times are in ticks.
 #[derive(Debug, Clone)]
-pub struct NodeSettings {
+pub struct RaftNodeSettings {
     /// This node's raft id. A node that has lost its log never gets the same id again.
     pub raft_id: u64,
     /// Minimum number of ticks without a leader before an election.
@@ -37,11 +37,11 @@ pub struct NodeSettings {
     pub reads_max: usize,
 }
 
-impl NodeSettings {
+impl RaftNodeSettings {
     /// The default settings: ticks of 100 ms, and elections after 1 to 2 s. The random `seed`
     /// determines the node's first election timeout and its run nonce.
     pub fn new(raft_id: u64, seed: u64) -> Self {
-        NodeSettings {
+        RaftNodeSettings {
             raft_id,
             election_tick: 10,
             election_extra: (seed % 10) as usize,
@@ -72,7 +72,7 @@ impl NodeSettings {
         self.election_tick.div_ceil(2)
     }
 
-    /// An upper bound for [`NodeSettings::election_timeout_ticks`].
+    /// An upper bound for [`RaftNodeSettings::election_timeout_ticks`].
     pub(super) fn election_ticks_max(&self) -> usize {
         self.election_tick + self.election_extra.max(self.election_spread())
     }
@@ -109,7 +109,7 @@ fn splitmix64(number: u64) -> u64 {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum NodeError {
+pub enum RaftNodeError {
     /// The log begins after the snapshot's index, or ends before it.
     #[error("the log from {floor} to {last} does not fit the snapshot at {snapshot}")]
     LogDoesNotFit {

@@ -3,16 +3,16 @@
 
 use super::*;
 use crate::log_types::EntryKind;
-use crate::recovery::{FIRST_POSITION, NodeStartState};
+use crate::recovery::{FIRST_POSITION, RaftNodeStartState};
 use crate::snapshot::SnapshotMeta;
 use std::collections::BTreeSet;
 
-pub fn test_node_settings(id: u64) -> NodeSettings {
-    NodeSettings { election_extra: id as usize * 3, ..NodeSettings::new(id, 40 + id) }
+pub fn test_node_settings(id: u64) -> RaftNodeSettings {
+    RaftNodeSettings { election_extra: id as usize * 3, ..RaftNodeSettings::new(id, 40 + id) }
 }
 
-pub fn initial_state(membership: Membership) -> NodeStartState {
-    NodeStartState {
+pub fn initial_state(membership: Membership) -> RaftNodeStartState {
+    RaftNodeStartState {
         snapshot: SnapshotMeta { position: FIRST_POSITION, membership },
         floor: FIRST_POSITION,
         entries: Vec::new(),
@@ -22,10 +22,10 @@ pub fn initial_state(membership: Membership) -> NodeStartState {
 
 /// Nodes that exchange messages at once unless a link is cut. Disks are perfect, apply is instant.
 pub struct RaftTestNetwork {
-    pub nodes: BTreeMap<u64, Node>,
+    pub nodes: BTreeMap<u64, RaftNode>,
     pub cut: BTreeSet<u64>,
     pub applied: BTreeMap<u64, Vec<Bytes>>,
-    pub outputs: BTreeMap<u64, Vec<Output>>,
+    pub outputs: BTreeMap<u64, Vec<RaftNodeOutput>>,
     /// The payloads that the sender had applied, by snapshot index. They substitute for real
     /// snapshot bodies.
     pub snapshots: BTreeMap<u64, Vec<Bytes>>,
@@ -35,7 +35,10 @@ impl RaftTestNetwork {
     pub fn new(voters: &[u64]) -> RaftTestNetwork {
         let membership = Membership::from_voters(voters.iter().copied());
         let make = |id: &u64| {
-            (*id, Node::new(test_node_settings(*id), initial_state(membership.clone())).unwrap())
+            (
+                *id,
+                RaftNode::new(test_node_settings(*id), initial_state(membership.clone())).unwrap(),
+            )
         };
         RaftTestNetwork {
             nodes: voters.iter().map(make).collect(),
@@ -46,12 +49,12 @@ impl RaftTestNetwork {
         }
     }
 
-    pub fn send_input(&mut self, id: u64, input: Input) {
+    pub fn send_input(&mut self, id: u64, input: RaftNodeInput) {
         self.process_queue(VecDeque::from([(id, input)]));
     }
 
     /// Processes the queued inputs first, and then all inputs that result from them.
-    pub fn process_queue(&mut self, mut queue: VecDeque<(u64, Input)>) {
+    pub fn process_queue(&mut self, mut queue: VecDeque<(u64, RaftNodeInput)>) {
         while let Some((id, input)) = queue.pop_front() {
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             for output in node.step(input) {
@@ -61,43 +64,54 @@ impl RaftTestNetwork {
         }
     }
 
-    pub fn handle_output(&mut self, id: u64, output: &Output, queue: &mut VecDeque<(u64, Input)>) {
+    pub fn handle_output(
+        &mut self,
+        id: u64,
+        output: &RaftNodeOutput,
+        queue: &mut VecDeque<(u64, RaftNodeInput)>,
+    ) {
         match output {
-            Output::Persist(group) => {
-                queue.push_back((id, Input::Persisted { group: group.number }));
+            RaftNodeOutput::Persist(group) => {
+                queue.push_back((id, RaftNodeInput::Persisted { group: group.number }));
                 if let Some(LogPosition { index, .. }) = group.reset {
-                    queue.push_back((id, Input::Applied { index }));
+                    queue.push_back((id, RaftNodeInput::Applied { index }));
                 }
             }
-            Output::Committed(entries) => {
+            RaftNodeOutput::Committed(entries) => {
                 for entry in entries {
                     let index = entry.index;
                     match entry.kind {
                         EntryKind::Conf => {
-                            queue.push_back((id, Input::ConfApplied { index, accepted: true }));
+                            queue.push_back((
+                                id,
+                                RaftNodeInput::ConfApplied { index, accepted: true },
+                            ));
                         }
                         EntryKind::Normal => {
                             self.applied.entry(id).or_default().push(entry.payload.clone());
                         }
                         EntryKind::Empty => {}
                     }
-                    queue.push_back((id, Input::Applied { index }));
+                    queue.push_back((id, RaftNodeInput::Applied { index }));
                 }
             }
-            Output::InstallSnapshot { position: mark, .. } => {
+            RaftNodeOutput::InstallSnapshot { position: mark, .. } => {
                 let body = self.snapshots.get(&mark.index).cloned().unwrap_or_default();
                 self.applied.insert(id, body);
             }
-            Output::Send(envelopes) => {
+            RaftNodeOutput::Send(envelopes) => {
                 for envelope in envelopes {
                     let to = envelope.recipient_id();
                     if self.cut.contains(&id) || self.cut.contains(&to) {
                         continue;
                     }
                     let bytes = Bytes::from(envelope.encode());
-                    queue.push_back((to, Input::Message { from: id, bytes }));
+                    queue.push_back((to, RaftNodeInput::Message { from: id, bytes }));
                     if envelope.offered_snapshot_index().is_some() {
-                        queue.push_back((id, Input::SnapshotSent { peer: to, delivered: true }));
+                        queue.push_back((
+                            id,
+                            RaftNodeInput::SnapshotSent { peer: to, delivered: true },
+                        ));
                     }
                 }
             }
@@ -109,7 +123,7 @@ impl RaftTestNetwork {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         for _ in 0..times {
             for id in &ids {
-                self.send_input(*id, Input::Tick);
+                self.send_input(*id, RaftNodeInput::Tick);
             }
         }
     }
@@ -133,7 +147,7 @@ impl RaftTestNetwork {
         panic!("no leader after 100 ticks");
     }
 
-    pub fn outputs_of(&self, id: u64) -> &[Output] {
+    pub fn outputs_of(&self, id: u64) -> &[RaftNodeOutput] {
         self.outputs.get(&id).map_or(&[], |outputs| outputs)
     }
 }

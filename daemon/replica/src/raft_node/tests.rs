@@ -5,26 +5,26 @@ mod elections;
 
 use super::test_network::{RaftTestNetwork, initial_state, test_node_settings};
 use super::*;
-use crate::log_types::{Entry, EntryKind};
+use crate::log_types::{EntryKind, RaftLogEntry};
 use crate::membership::RaftMemberChange;
-use crate::recovery::{FIRST_POSITION, NodeStartState, initial_snapshot_meta};
+use crate::recovery::{FIRST_POSITION, RaftNodeStartState, initial_snapshot_meta};
 use crate::snapshot::SnapshotMeta;
 
-pub(super) fn single_node() -> Node {
-    Node::new(test_node_settings(1), initial_state(Membership::from_voters([1]))).unwrap()
+pub(super) fn single_node() -> RaftNode {
+    RaftNode::new(test_node_settings(1), initial_state(Membership::from_voters([1]))).unwrap()
 }
 
 /// Drives the node until it is idle, as if persisting and applying were instant and never failed.
 /// Returns all outputs.
-pub(super) fn run_until_idle(node: &mut Node) -> Vec<Output> {
+pub(super) fn run_until_idle(node: &mut RaftNode) -> Vec<RaftNodeOutput> {
     let mut outputs = Vec::new();
     let mut queue = VecDeque::from(node.ready());
     while let Some(output) = queue.pop_front() {
         match &output {
-            Output::Persist(group) => {
-                queue.extend(node.step(Input::Persisted { group: group.number }));
+            RaftNodeOutput::Persist(group) => {
+                queue.extend(node.step(RaftNodeInput::Persisted { group: group.number }));
             }
-            Output::Committed(entries) => apply(node, entries, &mut queue),
+            RaftNodeOutput::Committed(entries) => apply(node, entries, &mut queue),
             _ => {}
         }
         outputs.push(output);
@@ -32,36 +32,36 @@ pub(super) fn run_until_idle(node: &mut Node) -> Vec<Output> {
     outputs
 }
 
-fn apply(node: &mut Node, entries: &[Entry], queue: &mut VecDeque<Output>) {
+fn apply(node: &mut RaftNode, entries: &[RaftLogEntry], queue: &mut VecDeque<RaftNodeOutput>) {
     for entry in entries {
         if entry.kind == EntryKind::Conf {
-            let applied = Input::ConfApplied { index: entry.index, accepted: true };
+            let applied = RaftNodeInput::ConfApplied { index: entry.index, accepted: true };
             queue.extend(node.step(applied));
         }
-        queue.extend(node.step(Input::Applied { index: entry.index }));
+        queue.extend(node.step(RaftNodeInput::Applied { index: entry.index }));
     }
 }
 
-pub(super) fn committed_payloads(outputs: &[Output]) -> Vec<Bytes> {
+pub(super) fn committed_payloads(outputs: &[RaftNodeOutput]) -> Vec<Bytes> {
     let committed = outputs.iter().filter_map(|output| match output {
-        Output::Committed(entries) => Some(entries),
+        RaftNodeOutput::Committed(entries) => Some(entries),
         _ => None,
     });
     committed.flatten().filter(|e| e.kind == EntryKind::Normal).map(|e| e.payload.clone()).collect()
 }
 
-pub(super) fn propose(ticket: u64, payload: &'static str) -> Input {
-    Input::Propose { ticket, payload: Bytes::from_static(payload.as_bytes()) }
+pub(super) fn propose(ticket: u64, payload: &'static str) -> RaftNodeInput {
+    RaftNodeInput::Propose { ticket, payload: Bytes::from_static(payload.as_bytes()) }
 }
 
 #[test]
 fn a_node_alone_leads_at_once_and_commits_only_what_is_persisted() {
     let mut node = single_node();
     let outputs = node.ready();
-    let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
+    let leads = |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Leader);
     assert!(outputs.iter().any(leads), "no tick was needed: {outputs:?}");
     run_until_idle(&mut node);
-    node.receive_input(Input::Persisted { group: 1 });
+    node.receive_input(RaftNodeInput::Persisted { group: 1 });
     run_until_idle(&mut node);
     node.receive_input(propose(7, "one"));
     node.receive_input(propose(8, "two"));
@@ -69,14 +69,14 @@ fn a_node_alone_leads_at_once_and_commits_only_what_is_persisted() {
     let groups: Vec<_> = outputs
         .iter()
         .filter_map(|one| match one {
-            Output::Persist(group) => Some(group.clone()),
+            RaftNodeOutput::Persist(group) => Some(group.clone()),
             _ => None,
         })
         .collect();
     assert_eq!(groups.len(), 1, "what waited together shares a group");
     assert!(groups[0].must_sync && groups[0].entries.len() == 2);
     assert!(committed_payloads(&outputs).is_empty(), "nothing is committed before it is durable");
-    let outputs = node.step(Input::Persisted { group: groups[0].number });
+    let outputs = node.step(RaftNodeInput::Persisted { group: groups[0].number });
     assert_eq!(committed_payloads(&outputs), ["one", "two"]);
 }
 
@@ -87,23 +87,23 @@ fn a_commit_index_alone_is_written_with_the_next_tick_and_never_synced() {
     node.receive_input(propose(1, "x"));
     run_until_idle(&mut node);
     let commit = node.status().commit;
-    let outputs = node.step(Input::Tick);
-    let [Output::Persist(group)] = &outputs[..] else { panic!("{outputs:?}") };
+    let outputs = node.step(RaftNodeInput::Tick);
+    let [RaftNodeOutput::Persist(group)] = &outputs[..] else { panic!("{outputs:?}") };
     assert!(!group.must_sync && group.entries.is_empty());
     assert_eq!(group.hard_state.map(|state| state.commit), Some(commit));
-    assert!(node.step(Input::Tick).is_empty(), "once");
+    assert!(node.step(RaftNodeInput::Tick).is_empty(), "once");
 }
 
 #[test]
 fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
     for commit in [0, 1, 3, 99] {
-        let entry = |index| Entry {
+        let entry = |index| RaftLogEntry {
             index,
             term: 1,
             kind: EntryKind::Normal,
             payload: Bytes::from_static(b"x"),
         };
-        let begun = NodeStartState {
+        let begun = RaftNodeStartState {
             snapshot: SnapshotMeta {
                 position: LogPosition { index: 3, term: 1 },
                 ..initial_snapshot_meta(1)
@@ -112,7 +112,7 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
             hard_state: HardState { term: 1, vote: 1, commit },
             ..initial_state(Membership::from_voters([1]))
         };
-        let mut node = Node::new(test_node_settings(1), begun).unwrap();
+        let mut node = RaftNode::new(test_node_settings(1), begun).unwrap();
         let outputs = run_until_idle(&mut node);
         assert_eq!(committed_payloads(&outputs).len(), 2, "entries 4 and 5 are replayed, 3 is not");
     }
@@ -121,7 +121,7 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
 #[test]
 fn a_log_that_does_not_fit_its_snapshot_is_refused() {
     for (snapshot, floor) in [(1, 4), (9, 1)] {
-        let begun = NodeStartState {
+        let begun = RaftNodeStartState {
             snapshot: SnapshotMeta {
                 position: LogPosition { index: snapshot, term: 1 },
                 ..initial_snapshot_meta(1)
@@ -129,8 +129,8 @@ fn a_log_that_does_not_fit_its_snapshot_is_refused() {
             floor: LogPosition { index: floor, term: 1 },
             ..initial_state(Membership::from_voters([1]))
         };
-        let refused = Node::new(test_node_settings(1), begun);
-        assert!(matches!(refused, Err(NodeError::LogDoesNotFit { .. })));
+        let refused = RaftNode::new(test_node_settings(1), begun);
+        assert!(matches!(refused, Err(RaftNodeError::LogDoesNotFit { .. })));
     }
 }
 
@@ -138,27 +138,27 @@ fn a_log_that_does_not_fit_its_snapshot_is_refused() {
 fn invalid_proposals_are_refused_with_a_reason() {
     let mut node = single_node();
     run_until_idle(&mut node);
-    let refusal = |outputs: Vec<Output>| match &outputs[..] {
-        [Output::Refused { ticket: 5, reason }, ..] => *reason,
+    let refusal = |outputs: Vec<RaftNodeOutput>| match &outputs[..] {
+        [RaftNodeOutput::Refused { ticket: 5, reason }, ..] => *reason,
         other => panic!("{other:?}"),
     };
     assert_eq!(refusal(node.step(propose(5, ""))), RaftRefusalReason::InvalidPayload);
-    let remove = Input::ProposeConf {
+    let remove = RaftNodeInput::ProposeConf {
         ticket: 5,
         change: RaftMemberChange::Remove(1),
         context: Bytes::new(),
     };
     assert_eq!(refusal(node.step(remove)), RaftRefusalReason::IsLeader);
-    let add = |member| Input::ProposeConf {
+    let add = |member| RaftNodeInput::ProposeConf {
         ticket: 5,
         change: RaftMemberChange::AddLearner(member),
         context: Bytes::from_static(b"record"),
     };
     let outputs = node.step(add(2));
-    assert!(outputs.iter().any(|one| matches!(one, Output::Proposed { ticket: 5, .. })));
+    assert!(outputs.iter().any(|one| matches!(one, RaftNodeOutput::Proposed { ticket: 5, .. })));
     assert_eq!(refusal(node.step(add(3))), RaftRefusalReason::TooBusy, "one change at a time");
     let mut follower =
-        Node::new(test_node_settings(1), initial_state(Membership::from_voters([1, 2, 3])))
+        RaftNode::new(test_node_settings(1), initial_state(Membership::from_voters([1, 2, 3])))
             .unwrap();
     let reason = refusal(follower.step(propose(5, "x")));
     assert_eq!(reason, RaftRefusalReason::NotLeader { leader: None });
@@ -166,37 +166,37 @@ fn invalid_proposals_are_refused_with_a_reason() {
 
 #[test]
 fn proposals_are_refused_while_uncommitted_bytes_exceed_the_limit() {
-    let small = NodeSettings {
+    let small = RaftNodeSettings {
         uncommitted_bytes_max: 100,
         message_bytes_max: 100,
         ..test_node_settings(1)
     };
-    let mut node = Node::new(small, initial_state(Membership::from_voters([1]))).unwrap();
+    let mut node = RaftNode::new(small, initial_state(Membership::from_voters([1]))).unwrap();
     run_until_idle(&mut node);
     let payload = Bytes::from(vec![1; 80]);
-    let call = |ticket| Input::Propose { ticket, payload: payload.clone() };
+    let call = |ticket| RaftNodeInput::Propose { ticket, payload: payload.clone() };
     node.receive_input(call(1));
     node.receive_input(call(2));
     let outputs = run_until_idle(&mut node);
-    let busy = |one: &Output| {
-        matches!(one, Output::Refused { ticket: 2, reason: RaftRefusalReason::TooBusy })
+    let busy = |one: &RaftNodeOutput| {
+        matches!(one, RaftNodeOutput::Refused { ticket: 2, reason: RaftRefusalReason::TooBusy })
     };
     assert!(outputs.iter().any(busy));
     let outputs = node.step(call(3));
-    assert!(outputs.iter().any(|one| matches!(one, Output::Proposed { ticket: 3, .. })));
+    assert!(outputs.iter().any(|one| matches!(one, RaftNodeOutput::Proposed { ticket: 3, .. })));
 }
 
 /// Returns a start state with these voters, whose last log entry removes the member `removed`.
-fn start_with_removal(removed: u64, voters: &[u64]) -> NodeStartState {
+fn start_with_removal(removed: u64, voters: &[u64]) -> RaftNodeStartState {
     let raw = RaftMemberChange::Remove(removed).to_conf_change(Bytes::new());
-    let entry = Entry {
+    let entry = RaftLogEntry {
         index: 2,
         term: 1,
         kind: EntryKind::Conf,
         payload: raw.write_to_bytes().unwrap().into(),
     };
     let membership = Membership::from_voters(voters.iter().copied());
-    NodeStartState { entries: vec![entry], ..initial_state(membership) }
+    RaftNodeStartState { entries: vec![entry], ..initial_state(membership) }
 }
 
 #[test]
@@ -204,8 +204,8 @@ fn a_sole_voter_becomes_leader_after_applying_its_conf_change() {
     // This is the log of a two-node cluster whose second member was removed. Raft does not campaign
     // while a committed conf change is unapplied.
     let hard_state = HardState { term: 1, vote: 1, commit: 2 };
-    let begun = NodeStartState { hard_state, ..start_with_removal(2, &[1, 2]) };
-    let mut node = Node::new(test_node_settings(1), begun).unwrap();
+    let begun = RaftNodeStartState { hard_state, ..start_with_removal(2, &[1, 2]) };
+    let mut node = RaftNode::new(test_node_settings(1), begun).unwrap();
     run_until_idle(&mut node);
     assert_eq!(node.status().role.role, Role::Leader);
     assert_eq!(node.status().membership, Membership::from_voters([1]));
@@ -215,16 +215,21 @@ fn a_sole_voter_becomes_leader_after_applying_its_conf_change() {
 fn a_failed_write_halts_the_node_permanently() {
     let mut node = single_node();
     run_until_idle(&mut node);
-    node.receive_input(Input::Read { ticket: 3 });
+    node.receive_input(RaftNodeInput::Read { ticket: 3 });
     node.receive_input(propose(1, "doubtful"));
-    let outputs = node.step(Input::PersistFailed);
-    assert!(outputs.iter().any(|one| matches!(one, Output::Halted(HaltReason::PersistFailed))));
-    assert!(outputs.iter().any(|one| matches!(one, Output::ReadFailed { ticket: 3 })));
+    let outputs = node.step(RaftNodeInput::PersistFailed);
+    assert!(
+        outputs
+            .iter()
+            .any(|one| matches!(one, RaftNodeOutput::Halted(RaftHaltReason::PersistFailed)))
+    );
+    assert!(outputs.iter().any(|one| matches!(one, RaftNodeOutput::ReadFailed { ticket: 3 })));
     let outputs = node.step(propose(2, "later"));
-    let [Output::Refused { ticket: 2, reason: RaftRefusalReason::Halted }] = outputs[..] else {
+    let [RaftNodeOutput::Refused { ticket: 2, reason: RaftRefusalReason::Halted }] = outputs[..]
+    else {
         panic!("{outputs:?}")
     };
-    assert!(node.step(Input::Tick).is_empty());
+    assert!(node.step(RaftNodeInput::Tick).is_empty());
     assert_eq!(node.status().role.role, Role::Follower);
 }
 
@@ -238,7 +243,7 @@ fn three_nodes_elect_replicate_and_hand_leadership_over() {
     }
     bus.tick_all_nodes(3);
     assert!(bus.applied.values().all(|applied| applied.len() == 20), "{:?}", bus.applied);
-    bus.send_input(leader, Input::Transfer { to: Some(3) });
+    bus.send_input(leader, RaftNodeInput::Transfer { to: Some(3) });
     bus.tick_all_nodes(1);
     assert_eq!(bus.leader(), Some(3), "handed over within a tick");
     bus.send_input(3, propose(30, "after"));
@@ -255,7 +260,7 @@ fn a_partitioned_leader_is_replaced_and_loses_its_uncommitted_entry() {
     let term = bus.nodes[&first].status().role.term;
     bus.cut.insert(first);
     bus.send_input(first, propose(1, "lost"));
-    bus.send_input(first, Input::Read { ticket: 2 });
+    bus.send_input(first, RaftNodeInput::Read { ticket: 2 });
     let second = bus.tick_until_elected();
     assert_ne!(first, second);
     bus.send_input(second, propose(3, "kept"));
@@ -263,15 +268,19 @@ fn a_partitioned_leader_is_replaced_and_loses_its_uncommitted_entry() {
     let status = bus.nodes[&first].status();
     assert_ne!(status.role.role, Role::Leader, "it stepped down without a quorum");
     assert_eq!(status.role.term, term, "and raised no term while it was alone");
-    let answered = |one: &Output| matches!(one, Output::ReadReady { ticket: 2, .. });
+    let answered =
+        |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::ReadReady { ticket: 2, .. });
     assert!(!bus.outputs_of(first).iter().any(answered), "no read from a leader that is cut off");
     bus.cut.clear();
     bus.tick_all_nodes(30);
     assert_eq!(bus.leader(), Some(second), "its return disturbs nobody");
     assert!(bus.applied.values().all(|applied| *applied == ["kept"]));
     bus.tick_all_nodes(60);
-    let failed = |one: &Output| {
-        matches!(one, Output::ReadFailed { ticket: 2 } | Output::ReadReady { ticket: 2, .. })
+    let failed = |one: &RaftNodeOutput| {
+        matches!(
+            one,
+            RaftNodeOutput::ReadFailed { ticket: 2 } | RaftNodeOutput::ReadReady { ticket: 2, .. }
+        )
     };
     assert_eq!(bus.outputs_of(first).iter().filter(|one| failed(one)).count(), 1);
 }
@@ -280,14 +289,14 @@ fn a_partitioned_leader_is_replaced_and_loses_its_uncommitted_entry() {
 fn reads_wait_for_a_leader_and_are_answered_on_every_node() {
     let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     for id in 1..=3 {
-        bus.send_input(id, Input::Read { ticket: 10 + id });
+        bus.send_input(id, RaftNodeInput::Read { ticket: 10 + id });
     }
     let leader = bus.tick_until_elected();
     bus.send_input(leader, propose(1, "x"));
     bus.tick_all_nodes(10);
     for id in 1..=3 {
-        let ready = |one: &&Output| match one {
-            Output::ReadReady { ticket, index } => *ticket == 10 + id && *index > 1,
+        let ready = |one: &&RaftNodeOutput| match one {
+            RaftNodeOutput::ReadReady { ticket, index } => *ticket == 10 + id && *index > 1,
             _ => false,
         };
         assert_eq!(bus.outputs_of(id).iter().filter(ready).count(), 1, "node {id}");
@@ -298,7 +307,7 @@ fn reads_wait_for_a_leader_and_are_answered_on_every_node() {
 fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
     let mut bus = RaftTestNetwork::new(&[1]);
     bus.nodes.get_mut(&1).unwrap().ready();
-    bus.send_input(1, Input::Persisted { group: 1 });
+    bus.send_input(1, RaftNodeInput::Persisted { group: 1 });
     for ticket in 0..5 {
         bus.send_input(1, propose(ticket, "early"));
     }
@@ -308,49 +317,51 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
     assert_eq!(mark.index, status.applied);
     bus.send_input(
         1,
-        Input::SnapshotTaken {
+        RaftNodeInput::SnapshotTaken {
             position: mark,
             membership: status.membership,
             manifest: Bytes::from_static(b"chunks"),
         },
     );
-    bus.send_input(1, Input::Compact { index: mark.index });
+    bus.send_input(1, RaftNodeInput::Compact { index: mark.index });
     // Seed the joining node as `join` does, with a snapshot that already lists it as a member.
     let learner = RaftMemberChange::AddLearner(2);
     let joined = Membership::from_voters([1]).with_change(learner).unwrap();
     let mut seeded = initial_state(joined);
     seeded.snapshot.position = FIRST_POSITION;
-    bus.nodes.insert(2, Node::new(test_node_settings(2), seeded).unwrap());
-    let conf = |ticket, change| Input::ProposeConf { ticket, change, context: Bytes::new() };
+    bus.nodes.insert(2, RaftNode::new(test_node_settings(2), seeded).unwrap());
+    let conf =
+        |ticket, change| RaftNodeInput::ProposeConf { ticket, change, context: Bytes::new() };
     bus.send_input(1, conf(20, learner));
     bus.tick_all_nodes(6);
-    let wanted = |one: &Output| matches!(one, Output::SnapshotWanted { peer: 2, .. });
+    let wanted =
+        |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::SnapshotWanted { peer: 2, .. });
     assert!(bus.outputs_of(1).iter().any(wanted), "the snapshot at hand does not know the member");
     let status = bus.nodes[&1].status();
     bus.snapshots.insert(status.applied, bus.applied[&1].clone());
     bus.send_input(
         1,
-        Input::SnapshotTaken {
+        RaftNodeInput::SnapshotTaken {
             position: status.last,
             membership: status.membership,
             manifest: Bytes::from_static(b"chunks"),
         },
     );
     bus.tick_all_nodes(10);
-    let installed = |one: &Output| match one {
-        Output::InstallSnapshot { manifest, .. } => &manifest[..] == b"chunks",
+    let installed = |one: &RaftNodeOutput| match one {
+        RaftNodeOutput::InstallSnapshot { manifest, .. } => &manifest[..] == b"chunks",
         _ => false,
     };
     assert!(bus.outputs_of(2).iter().any(installed), "{:?}", bus.nodes[&2]);
     // Deliver a late apply result for an entry that the snapshot has replaced.
-    bus.send_input(2, Input::ConfApplied { index: 1, accepted: true });
+    bus.send_input(2, RaftNodeInput::ConfApplied { index: 1, accepted: true });
     bus.send_input(1, propose(21, "late"));
     bus.tick_all_nodes(6);
     assert_eq!(bus.applied[&2], bus.applied[&1]);
     bus.send_input(1, conf(22, RaftMemberChange::AddVoter(2)));
     bus.tick_all_nodes(6);
     assert_eq!(bus.nodes[&2].status().membership, Membership::from_voters([1, 2]));
-    bus.send_input(1, Input::Transfer { to: None });
+    bus.send_input(1, RaftNodeInput::Transfer { to: None });
     bus.tick_all_nodes(3);
     assert_eq!(bus.leader(), Some(2));
     bus.send_input(2, conf(23, RaftMemberChange::Remove(1)));
@@ -366,8 +377,8 @@ fn a_leader_that_commits_its_own_removal_steps_down() {
     let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     // The previous leader proposed the removal, replicated it only to this node, and then failed.
     let hard_state = HardState { term: 1, vote: 0, commit: 1 };
-    let begun = NodeStartState { hard_state, ..start_with_removal(1, &[1, 2, 3]) };
-    bus.nodes.insert(1, Node::new(test_node_settings(1), begun).unwrap());
+    let begun = RaftNodeStartState { hard_state, ..start_with_removal(1, &[1, 2, 3]) };
+    bus.nodes.insert(1, RaftNode::new(test_node_settings(1), begun).unwrap());
     bus.tick_until_elected();
     bus.tick_all_nodes(80);
     let next = bus.leader().unwrap();
@@ -383,7 +394,7 @@ fn a_leader_that_commits_its_own_removal_steps_down() {
 fn a_refused_change_of_membership_leaves_the_members_as_they_were() {
     let mut node = single_node();
     run_until_idle(&mut node);
-    let add = Input::ProposeConf {
+    let add = RaftNodeInput::ProposeConf {
         ticket: 1,
         change: RaftMemberChange::AddVoter(2),
         context: Bytes::new(),
@@ -393,13 +404,13 @@ fn a_refused_change_of_membership_leaves_the_members_as_they_were() {
     let mut applied = false;
     while let Some(output) = outputs.pop_front() {
         match output {
-            Output::Persist(group) => {
-                outputs.extend(node.step(Input::Persisted { group: group.number }));
+            RaftNodeOutput::Persist(group) => {
+                outputs.extend(node.step(RaftNodeInput::Persisted { group: group.number }));
             }
-            Output::Committed(entries) => {
+            RaftNodeOutput::Committed(entries) => {
                 let index = entries[0].index;
-                node.receive_input(Input::ConfApplied { index, accepted: false });
-                outputs.extend(node.step(Input::Applied { index }));
+                node.receive_input(RaftNodeInput::ConfApplied { index, accepted: false });
+                outputs.extend(node.step(RaftNodeInput::Applied { index }));
                 applied = true;
             }
             _ => {}
@@ -416,10 +427,12 @@ fn a_node_that_lost_acknowledged_entries_halts_without_panicking() {
     bus.send_input(leader, propose(1, "x"));
     bus.tick_all_nodes(3);
     let membership = Membership::from_voters([1, 2, 3]);
-    let forgetful = Node::new(test_node_settings(3), initial_state(membership)).unwrap();
+    let forgetful = RaftNode::new(test_node_settings(3), initial_state(membership)).unwrap();
     bus.nodes.insert(3, forgetful);
     bus.tick_all_nodes(3);
-    let lost = |one: &Output| matches!(one, Output::Halted(HaltReason::LogLost { last: 1, .. }));
+    let lost = |one: &RaftNodeOutput| {
+        matches!(one, RaftNodeOutput::Halted(RaftHaltReason::LogLost { last: 1, .. }))
+    };
     assert!(bus.outputs_of(3).iter().any(lost));
     bus.send_input(leader, propose(2, "y"));
     assert_eq!(bus.applied[&leader].len(), 2, "the others go on");
@@ -428,7 +441,7 @@ fn a_node_that_lost_acknowledged_entries_halts_without_panicking() {
 #[test]
 fn a_snapshot_may_be_applied_before_it_is_persisted() {
     let membership = Membership::from_voters([1, 2, 3]);
-    let mut node = Node::new(test_node_settings(1), initial_state(membership.clone())).unwrap();
+    let mut node = RaftNode::new(test_node_settings(1), initial_state(membership.clone())).unwrap();
     let mut offer = eraftpb::Message::default();
     offer.set_msg_type(MessageType::MsgSnapshot);
     (offer.from, offer.to, offer.term) = (2, 1, 2);
@@ -438,17 +451,17 @@ fn a_snapshot_may_be_applied_before_it_is_persisted() {
     metadata.mut_conf_state().voters = membership.voters.iter().copied().collect();
     offer.set_snapshot(snapshot);
     let bytes = Bytes::from(offer.write_to_bytes().unwrap());
-    let outputs = node.step(Input::Message { from: 2, bytes });
+    let outputs = node.step(RaftNodeInput::Message { from: 2, bytes });
     let group = outputs.iter().find_map(|one| match one {
-        Output::Persist(group) => Some(group),
+        RaftNodeOutput::Persist(group) => Some(group),
         _ => None,
     });
     let group = group.expect("the log begins anew");
     assert_eq!(group.reset, Some(LogPosition { index: 50, term: 2 }));
     // `State` installs the snapshot immediately, while the log writer still waits for the disk.
-    node.step(Input::Applied { index: 50 });
+    node.step(RaftNodeInput::Applied { index: 50 });
     assert_eq!(node.status().applied, 1);
-    let outputs = node.step(Input::Persisted { group: group.number });
-    assert!(outputs.iter().any(|one| matches!(one, Output::Send(_))), "{outputs:?}");
+    let outputs = node.step(RaftNodeInput::Persisted { group: group.number });
+    assert!(outputs.iter().any(|one| matches!(one, RaftNodeOutput::Send(_))), "{outputs:?}");
     assert_eq!(node.status().applied, 50);
 }

@@ -7,13 +7,13 @@
 //! certificate.
 
 use crate::background::certificates::served_certificate;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterHandle;
 use crate::cluster::member_address;
 use crate::cluster::peer::PeerTlsError;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::local::ca::{self, CaError, CertificateAuthority};
-use crate::local::certificate::{CertHolder, CertSummary, summaries_from_pem};
+use crate::local::certificate::{CertSubjectIdentity, CertSummary, summaries_from_pem};
 use crate::local::node_identity::{self, Identity};
 use crate::local::wall_clock::wall_now;
 use bytes::Bytes;
@@ -74,7 +74,7 @@ pub enum RenewalError {
     ClockBehind(Time),
     /// The request to the master failed.
     #[error("the master was asked in vain")]
-    Remote(#[source] RemoteError),
+    Remote(#[source] PeerRpcError),
     /// The new certificate cannot be used for peer connections.
     #[error("the new certificate cannot be used")]
     Peers(#[source] PeerTlsError),
@@ -167,7 +167,7 @@ async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
     };
     let new = parse_first_certificate(&pem, "new")?;
     let Identity { cluster_id, node_id, incarnation, .. } = &engine.identity;
-    let own = CertHolder::Node { node_id: *node_id, incarnation: *incarnation };
+    let own = CertSubjectIdentity::Node { node_id: *node_id, incarnation: *incarnation };
     if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
         return Err(RenewalError::Foreign("new"));
     }
@@ -263,10 +263,10 @@ pub fn certificate_expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
 
 /// Requests a certificate for this node from the master, signed by the cluster's CA.
 async fn request_certificate(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     request: &RenewalRequest,
-) -> Result<Bytes, RemoteError> {
-    let master = cluster.remote_master().ok_or(RemoteError::NoPeers)?;
+) -> Result<Bytes, PeerRpcError> {
+    let master = cluster.remote_master().ok_or(PeerRpcError::NoPeers)?;
     let body = serde_json::to_vec(request).unwrap_or_default();
     let post = peer_rpc::post_request("/certificate".to_owned(), body);
     cluster.request_peer(master, post, peer_rpc::RESPONSE_TIMEOUT).await

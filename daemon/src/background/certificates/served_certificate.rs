@@ -5,8 +5,8 @@
 
 use crate::engine::Engine;
 use crate::local::ca;
-use crate::local::certificate::{self, CertError, CertSummary, ChainAnchor};
-use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::certificate::{self, CertError, CertSummary, CertificateTrustAnchor};
+use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::secret_wrapper::Secret;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
@@ -17,22 +17,22 @@ use tiebeam_core::{State, config_tree, general_settings};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::world_traits::{CertificateInput, CheckedCertificate};
 use tiebeam_proto::report;
-use tiebeamd_front::tls_config::{ClientCertMode, TlsState};
+use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 
 /// Days before an expiry at which warnings begin.
 const WARN_DAYS: i64 = 30;
 
 #[derive(Debug, thiserror::Error)]
-pub enum CertificatesError {
+pub enum ServedCertificateError {
     /// A file could not be read.
     #[error("the node's certificates cannot be read")]
     Read(#[source] ca::CaError),
     /// The stored private key cannot be opened with this node's keys.
     #[error("the private key of the certificate in ssl cannot be opened")]
-    Open(#[source] crate::local::keys::KeyError),
+    Open(#[source] crate::local::keys::NodeKeyError),
     /// The TLS library rejects the certificates.
     #[error("the certificates cannot be served")]
-    Serve(#[source] tiebeamd_front::tls_config::TlsError),
+    Serve(#[source] tiebeamd_front::tls_config::ServerTlsConfigError),
     /// A stored certificate or key cannot be parsed.
     #[error("a certificate or key is malformed")]
     Malformed(#[source] CertError),
@@ -60,14 +60,14 @@ pub fn select_certificate(
     data: &Path,
     keys: &NodeKeys,
     state: &State,
-) -> Result<ServedCertificate, CertificatesError> {
+) -> Result<ServedCertificate, ServedCertificateError> {
     let text = |name: &str| {
         state
             .config
             .redacted_value(&path(&["ssl", name]))
             .and_then(|v| v.as_str().map(str::to_owned))
     };
-    let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
+    let own = |name: &str| ca::read_certificate(data, name).map_err(ServedCertificateError::Read);
     let authority = own(ca::CA_CERTIFICATE)?;
     let sealed = state.config.get(&path(&["ssl", "key"])).map(|node| node.to_sealed_value());
     let key = match sealed
@@ -77,7 +77,7 @@ pub fn select_certificate(
     {
         // A node that was offline during a key rotation must still start, or it could never fetch
         // the new key.
-        Some(Err(CertificatesError::Open(KeyError::UnknownKey(number)))) => {
+        Some(Err(ServedCertificateError::Open(NodeKeyError::UnknownKey(number)))) => {
             let shown = "the node's own certificate is shown";
             tracing::warn!(number, "the cluster key of the certificate in ssl is missing: {shown}");
             None
@@ -104,8 +104,11 @@ pub fn select_certificate(
     Ok(ServedCertificate { chain, key, client_authorities, mode })
 }
 
-fn decrypt_private_key(keys: &NodeKeys, sealed: &str) -> Result<Secret<String>, CertificatesError> {
-    let opened = keys.cluster.open(sealed).map_err(CertificatesError::Open)?;
+fn decrypt_private_key(
+    keys: &NodeKeys,
+    sealed: &str,
+) -> Result<Secret<String>, ServedCertificateError> {
+    let opened = keys.cluster.open(sealed).map_err(ServedCertificateError::Open)?;
     // The encrypted value is canonical JSON, so the string has quotes.
     let text: String = serde_json::from_slice(opened.expose()).unwrap_or_default();
     Ok(Secret::new(text))
@@ -114,30 +117,31 @@ fn decrypt_private_key(keys: &NodeKeys, sealed: &str) -> Result<Secret<String>, 
 type TlsMaterial =
     (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
 
-fn parse_chain_and_key(serving: &ServedCertificate) -> Result<TlsMaterial, CertificatesError> {
+fn parse_tls_material(serving: &ServedCertificate) -> Result<TlsMaterial, ServedCertificateError> {
     let chain = certificate::chain_from_pem(&serving.chain, "cert");
     let authorities = certificate::chain_from_pem(&serving.client_authorities, "ca");
-    let key = certificate::parse_private_key(&serving.key).map_err(CertificatesError::Malformed)?;
+    let key =
+        certificate::parse_private_key(&serving.key).map_err(ServedCertificateError::Malformed)?;
     Ok((
-        chain.map_err(CertificatesError::Malformed)?,
+        chain.map_err(ServedCertificateError::Malformed)?,
         key,
-        authorities.map_err(CertificatesError::Malformed)?,
+        authorities.map_err(ServedCertificateError::Malformed)?,
     ))
 }
 
 /// Builds the TLS configuration for `state`.
 ///
 /// # Errors
-/// See [`CertificatesError`].
+/// See [`ServedCertificateError`].
 pub fn build_tls_config(
     data: &Path,
     keys: &NodeKeys,
     state: &State,
-) -> Result<Arc<TlsState>, CertificatesError> {
+) -> Result<Arc<ClientListenerTlsConfig>, ServedCertificateError> {
     let serving = select_certificate(data, keys, state)?;
-    let (chain, key, authorities) = parse_chain_and_key(&serving)?;
-    let tls = TlsState::new(chain, key, &authorities, serving.mode);
-    let tls = tls.map_err(CertificatesError::Serve)?;
+    let (chain, key, authorities) = parse_tls_material(&serving)?;
+    let tls = ClientListenerTlsConfig::new(chain, key, &authorities, serving.mode);
+    let tls = tls.map_err(ServedCertificateError::Serve)?;
     install_join_certificate(data, keys, &tls)?;
     Ok(Arc::new(tls))
 }
@@ -146,9 +150,9 @@ pub fn build_tls_config(
 fn install_join_certificate(
     data: &Path,
     keys: &NodeKeys,
-    tls: &TlsState,
-) -> Result<(), CertificatesError> {
-    let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
+    tls: &ClientListenerTlsConfig,
+) -> Result<(), ServedCertificateError> {
+    let own = |name: &str| ca::read_certificate(data, name).map_err(ServedCertificateError::Read);
     let authority = own(ca::CA_CERTIFICATE)?;
     let own = ServedCertificate {
         chain: format!("{}{authority}", own(ca::NODE_CERTIFICATE)?),
@@ -156,22 +160,22 @@ fn install_join_certificate(
         client_authorities: authority,
         mode: ClientCertMode::None,
     };
-    let (chain, key, _) = parse_chain_and_key(&own)?;
-    tls.set_join_chain(chain, key).map_err(CertificatesError::Serve)
+    let (chain, key, _) = parse_tls_material(&own)?;
+    tls.set_join_chain(chain, key).map_err(ServedCertificateError::Serve)
 }
 
-fn switch_certificates(engine: &Engine, state: &State) -> Result<(), CertificatesError> {
+fn switch_served_certificate(engine: &Engine, state: &State) -> Result<(), ServedCertificateError> {
     let serving = select_certificate(&engine.data, &engine.keys, state)?;
-    let (chain, key, authorities) = parse_chain_and_key(&serving)?;
+    let (chain, key, authorities) = parse_tls_material(&serving)?;
     let replaced = engine.tls.replace_config(chain, key, &authorities, serving.mode);
-    replaced.map_err(CertificatesError::Serve)?;
+    replaced.map_err(ServedCertificateError::Serve)?;
     install_join_certificate(&engine.data, &engine.keys, &engine.tls)
 }
 
 /// Reloads the served certificates from the latest State and the files. Call it after a certificate
 /// or a key has changed.
 pub fn reload_certificates(engine: &Engine) {
-    if let Err(error) = switch_certificates(engine, &engine.applied.state()) {
+    if let Err(error) = switch_served_certificate(engine, &engine.applied.state()) {
         tracing::error!(error = %report::chain(&error), "certificates not switched");
     }
 }
@@ -186,10 +190,10 @@ fn ssl_revision(state: &State) -> Option<u64> {
 /// snapshot, which may be older than the log.
 ///
 /// # Errors
-/// See [`CertificatesError`].
-pub fn serve_latest_certificates(engine: &Engine) -> Result<Option<u64>, CertificatesError> {
+/// See [`ServedCertificateError`].
+pub fn serve_latest_certificates(engine: &Engine) -> Result<Option<u64>, ServedCertificateError> {
     let state = engine.applied.state();
-    switch_certificates(engine, &state)?;
+    switch_served_certificate(engine, &state)?;
     Ok(ssl_revision(&state))
 }
 
@@ -202,7 +206,7 @@ pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
         let newest = ssl_revision(&state);
         if newest != served {
             served = newest;
-            match switch_certificates(&engine, &state) {
+            match switch_served_certificate(&engine, &state) {
                 Ok(()) => tracing::info!(revision = state.revision, "serving other certificates"),
                 Err(error) => {
                     let error = report::chain(&error);
@@ -248,16 +252,16 @@ pub fn validate_certificate(
     let check =
         |anchor| certificate::check_server_certificate(&key, &chain, anchor, names, force, now);
     let anchor = match (offer.verify, &offer.ca) {
-        (Some(false), _) => ChainAnchor::Unchecked,
-        (_, Some(ca)) => ChainAnchor::Authority(ca),
-        (_, None) => ChainAnchor::Last,
+        (Some(false), _) => CertificateTrustAnchor::Unchecked,
+        (_, Some(ca)) => CertificateTrustAnchor::Authority(ca),
+        (_, None) => CertificateTrustAnchor::Last,
     };
     let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
-    let of_own = own_ca.as_deref().map(|ca| check(ChainAnchor::Authority(ca)));
+    let of_own = own_ca.as_deref().map(|ca| check(CertificateTrustAnchor::Authority(ca)));
     let is_own = matches!(of_own, Some(Ok(_)));
     let summary = match check(anchor) {
         Err(CertError::Issuer { .. }) if is_own || offer.verify.is_none() => {
-            check(ChainAnchor::Unchecked)
+            check(CertificateTrustAnchor::Unchecked)
         }
         checked => checked,
     };

@@ -10,14 +10,14 @@ use crate::state::metrics::CompactionBacklog;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tiebeam_core::replicated_state::{HistoryChain, Member, ProofChain};
+use tiebeam_core::replicated_state::{HistoryChain, HistoryDigestChainHead, Member};
 use tiebeam_core::{State, config_size_limit};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
-use tiebeamd_store::history::SecondChainBounds;
+use tiebeamd_store::history::HistoryDigestChainBounds;
 
 /// Time after which blocked log compaction is reported as a problem. Compaction is blocked until a
 /// majority of voters has stored the history records.
@@ -39,7 +39,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
     }
     let state = engine.applied.state();
     let (free, total) = engine.space.free_and_total();
-    let (lag_records, lag_bytes) = engine.history_thread.unwritten_size();
+    let (lag_records, lag_bytes) = engine.history_thread.unwritten_count_and_bytes();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: Vec<f64> = load.split(' ').take(3).filter_map(|text| text.parse().ok()).collect();
     json!({
@@ -103,7 +103,7 @@ pub struct Problem {
 
 /// The health of the cluster as this node sees it.
 pub fn health_report(engine: &Engine) -> Value {
-    let no_master = engine.cluster.leader().is_none();
+    let no_master = engine.cluster.online_leader().is_none();
     let mut texts: Vec<String> = Vec::new();
     if no_master {
         texts.push("no master is known here".to_owned());
@@ -173,7 +173,7 @@ fn local_problems(engine: &Engine) -> Vec<Problem> {
         let text = "no snapshot can be written: the log here does not get shorter";
         add("snapshot", text.to_owned());
     }
-    if crate::local::self_restart::is_binary_replaced() {
+    if crate::local::self_restart::is_binary_replaced_in_systemd() {
         add(
             "outdated",
             "another tiebeamd is installed than the one that runs: see node_restart".to_owned(),
@@ -268,7 +268,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");
         JobError::failed("the history cannot be read; the daemon's log has the reason")
     })?;
-    report.require_range(chain.floor_index, report.to);
+    report.add_gaps_at_range_ends(chain.floor_index, report.to);
     // Read the state again, because more records of read-only jobs may have been pruned during the
     // verification.
     let reads_below = engine.applied.state().chain.reads_below;
@@ -306,9 +306,9 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
 
 /// The expected bounds and head of the second hash chain, which hashes record digests, according to
 /// the replicated state.
-pub fn expected_digest_chain(chain: &HistoryChain) -> SecondChainBounds {
-    let ProofChain { first, begin, head } = chain.proof;
-    SecondChainBounds { first, begin, last: chain.index, head }
+pub fn expected_digest_chain(chain: &HistoryChain) -> HistoryDigestChainBounds {
+    let HistoryDigestChainHead { first, begin, head } = chain.proof;
+    HistoryDigestChainBounds { first, begin, last: chain.index, head }
 }
 
 /// Whether the record at the retention floor links to the hash that the replicated state saved when

@@ -133,7 +133,7 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
 fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let state = engine.applied.state();
     let (free, total) = engine.space.free_and_total();
-    let (history_records, _) = engine.history_thread.unwritten_size();
+    let (history_records, _) = engine.history_thread.unwritten_count_and_bytes();
     let job_files_lag = engine.job_files.lag.load(Ordering::Relaxed);
     let skipped = engine.job_files.skipped.load(Ordering::Relaxed);
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);

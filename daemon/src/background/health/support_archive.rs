@@ -8,8 +8,8 @@
 use crate::background::cluster_yaml;
 use crate::background::health;
 use crate::background::health::prometheus_metrics;
-use crate::cluster::Cluster;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::ClusterHandle;
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::local::{logging, settings};
 use futures_util::future::join_all;
@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::world_traits::{DebugArchive, DebugRequest};
+use tiebeam_jobs::world_traits::{DebugArchive, SupportArchiveRequest};
 use tiebeam_proto::time::Time;
-use tiebeamd_store::durable_file::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tiebeamd_store::history::{History, IndexFields};
 
 /// Folder of the archives, below the data folder.
@@ -120,7 +120,7 @@ fn records_in_period(history: &History, from: Time, to: Time) -> String {
 pub async fn collect_archive(
     engine: &Arc<Engine>,
     job: &str,
-    request: DebugRequest,
+    request: SupportArchiveRequest,
 ) -> Result<DebugArchive, JobError> {
     let to = request.to.unwrap_or_else(|| engine.proposer.wall_now());
     let from = request.from.unwrap_or(Time(to.0.saturating_sub(DEFAULT_PERIOD_US)));
@@ -174,9 +174,9 @@ async fn collect_node_files(
 }
 
 #[derive(Debug, thiserror::Error)]
-enum ArchiveError {
+enum SupportArchiveError {
     #[error("the directory for the archives cannot be created")]
-    Folder(#[source] DurableError),
+    Folder(#[source] DurableFileWriteError),
     #[error("{} cannot be written", .0.display())]
     Write(PathBuf, #[source] std::io::Error),
 }
@@ -186,9 +186,9 @@ fn write_archive(
     bundles: &[(u32, DebugBundle)],
     records: &str,
     created_at: Time,
-) -> Result<u64, ArchiveError> {
+) -> Result<u64, SupportArchiveError> {
     let folder = path.parent().unwrap_or(Path::new("."));
-    durable_file::ensure_dir(folder, 0o700).map_err(ArchiveError::Folder)?;
+    durable_file::ensure_dir(folder, 0o700).map_err(SupportArchiveError::Folder)?;
     let temporary = path.with_extension("new");
     let written = write_tar_zst(&temporary, bundles, records, created_at).and_then(|bytes| {
         std::fs::rename(&temporary, path)?;
@@ -199,7 +199,7 @@ fn write_archive(
         let _ = std::fs::remove_file(&temporary);
     }
     prune_archives(folder, path);
-    written.map_err(|error| ArchiveError::Write(temporary, error))
+    written.map_err(|error| SupportArchiveError::Write(temporary, error))
 }
 
 fn write_tar_zst(
@@ -248,15 +248,19 @@ fn prune_archives(folder: &Path, newest: &Path) {
 
 /// Fetches a member's files for the given period.
 async fn fetch_peer_files(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     member: u64,
     (from, to): (Time, Time),
     limit: Duration,
-) -> Result<DebugBundle, RemoteError> {
+) -> Result<DebugBundle, PeerRpcError> {
     let body = cluster
-        .request_peer(member, peer_rpc::get_request(format!("/debug/{}/{}", from.0, to.0)), limit)
+        .request_peer(
+            member,
+            peer_rpc::build_get_request(format!("/debug/{}/{}", from.0, to.0)),
+            limit,
+        )
         .await?;
-    serde_json::from_slice(&body).map_err(|_| RemoteError::Status {
+    serde_json::from_slice(&body).map_err(|_| PeerRpcError::Status {
         status: 200,
         text: "the node's response cannot be read".to_owned(),
     })
@@ -328,9 +332,9 @@ mod tests {
     #[test]
     fn large_records_and_long_jobs_in_the_period_are_included() {
         use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator, sample_job_record};
-        use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+        use tiebeamd_store::history::{HistoryOptions, RunningHistory};
         let (data, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
-        let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(data.path(), None))
+        let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(data.path(), None))
             .expect("a history");
         for index in 1..=60 {
             let mut record = sample_job_record(index);
@@ -361,11 +365,11 @@ mod tests {
     #[test]
     fn unreadable_records_are_listed_and_hide_no_older_ones() {
         use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator};
-        use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+        use tiebeamd_store::history::{HistoryOptions, RunningHistory};
         let data = ScratchFolder::new();
         let start =
             HistoryOptions { segment_bytes: 1, ..HistoryOptions::in_data_dir(data.path(), None) };
-        let thread = HistoryThread::spawn(&start).expect("a history");
+        let thread = RunningHistory::spawn(&start).expect("a history");
         for group in RecordGenerator::new().next_jobs(9).chunks(3) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).expect("taken"));
             thread.handle.sync_to(group[2].link.index).expect("durable");
@@ -377,7 +381,7 @@ mod tests {
         let mut bytes = std::fs::read(&path).expect("a segment");
         bytes[100] ^= 1;
         std::fs::write(&path, bytes).expect("written");
-        let thread = HistoryThread::spawn(&start).expect("a history");
+        let thread = RunningHistory::spawn(&start).expect("a history");
         let text = records_in_period(&thread.history, Time(BASE_TIME_US), Time(i64::MAX));
         let lines: Vec<Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();

@@ -8,8 +8,8 @@
 //! The loop works at most half of the time and at a bounded rate, so that both nodes can keep
 //! serving their clients. It does not decide which nodes may vote or lead.
 
-use crate::cluster::Cluster;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::ClusterHandle;
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -62,11 +62,11 @@ pub struct BackfillResponse {
 pub struct BackfillFetchError {
     pub member: Option<u64>,
     #[source]
-    pub source: RemoteError,
+    pub source: PeerRpcError,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum BatchRejection {
+enum HistoryBatchRejection {
     #[error("it sent no parcel")]
     Malformed(#[source] RecordBatchError),
     #[error("it sent records {0} to {1}")]
@@ -75,11 +75,11 @@ enum BatchRejection {
     Mismatch(#[source] HistoryError),
 }
 
-enum BatchOutcome {
+enum BackfillBatchOutcome {
     Stored,
     /// The gap changed while the batch was being fetched.
     Stale,
-    Refused(BatchRejection),
+    Refused(HistoryBatchRejection),
     /// The batch could not be stored locally.
     Failed(HistoryError),
 }
@@ -96,7 +96,7 @@ struct BackfillPacer {
 
 impl BackfillPacer {
     /// Records a stored batch and returns the delay before the next request.
-    fn on_success(&mut self, bytes: usize, work: Duration) -> Duration {
+    fn delay_after_success(&mut self, bytes: usize, work: Duration) -> Duration {
         self.failures = 0;
         let rate = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND);
         rate.max(work)
@@ -129,7 +129,7 @@ pub async fn run_backfill(engine: Arc<Engine>) {
             let others = cluster.other_members();
             let nth = request.turn.checked_rem(others.len());
             let Some(member) = nth.and_then(|nth| others.get(nth).copied()) else {
-                return Err(BackfillFetchError { member: None, source: RemoteError::NoPeers });
+                return Err(BackfillFetchError { member: None, source: PeerRpcError::NoPeers });
             };
             match request_batch(&cluster, member, request.from, request.to).await {
                 Ok(bytes) => Ok(BackfillResponse { member, bytes }),
@@ -170,7 +170,7 @@ where
     let wanted = match run_blocking(handle, HistoryHandle::next_missing_range).await {
         Some(Ok(Some(wanted))) => wanted,
         Some(Ok(None)) => return pacer.on_idle(),
-        Some(Err(error)) => return on_local_failure(&error),
+        Some(Err(error)) => return log_store_error_and_get_delay(&error),
         None => return DISK_ERROR_DELAY,
     };
     let request = BackfillRequest { from: wanted.0, to: wanted.1, turn: pacer.turn };
@@ -180,10 +180,12 @@ where
     };
     let (begun, member, size) = (Instant::now(), response.member, response.bytes.len());
     match run_blocking(handle, move |handle| store_batch(handle, request, &response.bytes)).await {
-        Some(BatchOutcome::Stored) => pacer.on_success(size, begun.elapsed()),
-        Some(BatchOutcome::Stale) => Duration::ZERO,
-        Some(BatchOutcome::Refused(why)) => on_member_failure(pacer, request, Some(member), &why),
-        Some(BatchOutcome::Failed(error)) => on_local_failure(&error),
+        Some(BackfillBatchOutcome::Stored) => pacer.delay_after_success(size, begun.elapsed()),
+        Some(BackfillBatchOutcome::Stale) => Duration::ZERO,
+        Some(BackfillBatchOutcome::Refused(why)) => {
+            on_member_failure(pacer, request, Some(member), &why)
+        }
+        Some(BackfillBatchOutcome::Failed(error)) => log_store_error_and_get_delay(&error),
         None => DISK_ERROR_DELAY,
     }
 }
@@ -198,26 +200,32 @@ async fn run_blocking<T: Send + 'static>(
 }
 
 /// Decodes, verifies and stores a fetched batch.
-fn store_batch(handle: &HistoryHandle, request: BackfillRequest, bytes: &[u8]) -> BatchOutcome {
+fn store_batch(
+    handle: &HistoryHandle,
+    request: BackfillRequest,
+    bytes: &[u8],
+) -> BackfillBatchOutcome {
     let batch = match RecordBatch::decode(bytes) {
         Ok(batch) => batch,
-        Err(error) => return BatchOutcome::Refused(BatchRejection::Malformed(error)),
+        Err(error) => {
+            return BackfillBatchOutcome::Refused(HistoryBatchRejection::Malformed(error));
+        }
     };
-    let (first, last) = (batch.first(), batch.last());
+    let (first, last) = (batch.first_index(), batch.last_index());
     if last != request.to || first < request.from {
-        return BatchOutcome::Refused(BatchRejection::WrongRange(first, last));
+        return BackfillBatchOutcome::Refused(HistoryBatchRejection::WrongRange(first, last));
     }
     match handle.backfill(&batch) {
-        Ok(BackfillOutcome::Stored { .. }) => BatchOutcome::Stored,
-        Ok(BackfillOutcome::NotWanted) => BatchOutcome::Stale,
+        Ok(BackfillOutcome::Stored { .. }) => BackfillBatchOutcome::Stored,
+        Ok(BackfillOutcome::NotWanted) => BackfillBatchOutcome::Stale,
         Err(error @ HistoryError::Mismatch(_)) => {
-            BatchOutcome::Refused(BatchRejection::Mismatch(error))
+            BackfillBatchOutcome::Refused(HistoryBatchRejection::Mismatch(error))
         }
-        Err(error) => BatchOutcome::Failed(error),
+        Err(error) => BackfillBatchOutcome::Failed(error),
     }
 }
 
-fn on_local_failure(error: &HistoryError) -> Duration {
+fn log_store_error_and_get_delay(error: &HistoryError) -> Duration {
     tracing::warn!(error = %chain(error), "missing history cannot be stored");
     DISK_ERROR_DELAY
 }
@@ -246,15 +254,15 @@ fn on_member_failure(
 /// Requests from `member` a batch of history records that ends at `to`. The result is empty if the
 /// member lacks them.
 async fn request_batch(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     member: u64,
     from: u64,
     to: u64,
-) -> Result<Bytes, RemoteError> {
+) -> Result<Bytes, PeerRpcError> {
     cluster
         .request_peer(
             member,
-            peer_rpc::get_request(format!("/history/{from}/{to}")),
+            peer_rpc::build_get_request(format!("/history/{from}/{to}")),
             peer_rpc::RESPONSE_TIMEOUT,
         )
         .await
@@ -268,13 +276,13 @@ mod tests {
     use tiebeam_proto::record::Archived;
     use tiebeam_testkit::eventually_async;
     use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
-    use tiebeamd_store::history::{History, HistoryOptions, HistoryThread};
+    use tiebeamd_store::history::{History, HistoryOptions, RunningHistory};
 
-    fn spawn(folder: &ScratchFolder, head: Head) -> HistoryThread {
-        HistoryThread::spawn(&HistoryOptions::for_recovery(folder.path(), head)).unwrap()
+    fn spawn(folder: &ScratchFolder, head: Head) -> RunningHistory {
+        RunningHistory::spawn(&HistoryOptions::for_recovery(folder.path(), head)).unwrap()
     }
 
-    fn filled(folder: &ScratchFolder, records: &[Archived]) -> HistoryThread {
+    fn filled(folder: &ScratchFolder, records: &[Archived]) -> RunningHistory {
         let thread = spawn(folder, Head::EMPTY);
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         thread.handle.sync_to(records.len() as u64).unwrap();
@@ -297,7 +305,7 @@ mod tests {
             0 => {
                 return Err(BackfillFetchError {
                     member: Some(member),
-                    source: RemoteError::Timeout,
+                    source: PeerRpcError::Timeout,
                 });
             }
             1 => Bytes::new(),
@@ -361,8 +369,8 @@ mod tests {
         assert_eq!((plan.on_failure(None), plan.turn), ((RETRY_DELAY_MAX, false), 104));
         // The delay enforces both the rate limit and the 50 % duty cycle.
         let second = Duration::from_secs(1);
-        assert_eq!(plan.on_success(BYTES_PER_SECOND as usize, Duration::ZERO), second);
-        assert_eq!(plan.on_success(10, second), second);
+        assert_eq!(plan.delay_after_success(BYTES_PER_SECOND as usize, Duration::ZERO), second);
+        assert_eq!(plan.delay_after_success(10, second), second);
         assert_eq!(plan.on_failure(Some(7)), (RETRY_DELAY, false));
         plan.on_idle();
         assert_eq!((plan.on_failure(Some(7)), plan.turn), ((RETRY_DELAY, true), 106));

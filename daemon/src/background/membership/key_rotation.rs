@@ -6,17 +6,17 @@
 //! offline fetches the key on its return, and fetches an earlier key when decryption needs it.
 //! Encryption itself is in [`crate::local::keys`].
 
-use crate::cluster::Cluster;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::ClusterHandle;
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
-use crate::local::keys::{ClusterKeys, KeyError};
+use crate::local::keys::{ClusterKeys, NodeKeyError};
 use crate::local::secret_wrapper::Secret;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::raft_proposal::{Body, KeyStep};
-use tiebeam_core::replicated_state::SharedKey;
+use tiebeam_core::raft_proposal::{Body, ClusterKeyRotationStep};
+use tiebeam_core::replicated_state::ClusterKeyStatus;
 
 /// If the master cannot fetch the pending cluster key for this long, it assumes that the key was
 /// lost with the node that created it, and creates a new key.
@@ -95,7 +95,7 @@ async fn request_keys(engine: &Engine, number: u32) -> Option<ClusterKeys> {
     ClusterKeys::from_text(&given).inspect_err(log_key_error).ok()
 }
 
-async fn fetch_and_store_key(engine: &Engine, shared_key: &SharedKey) {
+async fn fetch_and_store_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
     let Some(key) = request_keys(engine, shared_key.number).await else { return };
     let stored =
         match key.fingerprint(shared_key.number).is_some_and(|print| print == shared_key.print) {
@@ -112,7 +112,7 @@ async fn fetch_and_store_key(engine: &Engine, shared_key: &SharedKey) {
 }
 
 /// Starts using the new key if State has activated it and this node has it.
-pub fn activate_key(engine: &Engine, shared_key: &SharedKey) {
+pub fn activate_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
     if !shared_key.used {
         return;
     }
@@ -126,17 +126,17 @@ pub fn activate_key(engine: &Engine, shared_key: &SharedKey) {
     }
 }
 
-fn log_key_error(error: &KeyError) {
+fn log_key_error(error: &NodeKeyError) {
     tracing::error!(error = %tiebeam_proto::report::chain(error), "a cluster key cannot be stored");
 }
 
 /// Whether a new key is due, or has been created but not activated.
-fn is_rotation_pending(shared_key: &SharedKey) -> bool {
+fn is_rotation_pending(shared_key: &ClusterKeyStatus) -> bool {
     shared_key.due || shared_key.number > 0 && !shared_key.used
 }
 
 /// Whether this node is the master and a rotation is pending.
-pub fn is_rotation_due(engine: &Engine) -> bool {
+pub fn must_rotate_as_master(engine: &Engine) -> bool {
     engine.is_master() && is_rotation_pending(&engine.applied.state().shared_key)
 }
 
@@ -161,12 +161,13 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
         && has_key
         && is_key_distributed(&engine.cluster, &state)
     {
-        propose_rotation_step(engine, KeyStep::Used { number: shared_key.number }).await;
+        propose_rotation_step(engine, ClusterKeyRotationStep::Used { number: shared_key.number })
+            .await;
     }
 }
 
 /// Creates the key, and makes it durable before any member learns of it.
-async fn create_key(engine: &Engine, shared_key: &SharedKey) {
+async fn create_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
     let created = engine.keys.cluster.generate_next(shared_key.number).and_then(|key| {
         let number = key.newest_key_number();
         let print = key.fingerprint(number).unwrap_or_default();
@@ -174,12 +175,14 @@ async fn create_key(engine: &Engine, shared_key: &SharedKey) {
         Ok((number, print))
     });
     match created {
-        Ok((number, print)) => propose_rotation_step(engine, KeyStep::Made { number, print }).await,
+        Ok((number, print)) => {
+            propose_rotation_step(engine, ClusterKeyRotationStep::Made { number, print }).await
+        }
         Err(error) => log_key_error(&error),
     }
 }
 
-async fn propose_rotation_step(engine: &Engine, step: KeyStep) {
+async fn propose_rotation_step(engine: &Engine, step: ClusterKeyRotationStep) {
     match engine.proposer.propose(Body::Key(step.clone())).await {
         Ok(_) => tracing::info!(?step, "cluster key"),
         Err(error) => tracing::debug!(?step, %error, "to be tried again"),
@@ -187,7 +190,7 @@ async fn propose_rotation_step(engine: &Engine, step: KeyStep) {
 }
 
 /// Whether every other member that is online has reported to this master that it has the key.
-fn is_key_distributed(cluster: &Cluster, state: &State) -> bool {
+fn is_key_distributed(cluster: &ClusterHandle, state: &State) -> bool {
     let number = u64::from(state.shared_key.number);
     state.members.iter().all(|(node, member)| {
         let raft_id = member.raft_id;
@@ -198,6 +201,9 @@ fn is_key_distributed(cluster: &Cluster, state: &State) -> bool {
 }
 
 /// Requests the serialized cluster key with this number from any member that has it.
-async fn request_serialized_key(cluster: &Cluster, number: u32) -> Result<Bytes, RemoteError> {
+async fn request_serialized_key(
+    cluster: &ClusterHandle,
+    number: u32,
+) -> Result<Bytes, PeerRpcError> {
     cluster.get_from_any_peer(format!("/cluster-key/{number}"), peer_rpc::RESPONSE_TIMEOUT).await
 }

@@ -5,7 +5,7 @@
 //! continuous period, during which this node was the master. A flapping node therefore causes no
 //! transfer. Leadership never moves between equal affinities.
 
-use crate::cluster::Cluster;
+use crate::cluster::ClusterHandle;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use std::collections::BTreeMap;
@@ -20,9 +20,9 @@ const STEADY_TIMEOUTS: u32 = 20;
 /// The time since which each preferred voter has been continuously able to take over leadership, by
 /// raft id.
 #[derive(Default)]
-struct ReadinessTracker(BTreeMap<u64, Instant>);
+struct PreferredLeaderTracker(BTreeMap<u64, Instant>);
 
-impl ReadinessTracker {
+impl PreferredLeaderTracker {
     /// Updates the tracker with `ready`, the voters that can take over leadership, best first.
     /// Returns the first voter that has been ready for at least the duration `steady`.
     fn track_and_pick_stable(
@@ -42,7 +42,7 @@ impl ReadinessTracker {
 
 /// The voters that could take over leadership now and have a higher leader priority (affinity) than
 /// this node, best first.
-fn preferred_voters(cluster: &Cluster, state: &State) -> Vec<u64> {
+fn preferred_voters(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
     let own = master_succession::master_affinity(state, cluster.node_id());
     let mut ranked = master_succession::ranked_successors(cluster, state);
     ranked.retain(|raft_id| {
@@ -56,15 +56,15 @@ fn preferred_voters(cluster: &Cluster, state: &State) -> Vec<u64> {
 }
 
 /// Transfers leadership to a voter with a higher affinity.
-pub struct AffinityBalancer {
-    ready: ReadinessTracker,
+pub struct LeaderAffinityBalancer {
+    ready: PreferredLeaderTracker,
     steady: Duration,
 }
 
-impl AffinityBalancer {
-    pub fn new(election_timeout: Duration) -> AffinityBalancer {
-        AffinityBalancer {
-            ready: ReadinessTracker::default(),
+impl LeaderAffinityBalancer {
+    pub fn new(election_timeout: Duration) -> LeaderAffinityBalancer {
+        LeaderAffinityBalancer {
+            ready: PreferredLeaderTracker::default(),
             steady: election_timeout * STEADY_TIMEOUTS,
         }
     }
@@ -85,7 +85,7 @@ impl AffinityBalancer {
             );
             engine.proposer.transfer_leadership(Some(next));
             // A voter that does not take over is tried again only after the same delay.
-            self.ready = ReadinessTracker::default();
+            self.ready = PreferredLeaderTracker::default();
         }
     }
 }
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn only_a_continuously_ready_voter_gets_leadership() {
         let (begin, second) = (Instant::now(), Duration::from_secs(1));
-        let mut ready = ReadinessTracker::default();
+        let mut ready = PreferredLeaderTracker::default();
         let mut update = |at: u32, nodes: &[u64]| {
             ready.track_and_pick_stable(nodes, begin + second * at, 10 * second)
         };

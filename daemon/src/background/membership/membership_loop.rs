@@ -6,13 +6,13 @@
 //! `MembershipTask`, and runs in its own tokio task.
 
 use super::key_rotation;
-use super::leader_affinity::AffinityBalancer;
+use super::leader_affinity::LeaderAffinityBalancer;
 use crate::cluster::master_succession::{
-    affinity_allows_leading, is_eligible_leader, is_lag_within_limit, is_only_voter,
+    affinity_allows_leading, is_caught_up_with_full_history, is_eligible_leader, is_only_voter,
     master_affinity, nodes_config_path, ranked_successors,
 };
-use crate::cluster::peer_rpc::{self, RemoteError};
-use crate::cluster::{Cluster, MemberReport, snapshot_source};
+use crate::cluster::peer_rpc::{self, PeerRpcError};
+use crate::cluster::{ClusterHandle, MemberReport, snapshot_source};
 use crate::engine::Engine;
 use crate::local::ca;
 use crate::state::raft_thread::ToRaft;
@@ -29,7 +29,7 @@ use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::membership::{MemberChange, MemberStep};
-use tiebeam_core::raft_proposal::{Body, RaiseLevel};
+use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevel};
 use tiebeam_core::replicated_state::{FEATURE_LEVEL, Member};
 use tokio::task::JoinHandle;
 
@@ -48,7 +48,7 @@ const QUIET_AFTER: Duration = Duration::from_millis(100);
 pub fn build_member_report(engine: &Engine) -> MemberReport {
     let state = engine.applied.state();
     let (floor, metrics) = (state.chain.floor_index.max(1), engine.history_thread.metrics());
-    let history_from = engine.history.contiguous_above(floor);
+    let history_from = engine.history.contiguous_start_at_or_above(floor);
     let log_stalls = engine.metrics.log_stalls.active_for().is_some();
     MemberReport {
         term: 0,
@@ -98,7 +98,7 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>)
 
 /// Increments `jobs_waiting` while entries are being applied. Background work is then deferred on
 /// every member, and not only on the one that receives the calls.
-pub async fn track_apply_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+pub async fn signal_busy_while_applying(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     let mut applied = engine.applied.watch_applied_index();
     loop {
         tokio::select! {
@@ -120,7 +120,7 @@ pub async fn track_apply_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>)
 
 /// Waits until this node has applied everything that was committed when it started, and then marks
 /// the node as caught up.
-pub async fn wait_until_caught_up(engine: Arc<Engine>) {
+pub async fn wait_and_mark_caught_up(engine: Arc<Engine>) {
     while !engine.cluster.is_caught_up() {
         if let Ok(index) = engine.proposer.read_index().await {
             engine.applied.wait_for_index(index).await;
@@ -147,7 +147,10 @@ struct MembershipTask {
 /// Each task runs independently, with at most one instance at a time, so an unresponsive member
 /// blocks nothing else.
 const TASKS: [MembershipTask; 5] = [
-    MembershipTask { is_due: lacks_ca_key, run: |engine| Box::pin(fetch_ca_key(engine)) },
+    MembershipTask {
+        is_due: is_voter_without_ca_key,
+        run: |engine| Box::pin(fetch_ca_key(engine)),
+    },
     MembershipTask {
         is_due: is_membership_step_due,
         run: |engine| Box::pin(advance_membership(engine)),
@@ -161,7 +164,7 @@ const TASKS: [MembershipTask; 5] = [
         run: |engine| Box::pin(key_rotation::fetch_earlier_key(engine)),
     },
     MembershipTask {
-        is_due: key_rotation::is_rotation_due,
+        is_due: key_rotation::must_rotate_as_master,
         run: |engine| Box::pin(key_rotation::drive_rotation(engine)),
     },
 ];
@@ -174,7 +177,7 @@ struct MembershipReconciler {
     /// The revision of the `nodes` section at the last refresh of the peer connections.
     nodes_revision: Option<u64>,
     candidacy: LeaderEligibility,
-    balancer: AffinityBalancer,
+    balancer: LeaderAffinityBalancer,
 }
 
 /// Runs the membership loop until the node stops.
@@ -186,7 +189,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<ToRaft>) {
         members: Vec::new(),
         nodes_revision: None,
         candidacy: LeaderEligibility::new(),
-        balancer: AffinityBalancer::new(engine.cluster.election_timeout()),
+        balancer: LeaderAffinityBalancer::new(engine.cluster.election_timeout()),
         engine: engine.clone(),
         raft,
     };
@@ -346,7 +349,7 @@ impl LeaderEligibility {
     }
 }
 
-fn lacks_ca_key(engine: &Engine) -> bool {
+fn is_voter_without_ca_key(engine: &Engine) -> bool {
     let own = engine.identity.node_id;
     let is_voter = engine.applied.state().members.get(&own).is_some_and(|member| member.voter);
     is_voter && engine.keys.ca_private_key().is_none()
@@ -413,7 +416,7 @@ async fn propose_membership_step(engine: &Engine, step: MemberStep) {
 
 /// Raises the cluster to a feature level that every member supports.
 async fn raise_feature_level(engine: &Engine, level: u32) {
-    match engine.proposer.propose(Body::Raise(RaiseLevel { level })).await {
+    match engine.proposer.propose(Body::Raise(RaiseFeatureLevel { level })).await {
         Ok(_) => tracing::info!(level, "every node supports it: the feature level is raised"),
         Err(error) => tracing::debug!(level, %error, "to be tried again"),
     }
@@ -421,7 +424,7 @@ async fn raise_feature_level(engine: &Engine, level: u32) {
 
 /// Returns a `Supports` step for the first member whose reported feature level differs from the one
 /// in State.
-fn supported_level_update(cluster: &Cluster, state: &State) -> Option<MemberStep> {
+fn supported_level_update(cluster: &ClusterHandle, state: &State) -> Option<MemberStep> {
     state.members.iter().find_map(|(node, member)| {
         let level = match *node == cluster.node_id() {
             true => FEATURE_LEVEL,
@@ -436,7 +439,7 @@ fn supported_level_update(cluster: &Cluster, state: &State) -> Option<MemberStep
 }
 
 /// Returns the next membership step that is due. Members change one at a time.
-fn next_membership_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
+fn next_membership_step(cluster: &ClusterHandle, state: &State) -> Option<MemberStep> {
     for (node, member) in &state.members {
         let Some(report) = cluster.last_member_report(member.raft_id) else { continue };
         if member.joining && report.applied > member.since {
@@ -460,7 +463,7 @@ fn next_membership_step(cluster: &Cluster, state: &State) -> Option<MemberStep> 
 fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberReport) -> bool {
     let role = state.config.redacted_value(&State::node_path(node).child("role"));
     let wanted = role.as_ref().and_then(Value::as_str) == Some("voter");
-    wanted && !member.voter && !member.joining && is_lag_within_limit(state, report)
+    wanted && !member.voter && !member.joining && is_caught_up_with_full_history(state, report)
 }
 
 /// Periodically fetches the status data (facts) and clock readings of the other members. Every node
@@ -507,11 +510,14 @@ async fn wait_for_next_poll(engine: &Engine) {
 }
 
 /// Requests a member's status data (facts), such as its version, load and disk space.
-pub(crate) async fn request_facts(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
+pub(crate) async fn request_facts(
+    cluster: &ClusterHandle,
+    member: u64,
+) -> Result<Value, PeerRpcError> {
     let body = cluster
         .request_peer(
             member,
-            peer_rpc::get_request("/facts".to_owned()),
+            peer_rpc::build_get_request("/facts".to_owned()),
             peer_rpc::RESPONSE_TIMEOUT,
         )
         .await?;
@@ -520,7 +526,7 @@ pub(crate) async fn request_facts(cluster: &Cluster, member: u64) -> Result<Valu
 
 /// Requests the cluster's CA key, which only voters may receive. Any member is asked, because the
 /// master may not have the key yet.
-async fn request_ca_key(cluster: &Cluster) -> Result<Bytes, RemoteError> {
+async fn request_ca_key(cluster: &ClusterHandle) -> Result<Bytes, PeerRpcError> {
     cluster.get_from_any_peer("/ca-key".to_owned(), peer_rpc::RESPONSE_TIMEOUT).await
 }
 
@@ -528,7 +534,7 @@ async fn request_ca_key(cluster: &Cluster) -> Result<Bytes, RemoteError> {
 mod tests {
     use super::*;
     use serde_json::json;
-    use tiebeam_core::Tree;
+    use tiebeam_core::ConfigTree;
 
     #[test]
     fn a_gap_keeps_a_node_from_leading_only_if_there_is_another_voter() {
@@ -590,7 +596,8 @@ mod tests {
     #[test]
     fn a_learner_is_promoted_once_it_has_caught_up() {
         let at = State::node_path(12);
-        let config = Tree::new().set(&at, &json!({"role": "voter"}), 1).expect("a small tree");
+        let config =
+            ConfigTree::new().set(&at, &json!({"role": "voter"}), 1).expect("a small tree");
         let mut state = State { config, applied: 5_000, ..State::default() };
         (state.chain.index, state.chain.floor_index) = (4_000, 10);
         let member = Member {

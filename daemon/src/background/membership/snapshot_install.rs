@@ -8,8 +8,8 @@
 //! The file is verified once, when it is complete. A digest per piece would only avoid fetching
 //! good pieces again.
 
-use crate::cluster::Cluster;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::ClusterHandle;
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::local::raft_disk::DataDisk;
 use crate::state::exit_fatally;
 use crate::state::raft_thread::ToRaft;
@@ -39,9 +39,9 @@ const PARTIAL_PREFIX: &str = "fetched-";
 
 /// The snapshot that no member has been able to supply, and the time of the first failure.
 #[derive(Default)]
-struct DownloadStall(Option<(LogPosition, Instant)>);
+struct SnapshotDownloadStall(Option<(LogPosition, Instant)>);
 
-impl DownloadStall {
+impl SnapshotDownloadStall {
     /// Records that no member supplied a piece. Returns whether the download should be abandoned.
     fn record_failure(&mut self, position: LogPosition, now: Instant, timeout: Duration) -> bool {
         let same = self.0.filter(|(other, _)| *other == position);
@@ -51,9 +51,9 @@ impl DownloadStall {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum InstallError {
+enum SnapshotInstallError {
     #[error("no node has it")]
-    Remote(#[source] RemoteError),
+    Remote(#[source] PeerRpcError),
     #[error("cannot write {}", .0.display())]
     Write(PathBuf, #[source] std::io::Error),
     #[error("what was fetched is not a complete snapshot")]
@@ -64,12 +64,14 @@ enum InstallError {
     Superseded,
 }
 
-impl InstallError {
+impl SnapshotInstallError {
     /// Whether a later version wrote the snapshot, in which case fetching it again is useless.
     fn needs_newer_version(&self) -> bool {
         match self {
-            InstallError::Damaged(error) => matches!(error, snapshot::SnapshotError::Format { .. }),
-            InstallError::State(error) => error.needs_newer_version(),
+            SnapshotInstallError::Damaged(error) => {
+                matches!(error, snapshot::SnapshotError::Format { .. })
+            }
+            SnapshotInstallError::State(error) => error.needs_newer_version(),
             _ => false,
         }
     }
@@ -77,15 +79,15 @@ impl InstallError {
 
 /// Downloads each offered snapshot, until the node stops.
 pub async fn fetch_snapshots(
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterHandle>,
     data: PathBuf,
     raft: Sender<ToRaft>,
     stop: CancellationToken,
 ) {
-    let mut stall = DownloadStall::default();
+    let mut stall = SnapshotDownloadStall::default();
     loop {
         let Some(position) = cluster.snapshot_offers.current() else {
-            stall = DownloadStall::default();
+            stall = SnapshotDownloadStall::default();
             tokio::select! {
                 () = cluster.snapshot_offers.changed.notified() => continue,
                 () = stop.cancelled() => return,
@@ -99,7 +101,7 @@ pub async fn fetch_snapshots(
                 let _ = raft.send(ToRaft::Fetched { position, state: Box::new(state) });
                 continue;
             }
-            Err(InstallError::Superseded) => continue,
+            Err(SnapshotInstallError::Superseded) => continue,
             Err(error) if error.needs_newer_version() => {
                 exit_fatally("this version is too old for its cluster", &error)
             }
@@ -110,14 +112,14 @@ pub async fn fetch_snapshots(
                 match error {
                     // Keep the leader's snapshot offer, because the local write error would affect
                     // any other snapshot too.
-                    InstallError::Write(..) => DISK_ERROR_DELAY,
-                    InstallError::Remote(_)
+                    SnapshotInstallError::Write(..) => DISK_ERROR_DELAY,
+                    SnapshotInstallError::Remote(_)
                         if !stall.record_failure(position, Instant::now(), timeout) =>
                     {
                         RETRY_DELAY
                     }
                     _ => {
-                        stall = DownloadStall::default();
+                        stall = SnapshotDownloadStall::default();
                         cluster.snapshot_offers.clear(position);
                         let _ = raft.send(ToRaft::SnapshotMissing(position));
                         continue;
@@ -144,18 +146,18 @@ fn remove_stale_downloads(folder: &Path, wanted: &Path) {
 }
 
 async fn download_snapshot(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<ClusterHandle>,
     data: &Path,
     position: LogPosition,
-    stall: &mut DownloadStall,
-) -> Result<tiebeam_core::State, InstallError> {
+    stall: &mut SnapshotDownloadStall,
+) -> Result<tiebeam_core::State, SnapshotInstallError> {
     let name = format!("{SNAPSHOT_FOLDER}/{PARTIAL_PREFIX}{:020}", position.index);
     let partial = data.join(&name);
     remove_stale_downloads(&data.join(SNAPSHOT_FOLDER), &partial);
     let write_failed = |error| {
         // Delete the partial file, because the disk may be full.
         let _ = std::fs::remove_file(&partial);
-        InstallError::Write(partial.clone(), error)
+        SnapshotInstallError::Write(partial.clone(), error)
     };
     let mut file = std::fs::OpenOptions::new()
         .create(true)
@@ -168,11 +170,11 @@ async fn download_snapshot(
         if cluster.snapshot_offers.current() != Some(position) {
             // The leader has offered a newer snapshot, so delete the partial download.
             let _ = std::fs::remove_file(&partial);
-            return Err(InstallError::Superseded);
+            return Err(SnapshotInstallError::Superseded);
         }
         let piece = request_snapshot_chunk(cluster, position, at).await;
-        let piece = piece.map_err(InstallError::Remote)?;
-        *stall = DownloadStall::default();
+        let piece = piece.map_err(SnapshotInstallError::Remote)?;
+        *stall = SnapshotDownloadStall::default();
         file.write_all(&piece).map_err(write_failed)?;
         at += piece.len() as u64;
         if piece.len() < CHUNK_BYTES {
@@ -184,7 +186,7 @@ async fn download_snapshot(
     drop(file);
     let data = data.to_owned();
     let put = tokio::task::spawn_blocking(move || verify_and_install(&data, &name, position)).await;
-    put.unwrap_or(Err(InstallError::Superseded))
+    put.unwrap_or(Err(SnapshotInstallError::Superseded))
 }
 
 /// Verifies the downloaded file and renames it to its final name. An invalid file is deleted.
@@ -192,7 +194,7 @@ fn verify_and_install(
     data: &Path,
     name: &str,
     position: LogPosition,
-) -> Result<tiebeam_core::State, InstallError> {
+) -> Result<tiebeam_core::State, SnapshotInstallError> {
     let mut disk = DataDisk::new(data);
     let read = snapshot::read_and_verify(&mut disk, name);
     let verified = read.and_then(|read| match read.meta.position == position {
@@ -202,8 +204,8 @@ fn verify_and_install(
             reason: "it is of another index",
         }),
     });
-    let state = verified.map_err(InstallError::Damaged).and_then(|whole| {
-        tiebeam_core::state_snapshot::decode(&whole.body).map_err(InstallError::State)
+    let state = verified.map_err(SnapshotInstallError::Damaged).and_then(|whole| {
+        tiebeam_core::state_snapshot::decode(&whole.body).map_err(SnapshotInstallError::State)
     });
     let state = state.inspect_err(|_| {
         // Delete the invalid file, so that the next attempt starts anew.
@@ -212,17 +214,17 @@ fn verify_and_install(
     let path = snapshot::snapshot_path(SNAPSHOT_FOLDER, position.index);
     let moved = std::fs::rename(data.join(name), data.join(&path))
         .and_then(|()| std::fs::File::open(data.join(SNAPSHOT_FOLDER))?.sync_all());
-    moved.map_err(|error| InstallError::Write(data.join(path), error))?;
+    moved.map_err(|error| SnapshotInstallError::Write(data.join(path), error))?;
     Ok(state)
 }
 
 /// Requests a piece of the snapshot file at `position`, starting at byte `at`. The last piece is
 /// shorter than a chunk.
 async fn request_snapshot_chunk(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     position: LogPosition,
     at: u64,
-) -> Result<Bytes, RemoteError> {
+) -> Result<Bytes, PeerRpcError> {
     cluster
         .get_from_any_peer(format!("/snapshot/{}/{at}", position.index), peer_rpc::RESPONSE_TIMEOUT)
         .await
@@ -236,7 +238,8 @@ mod tests {
     fn a_snapshot_that_no_member_has_is_abandoned() {
         let (begin, timeout) = (Instant::now(), Duration::from_secs(1));
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let (position, mut stall) = (LogPosition { index: 7, term: 1 }, DownloadStall::default());
+        let (position, mut stall) =
+            (LogPosition { index: 7, term: 1 }, SnapshotDownloadStall::default());
         assert!(
             !stall.record_failure(position, at(5), timeout)
                 && !stall.record_failure(position, at(25), timeout)
@@ -265,16 +268,16 @@ mod tests {
     #[test]
     fn a_snapshot_of_a_later_version_is_not_fetched_again_and_again() {
         use tiebeam_core::state_snapshot::{SnapshotError, decode};
-        assert!(InstallError::State(SnapshotError::Level(99)).needs_newer_version());
+        assert!(SnapshotInstallError::State(SnapshotError::Level(99)).needs_newer_version());
         let (path, found) = (String::new(), 99);
         assert!(
-            InstallError::Damaged(snapshot::SnapshotError::Format { path, found })
+            SnapshotInstallError::Damaged(snapshot::SnapshotError::Format { path, found })
                 .needs_newer_version()
         );
         let damaged = decode(b"nonsense").expect_err("no State");
         assert!(
-            !InstallError::State(damaged).needs_newer_version()
-                && !InstallError::Superseded.needs_newer_version()
+            !SnapshotInstallError::State(damaged).needs_newer_version()
+                && !SnapshotInstallError::Superseded.needs_newer_version()
         );
     }
 }

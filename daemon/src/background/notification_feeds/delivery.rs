@@ -15,7 +15,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config_tree::sealed_ciphertext;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_jobs::feed::{Feed, FeedFormat, configured_feeds};
+use tiebeam_jobs::feed::{FeedFormat, NotificationFeedConfig, configured_feeds};
 use tiebeamd_probe::http_client;
 use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
@@ -25,7 +25,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The destination of a feed, with its secrets decrypted.
 pub struct FeedDestination {
     /// The feed's non-secret settings.
-    pub feed: Feed,
+    pub feed: NotificationFeedConfig,
     to: Zeroizing<String>,
     key: Option<hmac::Key>,
     client: reqwest::Client,

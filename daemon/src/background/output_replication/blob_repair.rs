@@ -6,11 +6,11 @@
 //! with the lowest raft id does the repair. Deletion never depends on a clock.
 
 use super::replicate::{
-    HOLDERS, ReplicationTimeouts, delete_blob_if_corrupt, is_job_archived, online_peers,
+    BlobReplicationDeadlines, HOLDERS, delete_blob_if_corrupt, is_job_archived, online_peers,
     place_replicas, rank_holders, request_replica,
 };
-use crate::cluster::Cluster;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::ClusterHandle;
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -32,7 +32,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The retry schedule of under-replicated blobs, by digest. The node that detected a missing copy
 /// retries, even if another holder of the blob has a lower raft id.
 #[derive(Debug, Default)]
-struct RepairSchedule(BTreeMap<String, RepairBackoff>);
+struct BlobRepairSchedule(BTreeMap<String, RepairBackoff>);
 
 #[derive(Debug)]
 struct RepairBackoff {
@@ -40,7 +40,7 @@ struct RepairBackoff {
     next: Instant,
 }
 
-impl RepairSchedule {
+impl BlobRepairSchedule {
     fn is_due(&self, digest: &str, now: Instant) -> bool {
         self.0.get(digest).is_none_or(|one| one.next <= now)
     }
@@ -71,7 +71,7 @@ impl RepairSchedule {
 /// Repairs and garbage-collects this node's blobs until the node stops.
 pub async fn run_blob_repair(engine: Arc<Engine>) {
     let (mut last_members, mut reviewed) = (None, Instant::now());
-    let mut retries = RepairSchedule::default();
+    let mut retries = BlobRepairSchedule::default();
     loop {
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -99,7 +99,7 @@ pub async fn run_blob_repair(engine: Arc<Engine>) {
 }
 
 /// Deletes unreferenced blobs and replaces missing copies of the others, in one pass.
-async fn prune_and_repair_blobs(engine: &Arc<Engine>, retries: &mut RepairSchedule) {
+async fn prune_and_repair_blobs(engine: &Arc<Engine>, retries: &mut BlobRepairSchedule) {
     let sorter = engine.clone();
     let sorted = tokio::task::spawn_blocking(move || delete_unreferenced_blobs(&sorter)).await;
     let own = sorted.unwrap_or_default();
@@ -182,7 +182,7 @@ async fn create_missing_copies(
     };
     // Do not replace a slow member with another member, because the slow member may still finish
     // its copy.
-    let timeouts = ReplicationTimeouts { slow: until, until: until + POLL_INTERVAL };
+    let timeouts = BlobReplicationDeadlines { slow: until, until: until + POLL_INTERVAL };
     let copies = place_replicas(&members, missing.wanted, timeouts, request).await;
     if !copies.is_empty() {
         let nodes: Vec<u32> = copies.iter().map(|member| RaftId(*member).node()).collect();
@@ -233,13 +233,13 @@ fn is_unreferenced(engine: &Engine, refs: &BlobRefs) -> bool {
 
 /// The digests of all blobs that a member has.
 async fn request_blob_list(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     member: u64,
-) -> Result<BTreeSet<String>, RemoteError> {
+) -> Result<BTreeSet<String>, PeerRpcError> {
     let body = cluster
         .request_peer(
             member,
-            peer_rpc::get_request("/blobs".to_owned()),
+            peer_rpc::build_get_request("/blobs".to_owned()),
             peer_rpc::RESPONSE_TIMEOUT,
         )
         .await?;
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_rejected_blob_is_retried_with_backoff() {
-        let (mut tries, mut now) = (RepairSchedule::default(), Instant::now());
+        let (mut tries, mut now) = (BlobRepairSchedule::default(), Instant::now());
         assert!(tries.is_due("a", now) && !tries.has_due_repair(now));
         let mut pauses = Vec::new();
         for _ in 0..10 {

@@ -5,8 +5,8 @@
 //! member does not delay the end of the command. The job record lists the nodes that have a copy,
 //! and `repair` creates the missing copies later.
 
-use crate::cluster::Cluster;
-use crate::cluster::peer_rpc::{self, RemoteError};
+use crate::cluster::ClusterHandle;
+use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -43,7 +43,7 @@ pub enum BlobFetchError {
     DiskFull,
     /// The request to the holder failed.
     #[error("the node did not send it")]
-    Remote(#[source] RemoteError),
+    Remote(#[source] PeerRpcError),
     /// The blob cannot be stored.
     #[error("it cannot be stored")]
     Blob(#[source] BlobError),
@@ -53,7 +53,7 @@ pub enum BlobFetchError {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum OutputError {
+pub enum CommandOutputReadError {
     /// No reachable member has the output.
     #[error("the whole output is missing: no node that answers has it ({0})")]
     Missing(String),
@@ -103,7 +103,7 @@ pub async fn replicate_output(
     }
     let others = rank_holders(digest, online_peers(engine));
     let now = Instant::now();
-    let timeouts = ReplicationTimeouts { slow: now + SLOW_AFTER, until: now + timeout };
+    let timeouts = BlobReplicationDeadlines { slow: now + SLOW_AFTER, until: now + timeout };
     let request = |member| request_replica(engine, member, digest, &refs, timeouts.until);
     let mut holders = place_replicas(&others, HOLDERS - 1, timeouts, request).await;
     holders.push(engine.identity.raft_id());
@@ -117,7 +117,7 @@ pub async fn replicate_output(
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ReplicationTimeouts {
+pub(super) struct BlobReplicationDeadlines {
     /// The time at which additional members are asked, alongside those that have not responded.
     pub slow: Instant,
     /// The deadline for all requests.
@@ -129,7 +129,7 @@ pub(super) struct ReplicationTimeouts {
 pub(super) async fn place_replicas<F: Future<Output = bool>>(
     members: &[u64],
     wanted: usize,
-    timeouts: ReplicationTimeouts,
+    timeouts: BlobReplicationDeadlines,
     ask: impl Fn(u64) -> F,
 ) -> Vec<u64> {
     let ask = &ask;
@@ -245,13 +245,13 @@ async fn download_blob(
 pub async fn read_full_output(
     engine: &Arc<Engine>,
     command: &CommandRecord,
-) -> Result<String, OutputError> {
+) -> Result<String, CommandOutputReadError> {
     let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
     let Some(digest) = digest.filter(|_| command.truncated) else {
         return Ok(command.output.clone());
     };
     for member in output_source_members(engine, command) {
-        if let Some(bytes) = read_blob(engine, member, digest).await? {
+        if let Some(bytes) = fetch_blob_from_member(engine, member, digest).await? {
             return Ok(String::from_utf8_lossy(&bytes).into_owned());
         }
     }
@@ -268,7 +268,7 @@ pub async fn read_output_chunk(
     engine: &Arc<Engine>,
     command: &CommandRecord,
     from: u64,
-) -> Result<(Vec<u8>, bool), OutputError> {
+) -> Result<(Vec<u8>, bool), CommandOutputReadError> {
     let is_exact = !command.truncated && command.holders.is_empty();
     let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
     let Some(digest) = digest.filter(|_| !is_exact) else {
@@ -301,8 +301,8 @@ fn output_source_members(engine: &Engine, command: &CommandRecord) -> Vec<u64> {
     std::iter::once(engine.identity.raft_id()).chain(others).collect()
 }
 
-fn missing_output_error(command: &CommandRecord) -> OutputError {
-    OutputError::Missing(match command.holders.as_slice() {
+fn missing_output_error(command: &CommandRecord) -> CommandOutputReadError {
+    CommandOutputReadError::Missing(match command.holders.as_slice() {
         [] => "no copies were made".to_owned(),
         nodes => format!("it was on nodes {nodes:?}"),
     })
@@ -324,18 +324,18 @@ async fn read_blob_chunk(
 
 /// Reads a complete blob from `member`. Returns `None` if a piece is missing or the digest does not
 /// match.
-async fn read_blob(
+async fn fetch_blob_from_member(
     engine: &Arc<Engine>,
     member: u64,
     digest: &str,
-) -> Result<Option<Vec<u8>>, OutputError> {
+) -> Result<Option<Vec<u8>>, CommandOutputReadError> {
     let mut content = Vec::new();
     loop {
         let piece = read_blob_chunk(engine, member, digest, content.len() as u64).await;
         let Some(piece) = piece else { return Ok(None) };
         content.extend_from_slice(&piece);
         if content.len() as u64 > RESPONSE_BYTES_MAX {
-            return Err(OutputError::TooLong);
+            return Err(CommandOutputReadError::TooLong);
         }
         if piece.len() < PIECE_BYTES {
             break;
@@ -367,7 +367,7 @@ pub fn is_job_archived(state: &State, job: &str) -> bool {
 }
 
 /// Whether `state` has already assigned all job ids and record indexes in `refs`.
-pub fn are_refs_known(state: &State, refs: &BlobRefs) -> bool {
+pub fn are_all_ref_ids_assigned(state: &State, refs: &BlobRefs) -> bool {
     let is_assigned =
         |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);
     refs.archived_up_to() <= state.chain.index && refs.job_ids().iter().all(is_assigned)
@@ -376,23 +376,23 @@ pub fn are_refs_known(state: &State, refs: &BlobRefs) -> bool {
 /// Requests a piece of a blob from `member`, starting at byte `at`. The last piece is shorter than
 /// `PIECE_BYTES`.
 async fn request_blob_piece(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     member: u64,
     digest: &str,
     at: u64,
-) -> Result<Bytes, RemoteError> {
-    let request = peer_rpc::get_request(format!("/blob/{digest}/{at}"));
+) -> Result<Bytes, PeerRpcError> {
+    let request = peer_rpc::build_get_request(format!("/blob/{digest}/{at}"));
     cluster.request_peer_limited(member, request, peer_rpc::RESPONSE_TIMEOUT, PIECE_BYTES).await
 }
 
 /// Asks a member to fetch, verify and store one of this node's blobs, with the references `refs`.
 async fn send_store_request(
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
     member: u64,
     digest: &str,
     refs: &BlobRefs,
     limit: Duration,
-) -> Result<(), RemoteError> {
+) -> Result<(), PeerRpcError> {
     let request = peer_rpc::post_request(format!("/blob/{digest}"), refs.to_text());
     cluster.request_peer(member, request, limit).await.map(drop)
 }
@@ -413,14 +413,14 @@ mod tests {
             }
         };
         let far = Instant::now() + Duration::from_secs(3_600);
-        let far_off = ReplicationTimeouts { slow: far, until: far };
-        let soon = ReplicationTimeouts { slow: Instant::now(), until: far };
+        let far_off = BlobReplicationDeadlines { slow: far, until: far };
+        let soon = BlobReplicationDeadlines { slow: Instant::now(), until: far };
         let replicate = |members: &'static [u64], pace| place_replicas(members, 2, pace, ask);
         assert_eq!(replicate(&[3, 4, 5], far_off).await, [3, 4]);
         assert_eq!(replicate(&[2, 3, 4], far_off).await, [3, 4], "the next one does");
         assert_eq!(replicate(&[1, 3, 4], soon).await, [3, 4], "the slow one holds nobody up");
         assert_eq!(replicate(&[2, 5], far_off).await, [5], "nobody is left");
-        let over = ReplicationTimeouts { slow: far, until: Instant::now() };
+        let over = BlobReplicationDeadlines { slow: far, until: Instant::now() };
         assert_eq!(replicate(&[1, 1, 3], over).await, Vec::<u64>::new(), "the time is over");
     }
 
@@ -446,7 +446,7 @@ mod tests {
         let state = State { last_job: 9, ..State::default() };
         assert!(is_job_archived(&state, "11.9") && !is_job_archived(&state, "11.10"));
         assert!(is_job_archived(&state, "no job"));
-        let known = |text| are_refs_known(&state, &BlobRefs::parse(text));
+        let known = |text| are_all_ref_ids_assigned(&state, &BlobRefs::parse(text));
         assert!(known("11.9\n") && known("") && !known("11.9\n11.10\n") && !known("records 1"));
     }
 }

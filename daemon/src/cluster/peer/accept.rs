@@ -4,8 +4,8 @@
 //! Peers have their own handshake permits and connection limit, so that a flood of clients cannot
 //! lock a member out. A refused peer sees only a TLS alert or a close. The reason is logged.
 
-use super::cert_verifier::{PeerCertVerifier, PeerRefusal};
-use super::connection_state::Link;
+use super::cert_verifier::{PeerCertRejection, PeerCertVerifier};
+use super::connection_state::PeerLink;
 use super::io_thread::MovableSocket;
 use super::wire_format::{self, ConnectionPurpose, Greeting, GreetingError};
 use super::{PeersInner, dial, frame_stream, request_transport};
@@ -34,7 +34,7 @@ enum PeerAcceptError {
     #[error("the TLS handshake failed")]
     Tls(#[source] std::io::Error),
     #[error("it may not come in")]
-    Refused(#[source] Arc<PeerRefusal>),
+    Refused(#[source] Arc<PeerCertRejection>),
     #[error("node {0} is no longer a member")]
     Gone(u32),
     #[error("the connection broke at the greeting")]
@@ -48,12 +48,12 @@ enum PeerAcceptError {
 }
 
 /// Accepts this node's incoming peer connections.
-pub struct Acceptor {
+pub struct PeerConnectionAcceptor {
     shared: Arc<PeersInner>,
     admission: Arc<ConnectionLimits>,
 }
 
-impl std::fmt::Debug for Acceptor {
+impl std::fmt::Debug for PeerConnectionAcceptor {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Acceptor").field("admission", &self.admission).finish_non_exhaustive()
     }
@@ -62,11 +62,11 @@ impl std::fmt::Debug for Acceptor {
 /// An incoming connection that has completed the handshake and the greeting.
 struct AcceptedPeer {
     stream: TlsStream<MovableSocket>,
-    link: Arc<Link>,
+    link: Arc<PeerLink>,
     purpose: ConnectionPurpose,
 }
 
-impl PeerAcceptor for Acceptor {
+impl PeerAcceptor for PeerConnectionAcceptor {
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
         // Refuse instead of queueing, because no limit would apply to queued sockets. A member soon
         // dials again.
@@ -83,9 +83,9 @@ impl PeerAcceptor for Acceptor {
     }
 }
 
-impl Acceptor {
-    pub(super) fn new(shared: Arc<PeersInner>) -> Acceptor {
-        Acceptor { shared, admission: ConnectionLimits::new() }
+impl PeerConnectionAcceptor {
+    pub(super) fn new(shared: Arc<PeersInner>) -> PeerConnectionAcceptor {
+        PeerConnectionAcceptor { shared, admission: ConnectionLimits::new() }
     }
 }
 
@@ -129,7 +129,7 @@ async fn accept_handshake(
     let node = super::PeerId::from_raft_id(verified.raft_id).node;
     let link = shared.find_or_refresh_link(verified.raft_id).ok_or(PeerAcceptError::Gone(node))?;
     if let Some(found) = &verified.validity_problem {
-        shared.warn_cert_validity(&link, found);
+        shared.warn_cert_dates_invalid(&link, found);
     }
     let mut greeting = [0; Greeting::BYTES];
     stream.read_exact(&mut greeting).await.map_err(PeerAcceptError::Greet)?;
@@ -180,7 +180,7 @@ async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
 
 async fn receive_frames(
     shared: &PeersInner,
-    link: &Link,
+    link: &PeerLink,
     mut stream: TlsStream<MovableSocket>,
 ) -> std::io::Error {
     match stream.get_mut().0.attach_to_runtime() {

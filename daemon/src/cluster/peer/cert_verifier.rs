@@ -9,7 +9,7 @@
 use super::connection_state::is_same_key;
 use super::tls::PeerTlsMaterial;
 use super::{PeerDirectory, PeersInner};
-use crate::local::certificate::{CertError, CertHolder, CertSummary};
+use crate::local::certificate::{CertError, CertSubjectIdentity, CertSummary};
 use crate::local::node_cert_checks;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -20,7 +20,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_proto::time::Time;
 
 #[derive(Debug, thiserror::Error)]
-pub enum PeerRefusal {
+pub enum PeerCertRejection {
     /// The certificate cannot be parsed.
     #[error("its certificate cannot be read")]
     Malformed(#[source] CertError),
@@ -64,7 +64,7 @@ pub struct PeerCertVerifier {
     directory: Arc<dyn PeerDirectory>,
     /// The member that was dialled, or `None` for an incoming connection.
     wanted: Option<u64>,
-    verdict: OnceLock<Result<VerifiedPeer, Arc<PeerRefusal>>>,
+    verdict: OnceLock<Result<VerifiedPeer, Arc<PeerCertRejection>>>,
 }
 
 impl std::fmt::Debug for PeerCertVerifier {
@@ -90,7 +90,7 @@ impl PeerCertVerifier {
 
     /// The result of the certificate verification, or `None` if the handshake failed before that
     /// step.
-    pub fn verdict(&self) -> Option<Result<VerifiedPeer, Arc<PeerRefusal>>> {
+    pub fn verdict(&self) -> Option<Result<VerifiedPeer, Arc<PeerCertRejection>>> {
         self.verdict.get().cloned()
     }
 
@@ -102,8 +102,8 @@ impl PeerCertVerifier {
         let found = self.authenticate_member(leaf, now);
         let answer = match &found {
             Ok(_) => Ok(()),
-            Err(PeerRefusal::Malformed(_)) => Err(CertificateError::BadEncoding.into()),
-            Err(PeerRefusal::Chain(error)) => Err(error.clone()),
+            Err(PeerCertRejection::Malformed(_)) => Err(CertificateError::BadEncoding.into()),
+            Err(PeerCertRejection::Chain(error)) => Err(error.clone()),
             // The other side gets the alert `access_denied`.
             Err(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
         };
@@ -116,15 +116,15 @@ impl PeerCertVerifier {
         &self,
         leaf: &CertificateDer<'_>,
         now: UnixTime,
-    ) -> Result<VerifiedPeer, PeerRefusal> {
-        let summary = CertSummary::from_der(leaf).map_err(PeerRefusal::Malformed)?;
+    ) -> Result<VerifiedPeer, PeerCertRejection> {
+        let summary = CertSummary::from_der(leaf).map_err(PeerCertRejection::Malformed)?;
         self.check_chain(leaf, &summary)?;
         let cluster = self.directory.cluster_id();
-        let CertHolder::Node { node_id, incarnation } = summary.holder(&cluster) else {
-            return Err(PeerRefusal::Stranger { cluster, names: summary.sans.join(", ") });
+        let CertSubjectIdentity::Node { node_id, incarnation } = summary.holder(&cluster) else {
+            return Err(PeerCertRejection::Stranger { cluster, names: summary.sans.join(", ") });
         };
         let raft_id = raft_id(node_id, incarnation);
-        let members = self.directory.members();
+        let members = self.directory.other_members();
         let Some(member) = members.iter().find(|member| Some(member.raft_id) == raft_id) else {
             let same = members.iter().find(|member| RaftId(member.raft_id).node() == node_id);
             let known = match same {
@@ -133,14 +133,14 @@ impl PeerCertVerifier {
                 }
                 None => "there is no such node".to_owned(),
             };
-            return Err(PeerRefusal::NoMember { node: node_id, incarnation, known });
+            return Err(PeerCertRejection::NoMember { node: node_id, incarnation, known });
         };
         if !is_same_key(&member.key_hash, &summary.key_hash) {
-            return Err(PeerRefusal::WrongKey { node: node_id });
+            return Err(PeerCertRejection::WrongKey { node: node_id });
         }
         if let Some(wanted) = self.wanted.filter(|wanted| *wanted != member.raft_id) {
             let wanted = super::PeerId::from_raft_id(wanted).node;
-            return Err(PeerRefusal::WrongNode { wanted, found: node_id });
+            return Err(PeerCertRejection::WrongNode { wanted, found: node_id });
         }
         Ok(VerifiedPeer {
             raft_id: member.raft_id,
@@ -154,9 +154,10 @@ impl PeerCertVerifier {
         &self,
         leaf: &CertificateDer<'_>,
         summary: &CertSummary,
-    ) -> Result<(), PeerRefusal> {
+    ) -> Result<(), PeerCertRejection> {
         let PeerTlsMaterial { roots, provider, .. } = &*self.material;
-        node_cert_checks::check_chain(leaf, summary, roots, provider).map_err(PeerRefusal::Chain)
+        node_cert_checks::check_chain(leaf, summary, roots, provider)
+            .map_err(PeerCertRejection::Chain)
     }
 }
 

@@ -4,9 +4,9 @@
 //! link's tasks and connections. The link does no I/O itself, and is used by `frame_stream`,
 //! `request_transport` and `accept`.
 
-use super::dns_resolver::Resolver;
-use super::outbox::Outbox;
-use super::request_transport::Client;
+use super::dns_resolver::PeerDnsResolver;
+use super::outbox::PeerFrameOutbox;
+use super::request_transport::PeerRequestConnection;
 use super::wire_format::ConnectionPurpose;
 use super::{PeerAddress, PeerId};
 use arc_swap::ArcSwap;
@@ -23,20 +23,20 @@ const REQUESTS_MAX: usize = 3;
 
 /// The connection state for one peer.
 #[derive(Debug)]
-pub struct Link {
+pub struct PeerLink {
     pub id: PeerId,
     /// Frames queued for the peer.
-    pub outbox: Outbox,
+    pub outbox: PeerFrameOutbox,
     /// Cancelled when the peer is removed or all links shut down.
     pub gone: CancellationToken,
     /// Triggers a dial at once, because the peer has just connected to this node.
     pub redial: Notify,
     /// The HTTP/2 connection for requests to the peer.
-    pub client: tokio::sync::Mutex<Client>,
+    pub client: tokio::sync::Mutex<PeerRequestConnection>,
     /// Locked by the task that reads the peer's frame stream, so that a new stream is read only
     /// after the previous stream has ended.
     pub reading: tokio::sync::Mutex<()>,
-    pub resolver: Resolver,
+    pub resolver: PeerDnsResolver,
     key_hash: String,
     address: ArcSwap<String>,
     good_addresses: Mutex<Vec<String>>,
@@ -67,17 +67,17 @@ pub fn is_same_key(one: &str, other: &str) -> bool {
     bare(one) == bare(other)
 }
 
-impl Link {
+impl PeerLink {
     /// Creates a link that is not connected yet.
-    pub fn new(member: &PeerAddress, stop: &CancellationToken) -> Link {
-        Link {
+    pub fn new(member: &PeerAddress, stop: &CancellationToken) -> PeerLink {
+        PeerLink {
             id: PeerId::from_raft_id(member.raft_id),
-            outbox: Outbox::default(),
+            outbox: PeerFrameOutbox::default(),
             gone: stop.child_token(),
             redial: Notify::new(),
             client: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
-            resolver: Resolver::default(),
+            resolver: PeerDnsResolver::default(),
             key_hash: member.key_hash.clone(),
             address: ArcSwap::from_pointee(member.address.clone()),
             good_addresses: Mutex::default(),
@@ -210,13 +210,13 @@ impl Link {
 mod tests {
     use super::*;
 
-    fn link() -> Link {
+    fn link() -> PeerLink {
         let member = PeerAddress {
             raft_id: 12 << 16 | 3,
             key_hash: "sha256:AB".to_owned(),
             address: "a:1".to_owned(),
         };
-        let link = Link::new(&member, &CancellationToken::new());
+        let link = PeerLink::new(&member, &CancellationToken::new());
         assert!(link.matches_member(&PeerAddress { key_hash: "ab".to_owned(), ..member.clone() }));
         assert!(!link.matches_member(&PeerAddress { key_hash: "ac".to_owned(), ..member.clone() }));
         assert!(!link.matches_member(&PeerAddress { raft_id: 12 << 16 | 4, ..member }));

@@ -6,7 +6,7 @@
 
 use super::PeersInner;
 use super::cert_verifier::PeerCertVerifier;
-use super::connection_state::Link;
+use super::connection_state::PeerLink;
 use super::wire_format::{self, ConnectionPurpose, Greeting, GreetingError};
 use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
@@ -75,7 +75,7 @@ impl DialError {
 /// Connects to the link's peer. If all addresses fail, returns the error of the first one.
 pub async fn connect(
     shared: &PeersInner,
-    link: &Link,
+    link: &PeerLink,
     purpose: ConnectionPurpose,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let (mut first, mut denied) = (None, false);
@@ -100,7 +100,7 @@ pub async fn connect(
 
 async fn connect_to_address(
     shared: &PeersInner,
-    link: &Link,
+    link: &PeerLink,
     purpose: ConnectionPurpose,
     address: &str,
 ) -> Result<TlsStream<TcpStream>, DialError> {
@@ -123,7 +123,7 @@ async fn connect_to_address(
 
 async fn tls_handshake(
     shared: &PeersInner,
-    link: &Link,
+    link: &PeerLink,
     tcp: TcpStream,
     address: &str,
 ) -> Result<TlsStream<TcpStream>, DialError> {
@@ -136,7 +136,7 @@ async fn tls_handshake(
     match (connected, verifier.verdict()) {
         (Ok(stream), Some(Ok(verified))) => {
             if let Some(found) = &verified.validity_problem {
-                shared.warn_cert_validity(link, found);
+                shared.warn_cert_dates_invalid(link, found);
             }
             Ok(stream)
         }
@@ -148,7 +148,7 @@ async fn tls_handshake(
 }
 
 async fn exchange_greetings(
-    link: &Link,
+    link: &PeerLink,
     stream: &mut TlsStream<TcpStream>,
     purpose: ConnectionPurpose,
     address: &str,

@@ -20,12 +20,12 @@ type PendingLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
 
 /// Resolves and caches the address of one member.
 #[derive(Debug, Default)]
-pub struct Resolver {
+pub struct PeerDnsResolver {
     pending: tokio::sync::Mutex<Option<PendingLookup>>,
     last_good: std::sync::Mutex<Option<(String, SocketAddr)>>,
 }
 
-impl Resolver {
+impl PeerDnsResolver {
     /// Resolves `host:port` to socket addresses.
     ///
     /// # Errors
@@ -82,7 +82,7 @@ mod tests {
 
     #[tokio::test]
     async fn cached_address_is_used_when_the_lookup_fails() {
-        let names = Resolver::default();
+        let names = PeerDnsResolver::default();
         let number: SocketAddr = "127.0.0.9:7".parse().unwrap();
         assert_eq!(names.resolve("127.0.0.9:7").await.unwrap(), [number], "a number is no name");
         let name = "no-such-member.invalid:7";

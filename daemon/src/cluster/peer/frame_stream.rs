@@ -7,9 +7,9 @@
 //! the backoff at once.
 
 use super::PeersInner;
-use super::connection_state::Link;
+use super::connection_state::PeerLink;
 use super::dial::{self, DialError};
-use super::outbox::Frame;
+use super::outbox::OutgoingPeerFrame;
 use super::wire_format::{
     ConnectionPurpose, FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, SILENT_MAX,
     WRITE_TIMEOUT, decode_header, encode_header,
@@ -39,7 +39,7 @@ const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_MIN: usize = 16 << 10;
 
 /// Maintains the outgoing stream to a member until the link is cancelled.
-pub async fn maintain_stream(shared: Arc<PeersInner>, link: Arc<Link>) {
+pub async fn maintain_stream(shared: Arc<PeersInner>, link: Arc<PeerLink>) {
     tokio::select! {
         () = link.gone.cancelled() => {}
         () = reconnect_loop(&shared, &link) => {}
@@ -47,7 +47,7 @@ pub async fn maintain_stream(shared: Arc<PeersInner>, link: Arc<Link>) {
     link.outbox.close();
 }
 
-async fn reconnect_loop(shared: &PeersInner, link: &Link) {
+async fn reconnect_loop(shared: &PeersInner, link: &PeerLink) {
     let mut pause = PAUSE_MIN;
     let mut logged: Option<Instant> = None;
     loop {
@@ -74,7 +74,7 @@ async fn reconnect_loop(shared: &PeersInner, link: &Link) {
     }
 }
 
-fn log_unreachable(link: &Link, error: &DialError, logged: &mut Option<Instant>) {
+fn log_unreachable(link: &PeerLink, error: &DialError, logged: &mut Option<Instant>) {
     if logged.is_none_or(|at| at.elapsed() >= OUTAGE_LOG_INTERVAL) {
         *logged = Some(Instant::now());
         let error = report::chain(error);
@@ -89,7 +89,7 @@ fn jittered(pause: Duration) -> Duration {
 }
 
 /// Opens the outbox, writes it out until the stream fails, and closes it.
-async fn run_outgoing_stream<S>(shared: &PeersInner, link: &Link, stream: S) -> io::Error
+async fn run_outgoing_stream<S>(shared: &PeersInner, link: &PeerLink, stream: S) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -109,7 +109,7 @@ where
 
 async fn frame_write_loop<S>(
     shared: &PeersInner,
-    link: &Link,
+    link: &PeerLink,
     mut stream: S,
 ) -> io::Result<std::convert::Infallible>
 where
@@ -124,7 +124,7 @@ where
         tokio::select! {
             biased;
             _ = ticks.tick() => {
-                count_idle_tick(&mut silent)?;
+                count_idle_tick_or_time_out(&mut silent)?;
                 if !std::mem::take(&mut sent_frames) {
                     send_keepalive(&mut stream).await?;
                 }
@@ -132,7 +132,7 @@ where
             read = stream.read(&mut discard) => {
                 record_read_activity(read?, &mut silent, link)?;
             }
-            taken = link.outbox.take(&mut batch) => {
+            taken = link.outbox.wait_and_take_frames(&mut batch) => {
                 sent_frames = true;
                 write_batches(shared, link, &mut stream, &mut batch, taken).await?;
             }
@@ -143,9 +143,9 @@ where
 /// Writes `batch` and any frames queued in the meantime, then flushes.
 async fn write_batches<S>(
     shared: &PeersInner,
-    link: &Link,
+    link: &PeerLink,
     stream: &mut S,
-    batch: &mut Vec<Frame>,
+    batch: &mut Vec<OutgoingPeerFrame>,
     mut taken: usize,
 ) -> io::Result<()>
 where
@@ -169,7 +169,7 @@ where
 
 /// Writes frames with vectored I/O, without copying. The timeout applies to each write rather than
 /// to the total, so a large frame may take long on a slow link.
-async fn write_frames<S>(stream: &mut S, frames: &[Frame]) -> io::Result<()>
+async fn write_frames<S>(stream: &mut S, frames: &[OutgoingPeerFrame]) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
 {
@@ -189,8 +189,8 @@ where
     Ok(())
 }
 
-/// Reads a member's frames and passes them to the `PeerService` in order, until the stream ends.
-pub async fn frame_read_loop<S>(shared: &PeersInner, link: &Link, mut stream: S) -> io::Error
+/// Reads a member's frames and passes them to the `PeerMessageHandler` in order, until the stream ends.
+pub async fn frame_read_loop<S>(shared: &PeersInner, link: &PeerLink, mut stream: S) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -203,7 +203,7 @@ where
     loop {
         let step = tokio::select! {
             biased;
-            _ = ticks.tick() => match count_idle_tick(&mut silent) {
+            _ = ticks.tick() => match count_idle_tick_or_time_out(&mut silent) {
                 Ok(()) => send_keepalive(&mut stream).await,
                 dead => dead,
             },
@@ -221,7 +221,7 @@ where
 /// read.
 fn deliver_complete_frames(
     shared: &PeersInner,
-    link: &Link,
+    link: &PeerLink,
     buffer: &mut BytesMut,
 ) -> io::Result<()> {
     let (mut frames, mut bytes) = (0, 0);
@@ -259,7 +259,7 @@ fn keepalive_timer() -> Interval {
     ticks
 }
 
-fn count_idle_tick(silent: &mut u32) -> io::Result<()> {
+fn count_idle_tick_or_time_out(silent: &mut u32) -> io::Result<()> {
     *silent += 1;
     if *silent > SILENT_MAX {
         return Err(io::Error::new(io::ErrorKind::TimedOut, "nothing came from it"));
@@ -267,7 +267,7 @@ fn count_idle_tick(silent: &mut u32) -> io::Result<()> {
     Ok(())
 }
 
-fn record_read_activity(read: usize, silent: &mut u32, link: &Link) -> io::Result<()> {
+fn record_read_activity(read: usize, silent: &mut u32, link: &PeerLink) -> io::Result<()> {
     if read == 0 {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed it"));
     }

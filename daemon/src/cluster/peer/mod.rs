@@ -29,7 +29,7 @@ mod wire_format;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use accept::Acceptor;
+pub use accept::PeerConnectionAcceptor;
 pub use dial::DialError;
 pub use request_transport::PeerError;
 pub use tls::{PeerTls, PeerTlsError};
@@ -37,13 +37,13 @@ pub use wire_format::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use connection_state::Link;
+use connection_state::PeerLink;
 use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
 use log_throttle::LogThrottle;
-use outbox::{EnqueueResult, Outbox};
+use outbox::{PeerEnqueueResult, PeerFrameOutbox};
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
@@ -91,11 +91,11 @@ pub trait PeerDirectory: Send + Sync + 'static {
     /// The cluster's id.
     fn cluster_id(&self) -> String;
     /// All members but this node.
-    fn members(&self) -> Vec<PeerAddress>;
+    fn other_members(&self) -> Vec<PeerAddress>;
 }
 
 /// The daemon's handler for peers' frames and requests.
-pub trait PeerService: Send + Sync + 'static {
+pub trait PeerMessageHandler: Send + Sync + 'static {
     /// Handles a frame from a member. Frames on one connection arrive in the order sent. Must
     /// return quickly, because it runs on the thread that reads all members' sockets.
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes);
@@ -113,7 +113,7 @@ pub trait PeerService: Send + Sync + 'static {
 
 /// Counters of the peer channel since the start.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub struct PeerChannelCounters {
     /// Connections refused: unknown, foreign, or of another version.
     pub refused: AtomicU64,
     /// Handshakes with a certificate that has expired or is not yet valid.
@@ -135,18 +135,18 @@ pub struct Counters {
 struct PeersInner {
     tls: Arc<PeerTls>,
     directory: Arc<dyn PeerDirectory>,
-    service: Arc<dyn PeerService>,
+    service: Arc<dyn PeerMessageHandler>,
     stop: CancellationToken,
     /// The daemon's runtime, for handshakes and requests.
     runtime: Handle,
     /// The runtime of the dedicated stream thread.
     streams: Handle,
-    links: ArcSwap<HashMap<u64, Arc<Link>>>,
+    links: ArcSwap<HashMap<u64, Arc<PeerLink>>>,
     /// Held while `links` is replaced.
     refreshing: Mutex<()>,
     refusals: LogThrottle<IpAddr>,
     dates: LogThrottle<u64>,
-    counters: Counters,
+    counters: PeerChannelCounters,
 }
 
 /// The connections to all other members.
@@ -165,7 +165,7 @@ impl Peers {
     pub fn start(
         tls: Arc<PeerTls>,
         directory: Arc<dyn PeerDirectory>,
-        service: Arc<dyn PeerService>,
+        service: Arc<dyn PeerMessageHandler>,
         stop: CancellationToken,
     ) -> Arc<Peers> {
         let runtime = Handle::current();
@@ -184,7 +184,7 @@ impl Peers {
             refreshing: Mutex::new(()),
             refusals: LogThrottle::new(REFUSAL_EVERY),
             dates: LogThrottle::new(DATES_EVERY),
-            counters: Counters::default(),
+            counters: PeerChannelCounters::default(),
         })));
         peers.refresh();
         peers
@@ -196,13 +196,13 @@ impl Peers {
     /// outbox is full, or the frame exceeds [`FRAME_BYTES_MAX`]. True means only that the frame was
     /// queued.
     pub fn send(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
-        self.enqueue(to, kind, frame, Outbox::put)
+        self.enqueue(to, kind, frame, PeerFrameOutbox::put)
     }
 
     /// Like [`Peers::send`], but if another frame was announced as upcoming, this frame is delayed
     /// so that both are written together.
     pub fn send_batched(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
-        self.enqueue(to, kind, frame, Outbox::put_batched)
+        self.enqueue(to, kind, frame, PeerFrameOutbox::put_batched)
     }
 
     /// Announces that this member will soon be sent a frame.
@@ -217,24 +217,24 @@ impl Peers {
         to: u64,
         kind: u8,
         frame: Vec<u8>,
-        put: fn(&Outbox, u8, Vec<u8>) -> EnqueueResult,
+        put: fn(&PeerFrameOutbox, u8, Vec<u8>) -> PeerEnqueueResult,
     ) -> bool {
         if frame.len() > FRAME_BYTES_MAX {
             tracing::error!(bytes = frame.len(), kind, "a frame is too large for any peer");
         }
         let links = self.0.links.load();
         let put = match links.get(&to) {
-            Some(_) if kind == KEEPALIVE => EnqueueResult::Refused,
+            Some(_) if kind == KEEPALIVE => PeerEnqueueResult::Refused,
             Some(link) => put(&link.outbox, kind, frame),
-            None => EnqueueResult::Refused,
+            None => PeerEnqueueResult::Refused,
         };
-        if put == EnqueueResult::Queued {
+        if put == PeerEnqueueResult::Queued {
             return true;
         }
         self.0.counters.frames_dropped.fetch_add(1, Ordering::Relaxed);
         match (put, links.get(&to)) {
-            (EnqueueResult::Down, Some(link)) => self.0.report_outage(link),
-            (EnqueueResult::BecameFull, _) => self.0.service.on_unreachable(to),
+            (PeerEnqueueResult::Down, Some(link)) => self.0.report_outage(link),
+            (PeerEnqueueResult::BecameFull, _) => self.0.service.on_unreachable(to),
             _ => {}
         }
         false
@@ -303,11 +303,11 @@ impl Peers {
 
     /// Returns the acceptor to which the shared listener passes connections with the ALPN
     /// `tiebeam-peer/1`.
-    pub fn acceptor(&self) -> Arc<Acceptor> {
-        Arc::new(Acceptor::new(Arc::clone(&self.0)))
+    pub fn acceptor(&self) -> Arc<PeerConnectionAcceptor> {
+        Arc::new(PeerConnectionAcceptor::new(Arc::clone(&self.0)))
     }
 
-    pub fn counters(&self) -> &Counters {
+    pub fn counters(&self) -> &PeerChannelCounters {
         &self.0.counters
     }
 }
@@ -318,7 +318,7 @@ impl PeersInner {
         let before = self.links.load_full();
         let mut links = HashMap::new();
         let mut new = Vec::new();
-        for member in self.directory.members() {
+        for member in self.directory.other_members() {
             let id = member.raft_id;
             let link = match before.get(&id).filter(|link| link.matches_member(&member)) {
                 Some(link) => {
@@ -326,7 +326,7 @@ impl PeersInner {
                     Arc::clone(link)
                 }
                 None => {
-                    let link = Arc::new(Link::new(&member, &self.stop));
+                    let link = Arc::new(PeerLink::new(&member, &self.stop));
                     new.push(Arc::clone(&link));
                     link
                 }
@@ -348,7 +348,7 @@ impl PeersInner {
     }
 
     /// The link to a verified member; a member that joined a moment ago may have none yet.
-    fn find_or_refresh_link(self: &Arc<Self>, raft_id: u64) -> Option<Arc<Link>> {
+    fn find_or_refresh_link(self: &Arc<Self>, raft_id: u64) -> Option<Arc<PeerLink>> {
         if let Some(link) = self.links.load().get(&raft_id) {
             return Some(Arc::clone(link));
         }
@@ -357,14 +357,14 @@ impl PeersInner {
     }
 
     /// Reports a member as unreachable, once per outage.
-    fn report_outage(&self, link: &Link) {
+    fn report_outage(&self, link: &PeerLink) {
         if link.mark_unreachable() {
             self.service.on_unreachable(link.id.raft_id);
         }
     }
 
     /// Counts and logs a member's certificate that has expired or is not yet valid.
-    fn warn_cert_validity(&self, link: &Link, found: &str) {
+    fn warn_cert_dates_invalid(&self, link: &PeerLink, found: &str) {
         self.counters.dates_wrong.fetch_add(1, Ordering::Relaxed);
         if self.dates.allow(link.id.raft_id) {
             let node = link.id.node;

@@ -16,13 +16,13 @@ const FRAME_CHARGE: usize = 64;
 
 /// A queued outgoing frame.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Frame {
+pub struct OutgoingPeerFrame {
     pub kind: u8,
     pub bytes: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EnqueueResult {
+pub enum PeerEnqueueResult {
     /// The frame was queued.
     Queued,
     /// The stream is down.
@@ -36,37 +36,37 @@ pub enum EnqueueResult {
 }
 
 #[derive(Debug, Default)]
-struct FrameQueue {
+struct PeerFrameQueueState {
     open: bool,
     full: bool,
     /// Whether another frame is expected soon.
     announced: bool,
     /// Whether the writer task has been woken for the queued frames.
     woken: bool,
-    frames: Vec<Frame>,
+    frames: Vec<OutgoingPeerFrame>,
     /// The bytes of queued frames, and of those that the writer has taken and not yet written.
     bytes: usize,
 }
 
 /// The outbox of one member.
 #[derive(Debug, Default)]
-pub struct Outbox {
-    waiting: Mutex<FrameQueue>,
+pub struct PeerFrameOutbox {
+    waiting: Mutex<PeerFrameQueueState>,
     filled: Notify,
 }
 
-impl Outbox {
-    fn lock(&self) -> MutexGuard<'_, FrameQueue> {
+impl PeerFrameOutbox {
+    fn lock(&self) -> MutexGuard<'_, PeerFrameQueueState> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a frame.
-    pub fn put(&self, kind: u8, bytes: Vec<u8>) -> EnqueueResult {
+    pub fn put(&self, kind: u8, bytes: Vec<u8>) -> PeerEnqueueResult {
         self.add(kind, bytes, true)
     }
 
     /// Adds a frame without waking the writer if another frame was announced.
-    pub fn put_batched(&self, kind: u8, bytes: Vec<u8>) -> EnqueueResult {
+    pub fn put_batched(&self, kind: u8, bytes: Vec<u8>) -> PeerEnqueueResult {
         self.add(kind, bytes, false)
     }
 
@@ -75,34 +75,38 @@ impl Outbox {
         self.lock().announced = true;
     }
 
-    fn add(&self, kind: u8, bytes: Vec<u8>, at_once: bool) -> EnqueueResult {
+    fn add(&self, kind: u8, bytes: Vec<u8>, at_once: bool) -> PeerEnqueueResult {
         if bytes.len() > FRAME_BYTES_MAX {
-            return EnqueueResult::Refused;
+            return PeerEnqueueResult::Refused;
         }
         let wakes = {
             let mut waiting = self.lock();
             let charge = bytes.len() + FRAME_CHARGE;
             if !waiting.open {
-                return EnqueueResult::Down;
+                return PeerEnqueueResult::Down;
             }
             if waiting.bytes + charge > BYTES_MAX {
                 let was_full = std::mem::replace(&mut waiting.full, true);
-                return if was_full { EnqueueResult::Full } else { EnqueueResult::BecameFull };
+                return if was_full {
+                    PeerEnqueueResult::Full
+                } else {
+                    PeerEnqueueResult::BecameFull
+                };
             }
             waiting.bytes += charge;
-            waiting.frames.push(Frame { kind, bytes });
+            waiting.frames.push(OutgoingPeerFrame { kind, bytes });
             waiting.announced &= !at_once;
             !waiting.announced && !std::mem::replace(&mut waiting.woken, true)
         };
         if wakes {
             self.filled.notify_one();
         }
-        EnqueueResult::Queued
+        PeerEnqueueResult::Queued
     }
 
     /// Waits for frames and moves all of them into `batch`, which must be empty. Pass the returned
     /// byte count to `release` after writing them. Cancel safe.
-    pub async fn take(&self, batch: &mut Vec<Frame>) -> usize {
+    pub async fn wait_and_take_frames(&self, batch: &mut Vec<OutgoingPeerFrame>) -> usize {
         loop {
             let taken = self.try_take(batch);
             if taken > 0 {
@@ -112,8 +116,8 @@ impl Outbox {
         }
     }
 
-    /// Like [`Outbox::take`], but returns 0 instead of waiting if the queue is empty.
-    pub fn try_take(&self, batch: &mut Vec<Frame>) -> usize {
+    /// Like [`PeerFrameOutbox::wait_and_take_frames`], but returns 0 instead of waiting if the queue is empty.
+    pub fn try_take(&self, batch: &mut Vec<OutgoingPeerFrame>) -> usize {
         let mut waiting = self.lock();
         std::mem::swap(&mut waiting.frames, batch);
         waiting.woken = false;
@@ -132,7 +136,7 @@ impl Outbox {
 
     /// Starts accepting frames. Called when the stream is up.
     pub fn open(&self) {
-        *self.lock() = FrameQueue { open: true, ..FrameQueue::default() };
+        *self.lock() = PeerFrameQueueState { open: true, ..PeerFrameQueueState::default() };
     }
 
     /// Drops the queued frames because the stream is down, and returns their number.
@@ -153,26 +157,26 @@ mod tests {
 
     #[test]
     fn outbox_is_bounded_and_reports_overflow_once() {
-        let outbox = Outbox::default();
-        assert_eq!(outbox.put(1, vec![1]), EnqueueResult::Down);
+        let outbox = PeerFrameOutbox::default();
+        assert_eq!(outbox.put(1, vec![1]), PeerEnqueueResult::Down);
         outbox.open();
-        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX + 1]), EnqueueResult::Refused);
-        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX]), EnqueueResult::Queued);
-        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), EnqueueResult::BecameFull);
-        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), EnqueueResult::Full);
-        assert_eq!(outbox.put(2, vec![7]), EnqueueResult::Queued);
+        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX + 1]), PeerEnqueueResult::Refused);
+        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX]), PeerEnqueueResult::Queued);
+        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), PeerEnqueueResult::BecameFull);
+        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), PeerEnqueueResult::Full);
+        assert_eq!(outbox.put(2, vec![7]), PeerEnqueueResult::Queued);
         let mut batch = Vec::new();
         let taken = outbox.try_take(&mut batch);
         assert_eq!(batch.iter().map(|frame| frame.kind).collect::<Vec<_>>(), [1, 2]);
         assert_eq!(
             outbox.put(3, vec![0; FRAME_BYTES_MAX]),
-            EnqueueResult::Full,
+            PeerEnqueueResult::Full,
             "taken is not written"
         );
         outbox.release_capacity(taken);
-        assert_eq!(outbox.put(3, vec![0; FRAME_BYTES_MAX]), EnqueueResult::Queued);
+        assert_eq!(outbox.put(3, vec![0; FRAME_BYTES_MAX]), PeerEnqueueResult::Queued);
         assert_eq!(outbox.close(), 1);
-        assert_eq!(outbox.put(4, Vec::new()), EnqueueResult::Down);
+        assert_eq!(outbox.put(4, Vec::new()), PeerEnqueueResult::Down);
         outbox.open();
         batch.clear();
         assert_eq!(outbox.try_take(&mut batch), 0);
@@ -180,42 +184,42 @@ mod tests {
 
     #[test]
     fn batched_frame_waits_for_the_announced_frame() {
-        let outbox = Outbox::default();
+        let outbox = PeerFrameOutbox::default();
         outbox.open();
         let is_woken = || outbox.filled.notified().now_or_never().is_some();
         let mut batch = Vec::new();
-        assert_eq!(outbox.put_batched(1, Vec::new()), EnqueueResult::Queued);
+        assert_eq!(outbox.put_batched(1, Vec::new()), PeerEnqueueResult::Queued);
         assert!(is_woken(), "nothing was announced");
         outbox.try_take(&mut batch);
         batch.clear();
         outbox.announce_upcoming_frame();
-        assert_eq!(outbox.put_batched(2, Vec::new()), EnqueueResult::Queued);
+        assert_eq!(outbox.put_batched(2, Vec::new()), PeerEnqueueResult::Queued);
         assert!(!is_woken());
-        assert_eq!(outbox.put(3, Vec::new()), EnqueueResult::Queued);
+        assert_eq!(outbox.put(3, Vec::new()), PeerEnqueueResult::Queued);
         assert!(is_woken());
-        assert_eq!(outbox.put_batched(4, Vec::new()), EnqueueResult::Queued);
+        assert_eq!(outbox.put_batched(4, Vec::new()), PeerEnqueueResult::Queued);
         outbox.try_take(&mut batch);
         assert!(batch.iter().map(|frame| frame.kind).eq([2, 3, 4]));
-        assert_eq!(outbox.put_batched(5, Vec::new()), EnqueueResult::Queued);
+        assert_eq!(outbox.put_batched(5, Vec::new()), PeerEnqueueResult::Queued);
         assert!(is_woken(), "the frame that was announced has left");
     }
 
     #[tokio::test]
     async fn a_writer_that_waits_is_woken_and_loses_nothing() {
-        let outbox = std::sync::Arc::new(Outbox::default());
+        let outbox = std::sync::Arc::new(PeerFrameOutbox::default());
         outbox.open();
         let writer = std::sync::Arc::clone(&outbox);
         let reading = tokio::spawn(async move {
             let (mut all, mut batch) = (Vec::new(), Vec::new());
             while all.len() < 1_000 {
-                let taken = writer.take(&mut batch).await;
+                let taken = writer.wait_and_take_frames(&mut batch).await;
                 writer.release_capacity(taken);
                 all.append(&mut batch);
             }
             all
         });
         for n in 0..1_000_u32 {
-            assert_eq!(outbox.put(1, n.to_be_bytes().to_vec()), EnqueueResult::Queued);
+            assert_eq!(outbox.put(1, n.to_be_bytes().to_vec()), PeerEnqueueResult::Queued);
             if n % 100 == 0 {
                 tokio::task::yield_now().await;
             }

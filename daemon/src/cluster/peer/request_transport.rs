@@ -5,10 +5,10 @@
 //! returned, because the member may have acted on the request. The server side passes requests to
 //! the service uninterpreted.
 
-use super::connection_state::Link;
+use super::connection_state::PeerLink;
 use super::dial::{self, DialError};
 use super::wire_format::ConnectionPurpose;
-use super::{PeerId, PeerService, PeersInner};
+use super::{PeerId, PeerMessageHandler, PeersInner};
 use bytes::Bytes;
 use http::Uri;
 use http::uri::{Authority, Scheme};
@@ -84,7 +84,7 @@ impl PeerError {
 
 /// The connection for requests to one member.
 #[derive(Debug, Default)]
-pub struct Client {
+pub struct PeerRequestConnection {
     sender: Option<SendRequest<Full<Bytes>>>,
     /// The time and error of the last failed dial.
     failed: Option<(Instant, Arc<DialError>)>,
@@ -93,7 +93,7 @@ pub struct Client {
 /// Sends a request and awaits the head of its response.
 pub async fn send(
     shared: &Arc<PeersInner>,
-    link: &Arc<Link>,
+    link: &Arc<PeerLink>,
     mut request: http::Request<Full<Bytes>>,
 ) -> Result<http::Response<Incoming>, PeerError> {
     let node = link.id.node;
@@ -134,7 +134,7 @@ fn add_scheme_and_host(uri: &mut Uri) {
 
 /// Discards the cached connection if `used` is closed or not ready. If another request has
 /// reconnected meanwhile, the new connection is discarded too, which only costs one more dial.
-async fn discard_connection(link: &Link, used: &SendRequest<Full<Bytes>>) {
+async fn discard_connection(link: &PeerLink, used: &SendRequest<Full<Bytes>>) {
     let mut client = link.client.lock().await;
     if used.is_closed() || !used.is_ready() {
         client.sender = None;
@@ -144,7 +144,7 @@ async fn discard_connection(link: &Link, used: &SendRequest<Full<Bytes>>) {
 /// Returns the open connection, or dials a new one. Concurrent callers share one attempt.
 async fn get_or_connect(
     shared: &Arc<PeersInner>,
-    link: &Arc<Link>,
+    link: &Arc<PeerLink>,
 ) -> Result<SendRequest<Full<Bytes>>, PeerError> {
     let node = link.id.node;
     let requested_at = Instant::now();
@@ -191,13 +191,14 @@ async fn get_or_connect(
 /// Serves the requests of a member until the connection ends.
 pub async fn serve_peer_requests<S>(
     shared: &PeersInner,
-    link: &Arc<Link>,
+    link: &Arc<PeerLink>,
     stream: S,
 ) -> Result<(), hyper::Error>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (service, from): (Arc<dyn PeerService>, PeerId) = (Arc::clone(&shared.service), link.id);
+    let (service, from): (Arc<dyn PeerMessageHandler>, PeerId) =
+        (Arc::clone(&shared.service), link.id);
     let peer_link = Arc::clone(link);
     let answer = service_fn(move |request| {
         peer_link.record_contact();

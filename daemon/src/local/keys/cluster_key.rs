@@ -10,7 +10,7 @@
 //! a 32-byte random salt, and thus its own AES-256-GCM key. The nonce can be zero, because no key
 //! is used twice. The part before the last dot is authenticated too.
 
-use super::{CLUSTER_KEY, KeyError};
+use super::{CLUSTER_KEY, NodeKeyError};
 use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwap;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -28,8 +28,8 @@ const KEY_BYTES: usize = 32;
 const DIGEST_BYTES: usize = 16;
 /// The maximum number of cluster keys. Rotations are rare, because they follow a node's removal.
 const KEYS_MAX: usize = 1000;
-const TOO_MANY: KeyError =
-    KeyError::Malformed { file: CLUSTER_KEY, reason: "there are too many keys" };
+const TOO_MANY: NodeKeyError =
+    NodeKeyError::Malformed { file: CLUSTER_KEY, reason: "there are too many keys" };
 /// The size limit of a plaintext. It fits all parameters of a call, whose body is at most 1 MiB.
 pub const SEALED_BYTES_MAX: usize = 2 << 20;
 
@@ -53,8 +53,8 @@ struct KeyRing {
 }
 
 impl KeyRing {
-    fn key(&self, number: u32) -> Result<&ClusterKey, KeyError> {
-        self.keys.get(&number).map(AsRef::as_ref).ok_or(KeyError::UnknownKey(number))
+    fn key(&self, number: u32) -> Result<&ClusterKey, NodeKeyError> {
+        self.keys.get(&number).map(AsRef::as_ref).ok_or(NodeKeyError::UnknownKey(number))
     }
 }
 
@@ -65,7 +65,7 @@ impl ClusterKeys {
         Some(ClusterKeys(ArcSwap::from_pointee(ring), AtomicU32::new(0)))
     }
 
-    fn generate_numbered(number: u32) -> Result<ClusterKeys, KeyError> {
+    fn generate_numbered(number: u32) -> Result<ClusterKeys, NodeKeyError> {
         let key = ClusterKey::new(Secret::new(random_bytes::<KEY_BYTES>()?))?;
         ClusterKeys::from_keys(BTreeMap::from([(number, Arc::new(key))])).ok_or(TOO_MANY)
     }
@@ -74,7 +74,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn generate() -> Result<ClusterKeys, KeyError> {
+    pub fn generate() -> Result<ClusterKeys, NodeKeyError> {
         ClusterKeys::generate_numbered(1)
     }
 
@@ -83,7 +83,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The system gives no random bytes, or there are too many keys.
-    pub fn rotated(&self) -> Result<ClusterKeys, KeyError> {
+    pub fn rotated(&self) -> Result<ClusterKeys, NodeKeyError> {
         self.merged_with(&self.generate_next(0)?)
     }
 
@@ -91,7 +91,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// As [`ClusterKeys::rotated`].
-    pub fn generate_next(&self, least: u32) -> Result<ClusterKeys, KeyError> {
+    pub fn generate_next(&self, least: u32) -> Result<ClusterKeys, NodeKeyError> {
         ClusterKeys::generate_numbered(
             self.newest_key_number().max(least).checked_add(1).ok_or(TOO_MANY)?,
         )
@@ -101,7 +101,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// There are too many keys.
-    pub(super) fn merged_with(&self, others: &ClusterKeys) -> Result<ClusterKeys, KeyError> {
+    pub(super) fn merged_with(&self, others: &ClusterKeys) -> Result<ClusterKeys, NodeKeyError> {
         let mut keys = self.0.load().keys.clone();
         keys.extend(others.0.load().keys.iter().map(|(number, key)| (*number, key.clone())));
         ClusterKeys::from_keys(keys).ok_or(TOO_MANY)
@@ -147,8 +147,8 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The content is malformed.
-    pub fn from_text(text: &Secret<String>) -> Result<ClusterKeys, KeyError> {
-        let malformed = |reason| KeyError::Malformed { file: CLUSTER_KEY, reason };
+    pub fn from_text(text: &Secret<String>) -> Result<ClusterKeys, NodeKeyError> {
+        let malformed = |reason| NodeKeyError::Malformed { file: CLUSTER_KEY, reason };
         let mut lines = text.expose().lines();
         if lines.next() != Some(HEADER) {
             return Err(malformed("its first line is not `tiebeam cluster key 1`"));
@@ -187,9 +187,9 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The value exceeds [`SEALED_BYTES_MAX`] bytes, or the system's random generator fails.
-    pub fn seal(&self, plain: &[u8]) -> Result<String, KeyError> {
+    pub fn seal(&self, plain: &[u8]) -> Result<String, NodeKeyError> {
         if plain.len() > SEALED_BYTES_MAX {
-            return Err(KeyError::Sealed("the value is too large"));
+            return Err(NodeKeyError::Sealed("the value is too large"));
         }
         let ring = self.0.load();
         let prefix = format!("sealed1.{}", ring.newest);
@@ -199,13 +199,13 @@ impl ClusterKeys {
         let mut value = Secret::new(Vec::with_capacity(plain.len() + aead::MAX_TAG_LEN));
         value.expose_mut().extend_from_slice(plain);
         key.seal_in_place_append_tag(zero_nonce(), aead::Aad::from(&prefix), value.expose_mut())
-            .map_err(|_| KeyError::Crypto("seal a value"))?;
+            .map_err(|_| NodeKeyError::Crypto("seal a value"))?;
         let sealed = [&salt[..], value.expose()].concat();
         Ok(format!("{prefix}.{}", BASE64.encode(sealed)))
     }
 
     /// Whether a value was sealed with the newest key.
-    pub fn uses_newest_key(&self, sealed: &str) -> bool {
+    pub fn is_sealed_with_newest_key(&self, sealed: &str) -> bool {
         sealed.starts_with(&format!("sealed1.{}.", self.newest_key_number()))
     }
 
@@ -213,22 +213,22 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The value is malformed or was tampered with, or this node lacks its key.
-    pub fn open(&self, sealed: &str) -> Result<Secret<Vec<u8>>, KeyError> {
-        let malformed = KeyError::Sealed("it is not of the form sealed1.<number>.<text>");
+    pub fn open(&self, sealed: &str) -> Result<Secret<Vec<u8>>, NodeKeyError> {
+        let malformed = NodeKeyError::Sealed("it is not of the form sealed1.<number>.<text>");
         let Some((prefix, text)) = sealed.rsplit_once('.') else { return Err(malformed) };
         let Some(number) = prefix.strip_prefix("sealed1.").and_then(parse_canonical_u32) else {
             return Err(malformed);
         };
         let mut bytes = BASE64.decode(text).map_err(|_| malformed)?;
         let Some((salt, value)) = bytes.split_first_chunk_mut::<KEY_BYTES>() else {
-            return Err(KeyError::Sealed("it is too short"));
+            return Err(NodeKeyError::Sealed("it is too short"));
         };
         let ring = self.0.load();
         let key = ring.key(number).inspect_err(|_| self.1.store(number, Relaxed))?;
         let plain = key
             .derive_value_key(salt)?
             .open_in_place(zero_nonce(), aead::Aad::from(prefix), value)
-            .map_err(|_| KeyError::Sealed("it was changed, or sealed by another cluster"))?;
+            .map_err(|_| NodeKeyError::Sealed("it was changed, or sealed by another cluster"))?;
         let opened = Secret::new(plain.to_vec());
         zeroize::Zeroize::zeroize(&mut bytes);
         Ok(opened)
@@ -239,7 +239,11 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// Cannot fail in practice, because the key set always contains its newest key.
-    pub fn commitment_salt(&self, job_id: &str, path: &str) -> Result<[u8; KEY_BYTES], KeyError> {
+    pub fn commitment_salt(
+        &self,
+        job_id: &str,
+        path: &str,
+    ) -> Result<[u8; KEY_BYTES], NodeKeyError> {
         let ring = self.0.load();
         let mut salt = hmac::Context::with_key(&ring.key(ring.newest)?.commit);
         salt.update(job_id.as_bytes());
@@ -258,7 +262,7 @@ impl ClusterKeys {
         job: &str,
         path: &str,
         value: &[u8],
-    ) -> Result<String, KeyError> {
+    ) -> Result<String, NodeKeyError> {
         let salt = self.commitment_salt(job, path)?;
         Ok(prefixed_sha256_hex(&[&salt, value]))
     }
@@ -285,7 +289,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn fresh_nonce(&self) -> Result<String, KeyError> {
+    pub fn fresh_nonce(&self) -> Result<String, NodeKeyError> {
         Ok(format!("{}.{}", self.newest_key_number(), BASE64.encode(random_bytes::<16>()?)))
     }
 
@@ -301,9 +305,9 @@ impl ClusterKeys {
         purpose: &str,
         id: &str,
         nonce: &str,
-    ) -> Result<Secret<String>, KeyError> {
+    ) -> Result<Secret<String>, NodeKeyError> {
         let number = nonce.split_once('.').and_then(|(number, _)| parse_canonical_u32(number));
-        let number = number.ok_or(KeyError::Sealed("its nonce names no key"))?;
+        let number = number.ok_or(NodeKeyError::Sealed("its nonce names no key"))?;
         let mut mac = hmac::Context::with_key(&self.0.load().key(number)?.token);
         // Domain separation: a bearer token's MAC input begins with `tb1.`, and this input never
         // does.
@@ -318,7 +322,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// This node lacks the key.
-    pub fn token_mac(&self, number: u32, text: &str) -> Result<[u8; KEY_BYTES], KeyError> {
+    pub fn token_mac(&self, number: u32, text: &str) -> Result<[u8; KEY_BYTES], NodeKeyError> {
         digest_to_array(hmac::sign(&self.0.load().key(number)?.token, text.as_bytes()).as_ref())
     }
 
@@ -330,14 +334,14 @@ impl ClusterKeys {
 }
 
 impl ClusterKey {
-    fn new(root: Secret<[u8; KEY_BYTES]>) -> Result<ClusterKey, KeyError> {
+    fn new(root: Secret<[u8; KEY_BYTES]>) -> Result<ClusterKey, NodeKeyError> {
         let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, HEADER.as_bytes());
         let prk = salt.extract(root.expose());
-        let derived = |name: &'static str| -> Result<Secret<[u8; KEY_BYTES]>, KeyError> {
+        let derived = |name: &'static str| -> Result<Secret<[u8; KEY_BYTES]>, NodeKeyError> {
             let mut bytes = Secret::new([0; KEY_BYTES]);
             prk.expand(&[name.as_bytes()], hkdf::HKDF_SHA256)
                 .and_then(|okm| okm.fill(bytes.expose_mut()))
-                .map_err(|_| KeyError::Crypto("derive a key"))?;
+                .map_err(|_| NodeKeyError::Crypto("derive a key"))?;
             Ok(bytes)
         };
         Ok(ClusterKey {
@@ -350,11 +354,11 @@ impl ClusterKey {
     }
 
     /// Derives the encryption key for one sealed value from its salt.
-    fn derive_value_key(&self, salt: &[u8; KEY_BYTES]) -> Result<aead::LessSafeKey, KeyError> {
+    fn derive_value_key(&self, salt: &[u8; KEY_BYTES]) -> Result<aead::LessSafeKey, NodeKeyError> {
         self.seal
             .expand(&[b"sealed value 1", salt], &aead::AES_256_GCM)
             .map(|okm| aead::LessSafeKey::new(aead::UnboundKey::from(okm)))
-            .map_err(|_| KeyError::Crypto("derive a key"))
+            .map_err(|_| NodeKeyError::Crypto("derive a key"))
     }
 }
 
@@ -368,11 +372,11 @@ pub fn hash_one_time_secret(secret: &str) -> String {
 ///
 /// # Errors
 /// The system's random generator fails.
-pub fn random_bytes<const N: usize>() -> Result<[u8; N], KeyError> {
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], NodeKeyError> {
     let mut bytes = [0; N];
     ring::rand::SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| KeyError::Crypto("give random bytes"))?;
+        .map_err(|_| NodeKeyError::Crypto("give random bytes"))?;
     Ok(bytes)
 }
 
@@ -391,8 +395,8 @@ pub(crate) fn parse_canonical_u32(text: &str) -> Option<u32> {
     text.parse::<u32>().ok().filter(|number| number.to_string() == text)
 }
 
-fn digest_to_array(digest: &[u8]) -> Result<[u8; KEY_BYTES], KeyError> {
-    digest.try_into().map_err(|_| KeyError::Crypto("make a digest of 32 bytes"))
+fn digest_to_array(digest: &[u8]) -> Result<[u8; KEY_BYTES], NodeKeyError> {
+    digest.try_into().map_err(|_| NodeKeyError::Crypto("make a digest of 32 bytes"))
 }
 
 fn zero_nonce() -> aead::Nonce {
@@ -482,7 +486,7 @@ mod tests {
         assert_eq!(new.newest_key_number(), 3);
         assert!(new.open(&sealed).is_ok());
         let newer = new.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
-        assert!(matches!(old.open(&newer), Err(KeyError::UnknownKey(3))));
+        assert!(matches!(old.open(&newer), Err(NodeKeyError::UnknownKey(3))));
         assert_eq!(new.fingerprint(2), old.fingerprint(2));
         assert_ne!(
             new.fingerprint(3),

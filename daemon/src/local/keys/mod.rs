@@ -17,8 +17,8 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
-use tiebeam_core::replicated_state::SharedKey;
-use tiebeamd_store::durable_file::{self, DurableError};
+use tiebeam_core::replicated_state::ClusterKeyStatus;
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 
 /// The folder's name below the data folder.
 pub const FOLDER: &str = "keys";
@@ -33,10 +33,10 @@ pub const CA_KEY: &str = "ca.key";
 
 /// A key cannot be made, read or used.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyError {
+pub enum NodeKeyError {
     /// A key file could not be written.
     #[error("cannot write a key file")]
-    Write(#[source] DurableError),
+    Write(#[source] DurableFileWriteError),
     /// A key file or the folder could not be read.
     #[error("cannot read {}", path.display())]
     Read {
@@ -108,17 +108,17 @@ impl NodeKeys {
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
-    pub fn create(data: &Path) -> Result<NodeKeys, KeyError> {
+    pub fn create(data: &Path) -> Result<NodeKeys, NodeKeyError> {
         NodeKeys::create_with_cluster_keys(data, ClusterKeys::generate()?, None)
     }
 
-    fn write_key_files(&self, data: &Path) -> Result<(), KeyError> {
+    fn write_key_files(&self, data: &Path) -> Result<(), NodeKeyError> {
         let folder = data.join(FOLDER);
-        durable_file::ensure_dir(&folder, 0o700).map_err(KeyError::Write)?;
+        durable_file::ensure_dir(&folder, 0o700).map_err(NodeKeyError::Write)?;
         let write = |name: &str, text: &Secret<String>| {
             let path = folder.join(name);
             durable_file::create_new_file(&path, text.expose().as_bytes(), 0o600)
-                .map_err(KeyError::Write)
+                .map_err(NodeKeyError::Write)
         };
         write(NODE_KEY, &self.node_key)?;
         write(CLUSTER_KEY, &self.cluster.to_text())?;
@@ -137,7 +137,7 @@ impl NodeKeys {
         data: &Path,
         cluster: ClusterKeys,
         ca_key: Option<Secret<String>>,
-    ) -> Result<NodeKeys, KeyError> {
+    ) -> Result<NodeKeys, NodeKeyError> {
         let ca_key = match ca_key {
             Some(key) => key,
             None => generate_private_key()?,
@@ -158,11 +158,11 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be generated or written.
-    pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), KeyError> {
+    pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), NodeKeyError> {
         let key = generate_private_key()?;
         let path = data.join(FOLDER).join(CA_KEY);
         durable_file::replace_atomically(&path, key.expose().as_bytes(), 0o600)
-            .map_err(KeyError::Write)?;
+            .map_err(NodeKeyError::Write)?;
         self.ca_key = Some(key);
         Ok(())
     }
@@ -171,12 +171,12 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be generated or written.
-    pub fn rotate_cluster_key(&mut self, data: &Path) -> Result<(), KeyError> {
+    pub fn rotate_cluster_key(&mut self, data: &Path) -> Result<(), NodeKeyError> {
         let rotated = self.cluster.rotated()?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         let text = rotated.to_text();
         durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
-            .map_err(KeyError::Write)?;
+            .map_err(NodeKeyError::Write)?;
         self.cluster = rotated.into();
         Ok(())
     }
@@ -186,16 +186,16 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be generated, written or read.
-    pub fn ensure_node_key(data: &Path) -> Result<Secret<String>, KeyError> {
+    pub fn ensure_node_key(data: &Path) -> Result<Secret<String>, NodeKeyError> {
         let folder = data.join(FOLDER);
-        durable_file::ensure_dir(&folder, 0o700).map_err(KeyError::Write)?;
+        durable_file::ensure_dir(&folder, 0o700).map_err(NodeKeyError::Write)?;
         let path = folder.join(NODE_KEY);
         if path.exists() {
             return read_private_key_pem(&path, NODE_KEY);
         }
         let key = generate_private_key()?;
         durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
-            .map_err(KeyError::Write)?;
+            .map_err(NodeKeyError::Write)?;
         Ok(key)
     }
 
@@ -203,18 +203,18 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The keys are malformed or cannot be written.
-    pub fn store_cluster_keys(data: &Path, text: &Secret<String>) -> Result<(), KeyError> {
+    pub fn store_cluster_keys(data: &Path, text: &Secret<String>) -> Result<(), NodeKeyError> {
         ClusterKeys::from_text(text)?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable_file::replace_atomically(&path, text.expose().as_bytes(), 0o600)
-            .map_err(KeyError::Write)
+            .map_err(NodeKeyError::Write)
     }
 
     /// Reads the keys of a data folder.
     ///
     /// # Errors
     /// A key is damaged, accessible to others, or missing. Only the CA key is optional.
-    pub fn load(data: &Path) -> Result<NodeKeys, KeyError> {
+    pub fn load(data: &Path) -> Result<NodeKeys, NodeKeyError> {
         let folder = data.join(FOLDER);
         check_mode_and_owner(&folder, 0o700)?;
         let ca_path = folder.join(CA_KEY);
@@ -244,7 +244,7 @@ impl NodeKeys {
 
     /// Returns the number of the cluster key `named` if this node has a key with the same number
     /// and fingerprint, otherwise 0.
-    pub fn key_number_if_present(&self, named: &SharedKey) -> u32 {
+    pub fn key_number_if_present(&self, named: &ClusterKeyStatus) -> u32 {
         let has_key = |keys: &ClusterKeys| {
             keys.fingerprint(named.number).is_some_and(|print| print == named.print)
         };
@@ -264,11 +264,11 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key cannot be written.
-    pub fn store_next_key(&self, data: &Path, next: ClusterKeys) -> Result<(), KeyError> {
+    pub fn store_next_key(&self, data: &Path, next: ClusterKeys) -> Result<(), NodeKeyError> {
         let _guard = self.lock_files();
         let path = data.join(FOLDER).join(NEXT_CLUSTER_KEY);
         durable_file::replace_atomically(&path, next.to_text().expose().as_bytes(), 0o600)
-            .map_err(KeyError::Write)?;
+            .map_err(NodeKeyError::Write)?;
         self.next.store(Some(Arc::new(next)));
         Ok(())
     }
@@ -278,7 +278,11 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key file cannot be written.
-    pub fn activate_next_key(&self, data: &Path, named: &SharedKey) -> Result<bool, KeyError> {
+    pub fn activate_next_key(
+        &self,
+        data: &Path,
+        named: &ClusterKeyStatus,
+    ) -> Result<bool, NodeKeyError> {
         let _guard = self.lock_files();
         let next = self.next.load_full();
         let Some(next) = next.filter(|next| {
@@ -298,15 +302,19 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The keys cannot be written.
-    pub fn store_earlier_keys(&self, data: &Path, earlier: &ClusterKeys) -> Result<(), KeyError> {
+    pub fn store_earlier_keys(
+        &self,
+        data: &Path,
+        earlier: &ClusterKeys,
+    ) -> Result<(), NodeKeyError> {
         let _guard = self.lock_files();
         self.write_and_activate(data, &earlier.merged_with(&self.cluster)?)
     }
 
-    fn write_and_activate(&self, data: &Path, all: &ClusterKeys) -> Result<(), KeyError> {
+    fn write_and_activate(&self, data: &Path, all: &ClusterKeys) -> Result<(), NodeKeyError> {
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable_file::replace_atomically(&path, all.to_text().expose().as_bytes(), 0o600)
-            .map_err(KeyError::Write)?;
+            .map_err(NodeKeyError::Write)?;
         self.cluster.replace(all);
         Ok(())
     }
@@ -320,14 +328,14 @@ impl NodeKeys {
     ///
     /// # Errors
     /// The key is malformed or cannot be written.
-    pub fn store_ca_key(&self, data: &Path, key: Secret<String>) -> Result<(), KeyError> {
-        rcgen::KeyPair::from_pem(key.expose()).map_err(|_| KeyError::Malformed {
+    pub fn store_ca_key(&self, data: &Path, key: Secret<String>) -> Result<(), NodeKeyError> {
+        rcgen::KeyPair::from_pem(key.expose()).map_err(|_| NodeKeyError::Malformed {
             file: CA_KEY,
             reason: "no private key in PKCS #8 PEM",
         })?;
         let path = data.join(FOLDER).join(CA_KEY);
         durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
-            .map_err(KeyError::Write)?;
+            .map_err(NodeKeyError::Write)?;
         // There is no race, because only one task on this node fetches the key.
         let _ = self.late_ca_key.set(key);
         Ok(())
@@ -335,36 +343,36 @@ impl NodeKeys {
 }
 
 /// A new private key (ECDSA P-256, PKCS #8, PEM).
-fn generate_private_key() -> Result<Secret<String>, KeyError> {
-    let pair = rcgen::KeyPair::generate().map_err(KeyError::Generate)?;
+fn generate_private_key() -> Result<Secret<String>, NodeKeyError> {
+    let pair = rcgen::KeyPair::generate().map_err(NodeKeyError::Generate)?;
     Ok(Secret::new(pair.serialize_pem()))
 }
 
-fn read_private_key_pem(path: &Path, file: &'static str) -> Result<Secret<String>, KeyError> {
+fn read_private_key_pem(path: &Path, file: &'static str) -> Result<Secret<String>, NodeKeyError> {
     let text = read_owner_only_file(path)?;
     rcgen::KeyPair::from_pem(text.expose())
-        .map_err(|_| KeyError::Malformed { file, reason: "no private key in PKCS #8 PEM" })?;
+        .map_err(|_| NodeKeyError::Malformed { file, reason: "no private key in PKCS #8 PEM" })?;
     Ok(text)
 }
 
-fn read_owner_only_file(path: &Path) -> Result<Secret<String>, KeyError> {
+fn read_owner_only_file(path: &Path) -> Result<Secret<String>, NodeKeyError> {
     check_mode_and_owner(path, 0o600)?;
     fs::read_to_string(path)
         .map(Secret::new)
-        .map_err(|source| KeyError::Read { path: path.to_owned(), source })
+        .map_err(|source| NodeKeyError::Read { path: path.to_owned(), source })
 }
 
-fn check_mode_and_owner(path: &Path, wanted: u32) -> Result<(), KeyError> {
+fn check_mode_and_owner(path: &Path, wanted: u32) -> Result<(), NodeKeyError> {
     let path_buf = || path.to_owned();
-    let found =
-        fs::symlink_metadata(path).map_err(|source| KeyError::Read { path: path_buf(), source })?;
+    let found = fs::symlink_metadata(path)
+        .map_err(|source| NodeKeyError::Read { path: path_buf(), source })?;
     let mode = found.permissions().mode() & 0o7777;
     if mode != wanted {
-        return Err(KeyError::Mode { path: path_buf(), found: mode, wanted });
+        return Err(NodeKeyError::Mode { path: path_buf(), found: mode, wanted });
     }
     let user = rustix::process::geteuid().as_raw();
     if found.uid() != user {
-        return Err(KeyError::Owner { path: path_buf(), found: found.uid(), wanted: user });
+        return Err(NodeKeyError::Owner { path: path_buf(), found: found.uid(), wanted: user });
     }
     Ok(())
 }
@@ -387,7 +395,7 @@ mod tests {
         assert_eq!(made.cluster.to_text().expose(), read.cluster.to_text().expose());
         assert_ne!(read.node_key.expose(), read.ca_key.expect("a CA key").expose());
         let again = NodeKeys::create(data.path()).err().expect("no second set of keys");
-        assert!(matches!(again, KeyError::Write(e) if e.already_exists()));
+        assert!(matches!(again, NodeKeyError::Write(e) if e.already_exists()));
     }
 
     #[test]
@@ -414,8 +422,8 @@ mod tests {
         let shared = keys.cluster.clone();
         let next = keys.cluster.generate_next(0).unwrap_or_else(|e| panic!("{e}"));
         let print = next.fingerprint(2).expect("its number is 2");
-        let named = SharedKey { number: 2, print, used: true, due: false };
-        let other = SharedKey { print: "another".into(), ..named.clone() };
+        let named = ClusterKeyStatus { number: 2, print, used: true, due: false };
+        let other = ClusterKeyStatus { print: "another".into(), ..named.clone() };
         assert_eq!(keys.key_number_if_present(&named), 0);
         keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(
@@ -458,10 +466,10 @@ mod tests {
         let next = others.generate_next(0).unwrap_or_else(|e| panic!("{e}"));
         let print = next.fingerprint(3).expect("its number is 3");
         keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
-        let named = SharedKey { number: 3, print, used: true, due: false };
+        let named = ClusterKeyStatus { number: 3, print, used: true, due: false };
         assert!(keys.activate_next_key(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
         assert_eq!(keys.cluster.missing_key_number(), 0, "nobody needed it yet");
-        assert!(matches!(keys.cluster.open(&sealed), Err(KeyError::UnknownKey(2))));
+        assert!(matches!(keys.cluster.open(&sealed), Err(NodeKeyError::UnknownKey(2))));
         assert_eq!(keys.cluster.missing_key_number(), 2);
         keys.store_earlier_keys(data.path(), &others).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!((keys.cluster.missing_key_number(), keys.cluster.newest_key_number()), (0, 3));
@@ -478,9 +486,9 @@ mod tests {
         assert!(NodeKeys::load(data.path()).is_ok_and(|keys| keys.ca_key.is_none()));
         fs::write(folder.join(NODE_KEY), "-----BEGIN PRIVATE KEY-----").expect("written");
         let error = NodeKeys::load(data.path()).err().expect("damaged");
-        assert!(matches!(error, KeyError::Malformed { file: NODE_KEY, .. }), "{error}");
+        assert!(matches!(error, NodeKeyError::Malformed { file: NODE_KEY, .. }), "{error}");
         fs::remove_file(folder.join(NODE_KEY)).expect("removed");
         let error = NodeKeys::load(data.path()).err().expect("missing");
-        assert!(matches!(error, KeyError::Read { .. }), "{error}");
+        assert!(matches!(error, NodeKeyError::Read { .. }), "{error}");
     }
 }

@@ -31,7 +31,7 @@ pub struct SettingKey {
     pub doc: &'static [&'static str],
 }
 
-const fn setting_key(
+const fn define_setting_key(
     path: &'static str,
     kind: SettingKind,
     reloadable: bool,
@@ -42,7 +42,7 @@ const fn setting_key(
 
 /// All keys, in the order of the file.
 pub const KEYS: &[SettingKey] = &[
-    setting_key(
+    define_setting_key(
         "listen",
         SettingKind::Text,
         false,
@@ -51,13 +51,13 @@ pub const KEYS: &[SettingKey] = &[
             "port. 0.0.0.0 and [::] mean every address, and require `advertise` to be set.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "advertise",
         SettingKind::Optional,
         false,
         &["HOST:PORT announced to clients and other nodes, if it differs from `listen`."],
     ),
-    setting_key(
+    define_setting_key(
         "rpc.on_follower",
         SettingKind::Text,
         true,
@@ -66,7 +66,7 @@ pub const KEYS: &[SettingKey] = &[
             "the master's address, and `forward` passes the call on to the master.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "rpc.origins",
         SettingKind::List,
         true,
@@ -75,13 +75,13 @@ pub const KEYS: &[SettingKey] = &[
             "are none, so requests that a browser sends for such pages are refused.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "rpc.hosts",
         SettingKind::List,
         true,
         &["Names, without a port, accepted in `Host` besides the nodes' addresses and names."],
     ),
-    setting_key(
+    define_setting_key(
         "metrics.listen",
         SettingKind::Optional,
         false,
@@ -90,49 +90,49 @@ pub const KEYS: &[SettingKey] = &[
             "only.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "console.enabled",
         SettingKind::Bool,
         true,
         &["Whether this node serves /console/ to browsers."],
     ),
-    setting_key(
+    define_setting_key(
         "console.idle_s",
         SettingKind::Number,
         true,
         &["Seconds without a click or a key press after which a console session ends."],
     ),
-    setting_key(
+    define_setting_key(
         "images.listen",
         SettingKind::Optional,
         false,
         &["ADDRESS:PORT of a plain HTTP listener from which BMCs fetch firmware images."],
     ),
-    setting_key(
+    define_setting_key(
         "images.advertise",
         SettingKind::Optional,
         true,
         &["IP:PORT announced to BMCs, if they reach that listener through NAT."],
     ),
-    setting_key(
+    define_setting_key(
         "images.folder",
         SettingKind::Optional,
         true,
         &["The only directory on this machine from which firmware_image_load may read."],
     ),
-    setting_key(
+    define_setting_key(
         "exec.enabled",
         SettingKind::Bool,
         true,
         &["Whether jobs may start programs on this node at all."],
     ),
-    setting_key(
+    define_setting_key(
         "exec.allow",
         SettingKind::List,
         true,
         &["The programs that may be started, as absolute paths. Nothing else is ever started."],
     ),
-    setting_key(
+    define_setting_key(
         "exec.users",
         SettingKind::List,
         true,
@@ -141,25 +141,25 @@ pub const KEYS: &[SettingKey] = &[
             "Nothing runs as uid 0 unless `root` is named here.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "exec.output_bytes_max",
         SettingKind::Text,
         true,
         &["Maximum output kept per command. Further output is dropped and counted."],
     ),
-    setting_key(
+    define_setting_key(
         "log.level",
         SettingKind::Text,
         true,
         &["The minimum level of the daemon's own log: error, warn, info, debug or trace."],
     ),
-    setting_key(
+    define_setting_key(
         "log.format",
         SettingKind::Text,
         false,
         &["The format of log lines on standard error: `text` or `json`."],
     ),
-    setting_key(
+    define_setting_key(
         "history.bytes_max",
         SettingKind::Text,
         true,
@@ -168,7 +168,7 @@ pub const KEYS: &[SettingKey] = &[
             "deleted.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "disk.free_bytes_min",
         SettingKind::Text,
         true,
@@ -177,13 +177,13 @@ pub const KEYS: &[SettingKey] = &[
             "refused as too_busy. Reads still work, and running jobs can finish.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "disk.free_percent_min",
         SettingKind::Number,
         true,
         &["The same limit as a percentage of the file system. The larger of the two applies."],
     ),
-    setting_key(
+    define_setting_key(
         "disk.reserve_bytes",
         SettingKind::Text,
         true,
@@ -193,25 +193,25 @@ pub const KEYS: &[SettingKey] = &[
             "log.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "unix_socket.group",
         SettingKind::Text,
         false,
         &["The operating system group that may connect to tiebeam.sock."],
     ),
-    setting_key(
+    define_setting_key(
         "unix_socket.remote_root",
         SettingKind::Bool,
         true,
         &["Whether root on another node's socket counts as the cluster's `root` on this node."],
     ),
-    setting_key(
+    define_setting_key(
         "peer.listen",
         SettingKind::Optional,
         false,
         &["ADDRESS:PORT of a second port, for nodes only. (Not supported in this version.)"],
     ),
-    setting_key(
+    define_setting_key(
         "peer.addresses",
         SettingKind::List,
         false,
@@ -220,7 +220,7 @@ pub const KEYS: &[SettingKey] = &[
             "node_modify. Remove the entries once the configuration has the new addresses.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "raft.tick_ms",
         SettingKind::Number,
         false,
@@ -229,7 +229,7 @@ pub const KEYS: &[SettingKey] = &[
             "nodes.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "raft.election_ticks",
         SettingKind::Number,
         false,
@@ -238,7 +238,7 @@ pub const KEYS: &[SettingKey] = &[
             "heartbeats.",
         ],
     ),
-    setting_key(
+    define_setting_key(
         "raft.heartbeat_ticks",
         SettingKind::Number,
         false,

@@ -5,7 +5,7 @@
 //! authenticated as associated data. The only I/O is reading the passphrase file.
 
 use crate::local::keys::cluster_key::random_bytes;
-use crate::local::keys::{ClusterKeys, KeyError};
+use crate::local::keys::{ClusterKeys, NodeKeyError};
 use crate::local::secret_wrapper::Secret;
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -26,7 +26,7 @@ const PASSPHRASE_BYTES_MIN: usize = 12;
 const SEPARATOR: u8 = 0;
 
 #[derive(Debug, thiserror::Error)]
-pub enum SealedKeysError {
+pub enum BackupKeyEncryptionError {
     /// The passphrase's file cannot be read.
     #[error("cannot read the passphrase file {}", .0.display())]
     PassphraseFile(PathBuf, #[source] std::io::Error),
@@ -41,7 +41,7 @@ pub enum SealedKeysError {
     WrongPassphrase,
     /// A decrypted key is invalid, or no salt could be generated.
     #[error("a key in the backup cannot be used")]
-    Key(#[source] KeyError),
+    Key(#[source] NodeKeyError),
     /// A cryptographic operation failed.
     #[error("the system's cryptography refused to {0}")]
     Crypto(&'static str),
@@ -49,7 +49,7 @@ pub enum SealedKeysError {
 
 /// The encrypted keys as they are stored in the backup.
 #[derive(Serialize, Deserialize)]
-struct SealedKeysFile {
+struct EncryptedBackupKeys {
     format: u32,
     memory_kib: u32,
     passes: u32,
@@ -59,7 +59,7 @@ struct SealedKeysFile {
 }
 
 /// The decrypted keys of a backup.
-pub struct DecryptedKeys {
+pub struct DecryptedBackupKeys {
     pub cluster: ClusterKeys,
     /// The CA's private key (PEM), if the backup's node had it.
     pub ca_key: Option<Secret<String>>,
@@ -69,13 +69,13 @@ pub struct DecryptedKeys {
 ///
 /// # Errors
 /// The file cannot be read, or the line is too short.
-pub fn read_passphrase(file: &Path) -> Result<Secret<String>, SealedKeysError> {
+pub fn read_passphrase(file: &Path) -> Result<Secret<String>, BackupKeyEncryptionError> {
     let text = std::fs::read_to_string(file)
-        .map_err(|error| SealedKeysError::PassphraseFile(file.to_owned(), error))?;
+        .map_err(|error| BackupKeyEncryptionError::PassphraseFile(file.to_owned(), error))?;
     let text = Zeroizing::new(text);
     let line = text.lines().next().unwrap_or_default();
     if line.len() < PASSPHRASE_BYTES_MIN {
-        return Err(SealedKeysError::Passphrase(file.to_owned()));
+        return Err(BackupKeyEncryptionError::Passphrase(file.to_owned()));
     }
     Ok(Secret::new(line.to_owned()))
 }
@@ -88,11 +88,11 @@ pub fn encrypt_keys(
     cluster: &ClusterKeys,
     ca_key: Option<&Secret<String>>,
     passphrase: &Secret<String>,
-) -> Result<Vec<u8>, SealedKeysError> {
+) -> Result<Vec<u8>, BackupKeyEncryptionError> {
     let (memory_kib, passes, lanes) = COST;
-    let salt = BASE64.encode(random_bytes::<32>().map_err(SealedKeysError::Key)?);
+    let salt = BASE64.encode(random_bytes::<32>().map_err(BackupKeyEncryptionError::Key)?);
     let mut sealed =
-        SealedKeysFile { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
+        EncryptedBackupKeys { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
     let (cluster, ca_key) = (cluster.to_text(), ca_key.map(|key| key.expose().as_str()));
     // Reserve space for the keys and the tag, so that no reallocation leaves a copy in memory.
     let length = cluster.expose().len() + ca_key.map_or(0, str::len) + 1 + aead::MAX_TAG_LEN;
@@ -103,9 +103,10 @@ pub fn encrypt_keys(
     let key = sealed.derive_key(passphrase)?;
     let aad = aead::Aad::from(sealed.associated_data());
     key.seal_in_place_append_tag(zero_nonce(), aad, &mut *bytes)
-        .map_err(|_| SealedKeysError::Crypto("seal the keys"))?;
+        .map_err(|_| BackupKeyEncryptionError::Crypto("seal the keys"))?;
     sealed.sealed = BASE64.encode(&*bytes);
-    serde_json::to_vec_pretty(&sealed).map_err(|_| SealedKeysError::Crypto("write the keys"))
+    serde_json::to_vec_pretty(&sealed)
+        .map_err(|_| BackupKeyEncryptionError::Crypto("write the keys"))
 }
 
 /// Decrypts the keys of a backup.
@@ -115,56 +116,58 @@ pub fn encrypt_keys(
 pub fn decrypt_keys(
     entry: &[u8],
     passphrase: &Secret<String>,
-) -> Result<DecryptedKeys, SealedKeysError> {
-    let sealed: SealedKeysFile = serde_json::from_slice(entry)
-        .map_err(|_| SealedKeysError::Format("it is not their form"))?;
+) -> Result<DecryptedBackupKeys, BackupKeyEncryptionError> {
+    let sealed: EncryptedBackupKeys = serde_json::from_slice(entry)
+        .map_err(|_| BackupKeyEncryptionError::Format("it is not their form"))?;
     if sealed.format != 1 {
-        return Err(SealedKeysError::Format("a later version sealed them"));
+        return Err(BackupKeyEncryptionError::Format("a later version sealed them"));
     }
     let (memory, passes, lanes) = COST_MAX;
     if sealed.memory_kib > memory || sealed.passes > passes || sealed.lanes > lanes {
-        return Err(SealedKeysError::Format("they ask for more work than is allowed"));
+        return Err(BackupKeyEncryptionError::Format("they ask for more work than is allowed"));
     }
     let mut bytes = Zeroizing::new(
-        BASE64.decode(&sealed.sealed).map_err(|_| SealedKeysError::Format("it is no base64url"))?,
+        BASE64
+            .decode(&sealed.sealed)
+            .map_err(|_| BackupKeyEncryptionError::Format("it is no base64url"))?,
     );
     let key = sealed.derive_key(passphrase)?;
     let aad = aead::Aad::from(sealed.associated_data());
     let plain = key
         .open_in_place(zero_nonce(), aad, &mut bytes)
-        .map_err(|_| SealedKeysError::WrongPassphrase)?;
-    let malformed = || SealedKeysError::Format("they are not keys");
+        .map_err(|_| BackupKeyEncryptionError::WrongPassphrase)?;
+    let malformed = || BackupKeyEncryptionError::Format("they are not keys");
     let plain = std::str::from_utf8(plain).map_err(|_| malformed())?;
     let (cluster, ca_key) = plain.split_once(char::from(SEPARATOR)).ok_or_else(malformed)?;
     let cluster = Secret::new(cluster.to_owned());
-    Ok(DecryptedKeys {
-        cluster: ClusterKeys::from_text(&cluster).map_err(SealedKeysError::Key)?,
+    Ok(DecryptedBackupKeys {
+        cluster: ClusterKeys::from_text(&cluster).map_err(BackupKeyEncryptionError::Key)?,
         ca_key: (!ca_key.is_empty()).then(|| Secret::new(ca_key.to_owned())),
     })
 }
 
-impl SealedKeysFile {
+impl EncryptedBackupKeys {
     fn associated_data(&self) -> String {
-        let SealedKeysFile { format, memory_kib, passes, lanes, salt, .. } = self;
+        let EncryptedBackupKeys { format, memory_kib, passes, lanes, salt, .. } = self;
         format!("tiebeam backup keys {format} argon2id {memory_kib} {passes} {lanes} {salt}")
     }
 
     fn derive_key(
         &self,
         passphrase: &Secret<String>,
-    ) -> Result<aead::LessSafeKey, SealedKeysError> {
+    ) -> Result<aead::LessSafeKey, BackupKeyEncryptionError> {
         let params = Params::new(self.memory_kib, self.passes, self.lanes, Some(32))
-            .map_err(|_| SealedKeysError::Format("their cost cannot be"))?;
+            .map_err(|_| BackupKeyEncryptionError::Format("their cost cannot be"))?;
         let salt = BASE64
             .decode(&self.salt)
-            .map_err(|_| SealedKeysError::Format("their salt is no base64url"))?;
+            .map_err(|_| BackupKeyEncryptionError::Format("their salt is no base64url"))?;
         let mut key = Zeroizing::new([0; 32]);
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
             .hash_password_into(passphrase.expose().as_bytes(), &salt, &mut *key)
-            .map_err(|_| SealedKeysError::Crypto("derive a key from the passphrase"))?;
+            .map_err(|_| BackupKeyEncryptionError::Crypto("derive a key from the passphrase"))?;
         aead::UnboundKey::new(&aead::AES_256_GCM, &*key)
             .map(aead::LessSafeKey::new)
-            .map_err(|_| SealedKeysError::Crypto("take a key"))
+            .map_err(|_| BackupKeyEncryptionError::Crypto("take a key"))
     }
 }
 
@@ -188,7 +191,10 @@ mod tests {
         assert_eq!(opened.cluster.to_text().expose(), cluster.to_text().expose());
         assert_eq!(opened.ca_key.unwrap().expose(), ca_key.expose());
         let wrong = Secret::new("correct horse battery!".to_owned());
-        assert!(matches!(decrypt_keys(&part, &wrong), Err(SealedKeysError::WrongPassphrase)));
+        assert!(matches!(
+            decrypt_keys(&part, &wrong),
+            Err(BackupKeyEncryptionError::WrongPassphrase)
+        ));
         for (from, to) in [("\"passes\": 4", "\"passes\": 3"), ("\"lanes\": 1", "\"lanes\": 9")] {
             let changed = text.replace(from, to);
             assert_ne!(changed, text);

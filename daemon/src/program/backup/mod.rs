@@ -16,19 +16,19 @@ mod tests;
 
 use crate::local::ca::{self, CaError};
 use crate::local::hardening::{self, HardeningError};
-use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::secret_wrapper::Secret;
 use crate::local::wall_clock::wall_now;
-use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError, ReplayedState};
 use archive_format::{BackupFileError, BackupManifest, BackupWriter};
-use key_encryption::SealedKeysError;
+use key_encryption::BackupKeyEncryptionError;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain;
-use tiebeamd_store::history::backup_files::{self, ExportFile};
+use tiebeamd_store::history::backup_files::{self, HistoryBackupFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
 /// The maximum number of attempts to read a running node's data. The next constant is the delay
@@ -71,10 +71,10 @@ pub enum BackupError {
     IncompleteHistory(String),
     /// The keys cannot be read.
     #[error("the keys cannot be read")]
-    Keys(#[source] KeyError),
+    Keys(#[source] NodeKeyError),
     /// The keys cannot be sealed.
     #[error("the keys cannot be sealed")]
-    Seal(#[source] SealedKeysError),
+    Seal(#[source] BackupKeyEncryptionError),
     /// The CA's certificate cannot be read.
     #[error("the CA's certificate cannot be read")]
     Certificate(#[source] CaError),
@@ -101,7 +101,7 @@ pub struct BackupReport {
 /// State at one index, with the matching history files.
 struct BackupContent {
     replayed: ReplayedState,
-    pieces: Vec<ExportFile>,
+    pieces: Vec<HistoryBackupFile>,
     left_out: u64,
 }
 
@@ -214,7 +214,7 @@ fn is_daemon_running(data: &Path) -> Result<bool, BackupError> {
 }
 
 fn read_backup_content(data: &Path, own: u64) -> Result<(BackupContent, u64), BackupError> {
-    let offline = OfflineState::read(data).map_err(BackupError::Replay)?;
+    let offline = OfflineRaftStorage::read(data).map_err(BackupError::Replay)?;
     let replayed = offline.replay_committed(own).map_err(BackupError::Replay)?;
     let pieces = verified_history_files(data, &replayed)?;
     let last = offline.last_index();
@@ -227,7 +227,7 @@ fn read_backup_content(data: &Path, own: u64) -> Result<(BackupContent, u64), Ba
 fn verified_history_files(
     data: &Path,
     replayed: &ReplayedState,
-) -> Result<Vec<ExportFile>, BackupError> {
+) -> Result<Vec<HistoryBackupFile>, BackupError> {
     let (folder, from) = (data.join("history"), replayed.from);
     if from.index == 0 {
         return Ok(Vec::new());
@@ -235,7 +235,7 @@ fn verified_history_files(
     let pieces =
         backup_files::open_backup_files(&folder, from.index).map_err(BackupError::History)?;
     let mut report = verify_segments(&folder, Some(from.index)).map_err(BackupError::History)?;
-    report.require_range(from.floor_index, from.index);
+    report.add_gaps_at_range_ends(from.floor_index, from.index);
     if let Some(problem) = report.problems.first() {
         return Err(BackupError::IncompleteHistory(format!(
             "{}: {}",

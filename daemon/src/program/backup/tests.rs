@@ -10,21 +10,21 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 use tiebeam_core::apply::cluster_recovery::GAP;
 use tiebeam_core::config_tree::encode_sealed_secret;
-use tiebeam_core::replicated_state::SharedKey;
-use tiebeam_core::{Path as ConfigPath, State};
+use tiebeam_core::replicated_state::ClusterKeyStatus;
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
-use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 
 /// Creates a node with three records in a history segment and two later ones only in the raft log.
 async fn node_with_history() -> ScratchFolder {
     let folder = init_single_node_dir().await;
     let data = folder.path();
-    let state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
+    let state = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap().state;
     append_log_entries(data, encode_config_changes(&state, 100, 3), 7);
     take_snapshot(data);
-    let state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
+    let state = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap().state;
     append_log_entries(data, encode_config_changes(&state, 103, 2), 7);
     std::fs::create_dir(data.join("blobs")).unwrap();
     let blob = "ab".repeat(32);
@@ -53,7 +53,7 @@ fn restore_request(from: &Path, data: &Path) -> RestoreOptions {
 
 fn read_state(data: &Path) -> State {
     let own = Identity::read(data).unwrap().raft_id();
-    OfflineState::read(data).unwrap().replay_committed(own).unwrap().state
+    OfflineRaftStorage::read(data).unwrap().replay_committed(own).unwrap().state
 }
 
 /// Checks the restored node's `State` and history against those of the original node.
@@ -63,7 +63,7 @@ fn assert_restored(restored: &RestoreReport, data: &Path, old: &State) {
     assert_eq!((state.revision, state.last_job, state.cluster.incarnation), (GAP, GAP, 2));
     assert_eq!((state.cluster.id.as_str(), state.members.len()), (old.cluster.id.as_str(), 1));
     assert_eq!(state.chain.index, old.chain.index + 2, "the record of it, and a full tree");
-    let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, None)).unwrap();
+    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(data, None)).unwrap();
     for nth in 1..=5_u64 {
         let record = history.history.job_record(&format!("12.{nth}")).unwrap().expect("an old job");
         assert_eq!(record.link.index, nth);
@@ -121,7 +121,7 @@ async fn a_backup_can_be_restored_on_another_node() {
 async fn a_restore_without_keys_removes_sealed_secrets() {
     let (folder, scratch) = (init_single_node_dir().await, ScratchFolder::new());
     let data = folder.path();
-    let mut state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
+    let mut state = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap().state;
     let at = ConfigPath::parse("app/password").unwrap();
     state.config =
         state.config.set(&at, &encode_sealed_secret("sealed1.1.x", "sha256:aa"), 1).unwrap();
@@ -235,7 +235,7 @@ async fn a_backup_includes_a_pending_cluster_key() {
     let next = keys.cluster.generate_next(0).unwrap();
     let (print, secret) = (next.fingerprint(2).unwrap(), next.seal(b"secret").unwrap());
     keys.store_next_key(data, next).unwrap();
-    let shared_key = SharedKey { number: 2, print, used: true, due: false };
+    let shared_key = ClusterKeyStatus { number: 2, print, used: true, due: false };
     let state = State { shared_key, ..State::default() };
     let words = Secret::new("correct horse battery".to_owned());
     let part = super::seal_keys(data, &words, &state).unwrap();

@@ -1,7 +1,9 @@
 //! The RPC client with which `tiebeamd dev` runs its setup jobs as `admin`.
 
 use crate::local::secret_wrapper::Secret;
-use crate::program::join::pinned_https::{self, DialError, PinnedRequest, PinnedResponse};
+use crate::program::join::pinned_https::{
+    self, CaPinnedPostRequest, JoinDialError, PinnedResponse,
+};
 use crate::service::joining::token::CaPin;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -15,7 +17,7 @@ const MASTER_WAIT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
-pub enum AdminCallError {
+pub enum DevAdminCallError {
     /// A file cannot be read.
     #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] std::io::Error),
@@ -24,7 +26,7 @@ pub enum AdminCallError {
     Authority(PathBuf),
     /// No node answered.
     #[error("no node answers")]
-    Dial(#[source] DialError),
+    Dial(#[source] JoinDialError),
     /// No node is the master.
     #[error("there is no master")]
     NoMaster,
@@ -54,12 +56,12 @@ impl AdminClient {
         addresses: Vec<String>,
         ca: &Path,
         file: &Path,
-    ) -> Result<AdminClient, AdminCallError> {
+    ) -> Result<AdminClient, DevAdminCallError> {
         let read = |path: &Path| {
             std::fs::read_to_string(path)
-                .map_err(|error| AdminCallError::Read(path.to_owned(), error))
+                .map_err(|error| DevAdminCallError::Read(path.to_owned(), error))
         };
-        let authority = || AdminCallError::Authority(ca.to_owned());
+        let authority = || DevAdminCallError::Authority(ca.to_owned());
         let summaries = crate::local::certificate::summaries_from_pem(&read(ca)?);
         let summaries = summaries.map_err(|_| authority())?;
         let pin = summaries.first().and_then(|one| CaPin::from_fingerprint(&one.fingerprint));
@@ -75,7 +77,7 @@ impl AdminClient {
     }
 
     /// Runs a job, waits for it to finish, and returns its output.
-    pub async fn run_job(&self, job: &str, params: Value) -> Result<Value, AdminCallError> {
+    pub async fn run_job(&self, job: &str, params: Value) -> Result<Value, DevAdminCallError> {
         self.run_job_with_reason(job, params, None).await
     }
 
@@ -84,23 +86,23 @@ impl AdminClient {
         job: &str,
         params: Value,
         reason: Option<&str>,
-    ) -> Result<Value, AdminCallError> {
+    ) -> Result<Value, DevAdminCallError> {
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
             "params": [job, {"params": params, "reason": reason}]});
         let reply = self.send_to_master(&call).await?;
         match reply.status {
-            401 => Err(AdminCallError::Login(self.password_file.clone())),
+            401 => Err(DevAdminCallError::Login(self.password_file.clone())),
             _ => parse_job_output(job, &reply.body),
         }
     }
 
     /// Sends the call to each node in turn until the master responds.
-    async fn send_to_master(&self, call: &Value) -> Result<PinnedResponse, AdminCallError> {
+    async fn send_to_master(&self, call: &Value) -> Result<PinnedResponse, DevAdminCallError> {
         let until = Instant::now() + MASTER_WAIT;
         let mut last = None;
         while Instant::now() < until {
             for address in &self.addresses {
-                let post = PinnedRequest {
+                let post = CaPinnedPostRequest {
                     address,
                     pin: &self.pin,
                     path: "/",
@@ -116,18 +118,18 @@ impl AdminClient {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(last.map_or(AdminCallError::NoMaster, AdminCallError::Dial))
+        Err(last.map_or(DevAdminCallError::NoMaster, DevAdminCallError::Dial))
     }
 }
 
 /// Extracts a job's output from the response to `job_exec`. A node that refuses the call responds
 /// with one line instead.
-fn parse_job_output(job: &str, body: &[u8]) -> Result<Value, AdminCallError> {
+fn parse_job_output(job: &str, body: &[u8]) -> Result<Value, DevAdminCallError> {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     let line = String::from_utf8_lossy(body);
     let failed = |text: &Value| {
         let text = text.as_str().unwrap_or(line.trim()).to_owned();
-        Err(AdminCallError::Job { job: job.to_owned(), text })
+        Err(DevAdminCallError::Job { job: job.to_owned(), text })
     };
     match &answer["result"] {
         Value::Null => failed(&answer["error"]["message"]),

@@ -1,9 +1,9 @@
 //! `tiebeamd dev --demo`: fills a development cluster with simulated machines, firmware images and
 //! some history, so that a newcomer can try everything without hardware.
 
-use super::admin_client::{AdminCallError, AdminClient};
+use super::admin_client::{AdminClient, DevAdminCallError};
 use super::node_process::StopSignals;
-use super::simulator::{self, SimulatedMachines, Simulator};
+use super::simulator::{self, DeviceSimulatorProcess, SimulatedMachines};
 use super::{DevError, io_error};
 use serde_json::{Value, json};
 use std::io::Write;
@@ -18,12 +18,12 @@ const POLL_S: f64 = 0.5;
 const IMAGES_PORT: u16 = 20080;
 
 /// The demo environment of a development cluster. Its simulated machines stop on drop.
-pub struct Demo {
+pub struct DevDemoEnvironment {
     directory: PathBuf,
     /// The first three octets of the simulated machines' IPv4 addresses.
     network: String,
     /// The running simulator and its machines. `None` if Python is not installed.
-    simulation: Option<(Simulator, SimulatedMachines)>,
+    simulation: Option<(DeviceSimulatorProcess, SimulatedMachines)>,
 }
 
 /// Picks a loopback /24 prefix that no node uses. Clusters on different addresses get different
@@ -36,14 +36,14 @@ fn simulator_subnet(first_node: IpAddr) -> String {
     format!("127.{}.{fourth}", second.wrapping_add(1 + third % 254))
 }
 
-impl Demo {
+impl DevDemoEnvironment {
     /// Starts the simulated machines. Their files are in the `demo` subdirectory of the cluster's
     /// directory.
     pub fn start(
         cluster_directory: &Path,
         first_node: IpAddr,
         signals: &mut StopSignals,
-    ) -> Result<Demo, DevError> {
+    ) -> Result<DevDemoEnvironment, DevError> {
         let directory = cluster_directory.join("demo");
         durable_file::ensure_dir(&directory, 0o700).map_err(DevError::Write)?;
         // The registered devices keep their addresses, even if `--listen` changes.
@@ -54,9 +54,11 @@ impl Demo {
             .map_err(DevError::Write)?;
         let mut simulation = None;
         if simulator::is_python_installed() {
-            simulation = Some(Simulator::start(&directory, &network, signals)?);
+            simulation = Some(DeviceSimulatorProcess::start_simulated_machines(
+                &directory, &network, signals,
+            )?);
         }
-        Ok(Demo { directory, network, simulation })
+        Ok(DevDemoEnvironment { directory, network, simulation })
     }
 
     fn machines(&self) -> Option<&SimulatedMachines> {
@@ -114,7 +116,7 @@ impl Demo {
     }
 }
 
-async fn add_sample_config(client: &AdminClient) -> Result<(), AdminCallError> {
+async fn add_sample_config(client: &AdminClient) -> Result<(), DevAdminCallError> {
     let web = json!({"host": "shop.example.org", "port": 80, "workers": 8});
     for (path, value, reason) in [
         ("app/web", web, "first deployment"),
@@ -130,7 +132,7 @@ async fn add_sample_config(client: &AdminClient) -> Result<(), AdminCallError> {
 async fn register_simulated_machines(
     client: &AdminClient,
     machines: &SimulatedMachines,
-) -> Result<(), AdminCallError> {
+) -> Result<(), DevAdminCallError> {
     let run = |job, params| client.run_job_with_reason(job, params, Some("set up the demo"));
     let credential = json!({"name": "bmc", "user": machines.user, "secret": machines.password});
     run("credential_set", credential).await?;
@@ -153,7 +155,7 @@ async fn register_simulated_machines(
     let update = json!({"devices": machines.fails_updates, "targets": ["BIOS*"], "unseen": true});
     match client.run_job_with_reason("firmware_update", update, Some("CHG 790")).await {
         // This update is meant to fail, so that the history has a failure to look at.
-        Ok(_) | Err(AdminCallError::Job { .. }) => Ok(()),
+        Ok(_) | Err(DevAdminCallError::Job { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }

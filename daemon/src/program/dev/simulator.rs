@@ -45,7 +45,7 @@ pub struct SimulatedMachines {
 }
 
 /// The simulator's process. It is stopped on drop.
-pub struct Simulator(Child);
+pub struct DeviceSimulatorProcess(Child);
 
 /// Whether this machine has a Python that can run the simulator.
 pub fn is_python_installed() -> bool {
@@ -55,13 +55,13 @@ pub fn is_python_installed() -> bool {
     python.status().is_ok_and(|status| status.success())
 }
 
-impl Simulator {
+impl DeviceSimulatorProcess {
     /// Starts the machines on the addresses of `network`, and waits until they listen.
-    pub fn start(
+    pub fn start_simulated_machines(
         directory: &Path,
         network: &str,
         signals: &mut StopSignals,
-    ) -> Result<(Simulator, SimulatedMachines), DevError> {
+    ) -> Result<(DeviceSimulatorProcess, SimulatedMachines), DevError> {
         extract_python_sources(&directory.join(PACKAGE))?;
         ensure_bmc_certificate(&directory.join("bmc.pem"))?;
         let description_file = directory.join("description.json");
@@ -77,7 +77,7 @@ impl Simulator {
             .stderr(create(&log_file)?)
             .spawn()
             .map_err(io_error("start python3"))?;
-        let mut simulator = Simulator(child);
+        let mut simulator = DeviceSimulatorProcess(child);
         let deadline = Instant::now() + START_TIMEOUT;
         while simulator.is_running() && Instant::now() < deadline {
             let description = std::fs::read(&description_file).unwrap_or_default();
@@ -95,7 +95,7 @@ impl Simulator {
     }
 }
 
-impl Drop for Simulator {
+impl Drop for DeviceSimulatorProcess {
     fn drop(&mut self) {
         // The simulator exits when its standard input is closed.
         self.0.stdin = None;

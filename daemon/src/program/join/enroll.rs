@@ -4,11 +4,11 @@
 //! the master recognizes the node. A marker file exists while the join is in progress. The identity
 //! is written last, because it marks the directory as a complete node.
 
-use super::pinned_https::{self, DialError, PinnedRequest};
+use super::pinned_https::{self, CaPinnedPostRequest, JoinDialError};
 use crate::local::ca::{self, CaError};
-use crate::local::certificate::{CertHolder, CertSummary, chain_from_pem};
-use crate::local::hardening::{self, DataLock, HardeningError};
-use crate::local::keys::{self, KeyError, NodeKeys};
+use crate::local::certificate::{CertSubjectIdentity, CertSummary, chain_from_pem};
+use crate::local::hardening::{self, DataDirLock, HardeningError};
+use crate::local::keys::{self, NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
@@ -24,10 +24,10 @@ use tiebeam_core::State;
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_log::LogSettings;
-use tiebeam_replica::recovery::{self, LOG_FOLDER, RecoveryError, SNAPSHOT_FOLDER};
+use tiebeam_replica::raft_log::RaftLogSettings;
+use tiebeam_replica::recovery::{self, LOG_FOLDER, RaftRecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::SnapshotMeta;
-use tiebeamd_store::durable_file::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tokio::time::Instant;
 
 /// The marker file of a join in progress.
@@ -80,13 +80,13 @@ pub enum JoinError {
     Lock(#[source] HardeningError),
     /// A key cannot be generated or stored.
     #[error("the keys cannot be created or stored")]
-    Keys(#[source] KeyError),
+    Keys(#[source] NodeKeyError),
     /// A certificate cannot be requested or stored.
     #[error("the certificates cannot be requested or stored")]
     Certificates(#[source] CaError),
     /// The cluster was not reached.
     #[error("the cluster cannot be asked")]
-    Dial(#[source] DialError),
+    Dial(#[source] JoinDialError),
     /// The master refused the join.
     #[error("the cluster refuses: {0}")]
     Refused(String),
@@ -111,10 +111,10 @@ pub enum JoinError {
     Response(&'static str),
     /// A file cannot be written.
     #[error("a file cannot be written")]
-    Write(#[source] DurableError),
+    Write(#[source] DurableFileWriteError),
     /// The first snapshot or log cannot be written.
     #[error("the first snapshot and log cannot be written")]
-    Replica(#[source] RecoveryError),
+    Replica(#[source] RaftRecoveryError),
     /// The identity cannot be written.
     #[error("the identity cannot be written")]
     Identity(#[source] IdentityError),
@@ -178,7 +178,7 @@ fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
 
 /// Creates and locks the data directory, and removes the leftovers of a failed join except its key.
 /// The lock keeps a concurrent join from overwriting the new node's log.
-fn prepare_data_dir(data: &Path) -> Result<DataLock, JoinError> {
+fn prepare_data_dir(data: &Path) -> Result<DataDirLock, JoinError> {
     let failed = |error| JoinError::Folder(data.to_owned(), error);
     let marker = data.join(MARKER);
     durable_file::ensure_dir(data, 0o700).map_err(JoinError::Write)?;
@@ -217,8 +217,13 @@ async fn send_join_request(
     let mut redirects = 0;
     loop {
         let (pin, body) = (&token.pin, body.clone());
-        let post =
-            PinnedRequest { address: &address, pin, path: "/join", authorization: None, body };
+        let post = CaPinnedPostRequest {
+            address: &address,
+            pin,
+            path: "/join",
+            authorization: None,
+            body,
+        };
         let (why, last) = match pinned_https::post(post).await {
             Ok(reply) if reply.status == 200 => {
                 let answer = serde_json::from_slice(&reply.body);
@@ -235,7 +240,11 @@ async fn send_join_request(
                 (parse_error_body(&reply.body), None)
             }
             Ok(reply) => return Err(JoinError::Refused(parse_error_body(&reply.body))),
-            Err(error @ (DialError::Address(_) | DialError::Tls(..) | DialError::Setup(_))) => {
+            Err(
+                error @ (JoinDialError::Address(_)
+                | JoinDialError::Tls(..)
+                | JoinDialError::Setup(_)),
+            ) => {
                 return Err(JoinError::Dial(error));
             }
             Err(error) => (error.to_string(), Some(error)),
@@ -299,7 +308,7 @@ fn verify_response(
     let (node_id, incarnation) = (identity.node_id, identity.incarnation);
     let is_own_key = ca::public_key_hash(key).map_err(JoinError::Certificates)? == own.key_hash;
     if !is_own_key
-        || own.holder(&identity.cluster_id) != (CertHolder::Node { node_id, incarnation })
+        || own.holder(&identity.cluster_id) != (CertSubjectIdentity::Node { node_id, incarnation })
     {
         return Err(wrong("its certificate is not for this node"));
     }
@@ -361,7 +370,7 @@ fn write_node_files(
     durable_file::replace_atomically(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(JoinError::Write)?;
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
-    recovery::bootstrap(disk, LogSettings::default(), rng, details.meta, &details.snapshot)
+    recovery::bootstrap(disk, RaftLogSettings::default(), rng, details.meta, &details.snapshot)
         .map_err(JoinError::Replica)?;
     details.identity.write_once(data).map_err(JoinError::Identity)?;
     let marker = data.join(MARKER);

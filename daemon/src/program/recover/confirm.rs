@@ -3,7 +3,7 @@
 use std::io::{BufRead, IsTerminal, Write};
 
 #[derive(Debug, thiserror::Error)]
-pub enum ConfirmError {
+pub enum RecoverConfirmationError {
     /// The name that the operator entered is not the cluster's name.
     #[error("this is cluster {expected:?}, not {given:?}")]
     Name {
@@ -22,24 +22,24 @@ pub enum ConfirmError {
 /// Prints the explanation and requires the cluster's name as confirmation.
 ///
 /// # Errors
-/// See [`ConfirmError`].
+/// See [`RecoverConfirmationError`].
 pub fn confirm_cluster_name(
     cluster: &str,
     given: Option<&str>,
     explain: impl FnOnce() -> String,
-) -> Result<(), ConfirmError> {
+) -> Result<(), RecoverConfirmationError> {
     eprint!("{}", explain());
     let typed = match given {
         Some(name) => name.to_owned(),
         None if std::io::stdin().is_terminal() => {
-            prompt_for_name().map_err(ConfirmError::Terminal)?
+            prompt_for_name().map_err(RecoverConfirmationError::Terminal)?
         }
-        None => return Err(ConfirmError::NoTerminal),
+        None => return Err(RecoverConfirmationError::NoTerminal),
     };
     if typed == cluster {
         return Ok(());
     }
-    Err(ConfirmError::Name { expected: cluster.to_owned(), given: typed })
+    Err(RecoverConfirmationError::Name { expected: cluster.to_owned(), given: typed })
 }
 
 fn prompt_for_name() -> std::io::Result<String> {

@@ -2,23 +2,24 @@
 
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::program::init::{InitOptions, init_cluster};
-use crate::program::offline_state::OfflineState;
+use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::json;
 use std::path::Path;
 use tiebeam_core::raft_proposal::{
-    Body, Committed, Header, Plan, Proposal, RunOnce, Submission, Write,
+    Body, CommitJobsProposal, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader,
+    SingleEntryJobProposal, Submission,
 };
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Stages;
 use tiebeam_proto::{Outcome, time::Time};
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_log::LogSettings;
+use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
-use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
+use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
-use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 
 /// Initializes a data directory in which node 11 is the only member of cluster `prod`.
 pub(crate) async fn init_single_node_dir() -> ScratchFolder {
@@ -39,19 +40,21 @@ pub(crate) async fn init_single_node_dir() -> ScratchFolder {
 /// Builds a proposal in which admin sets the config path `app/n<index>`.
 pub(crate) fn config_set_proposal(state: &State, index: u64) -> Proposal {
     let submission = Submission { master: 12, term: 3, ..fixture::config_set_submission(state) };
-    let write = Write::Set { path: format!("app/n{index}"), value: json!(index) };
-    let plan = Plan { error: None, writes: vec![write], ..Plan::unsuccessful(1, Outcome::Ok, "") };
-    let run = RunOnce { submission, plan, times: Stages::default() };
-    let header = Header { wall: Time(5), elapsed_us: 1, proposer: 12 };
+    let write = PlannedStateWrite::Set { path: format!("app/n{index}"), value: json!(index) };
+    let plan =
+        JobPlan { error: None, writes: vec![write], ..JobPlan::unsuccessful(1, Outcome::Ok, "") };
+    let run = SingleEntryJobProposal { submission, plan, times: Stages::default() };
+    let header = RaftProposalHeader { wall: Time(5), elapsed_us: 1, proposer: 12 };
     Proposal { header, body: Body::RunOnce(Box::new(run)) }
 }
 
 /// Encodes `count` changes, each followed by its `Committed` proposal.
 pub(crate) fn encode_config_changes(state: &State, first: u64, count: u64) -> Vec<Vec<u8>> {
     let one = |index| {
-        let header = Header { wall: Time(9), elapsed_us: 1, proposer: 11 };
+        let header = RaftProposalHeader { wall: Time(9), elapsed_us: 1, proposer: 11 };
         let jobs = vec![state.last_job + 1 + index - first];
-        let committed = Committed { jobs, time: Time(10), applied: vec![11], pending: Vec::new() };
+        let committed =
+            CommitJobsProposal { jobs, time: Time(10), applied: vec![11], pending: Vec::new() };
         let stamp = Proposal { header, body: Body::Committed(committed) };
         [config_set_proposal(state, index).encode(), stamp.encode()]
     };
@@ -61,28 +64,31 @@ pub(crate) fn encode_config_changes(state: &State, first: u64, count: u64) -> Ve
 /// Appends entries of term 3 to the log and sets the commit index.
 pub(crate) fn append_log_entries(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
     let disk = DataDisk::new(data);
-    let mut log = recovery::recover(disk, LogSettings::default(), Box::new(SystemRng)).unwrap().log;
+    let mut log =
+        recovery::recover_data_folder(disk, RaftLogSettings::default(), Box::new(SystemRng))
+            .unwrap()
+            .log;
     let next = log.last_position().index + 1;
-    let entries = payloads.into_iter().zip(next..).map(|(payload, index)| Entry {
+    let entries = payloads.into_iter().zip(next..).map(|(payload, index)| RaftLogEntry {
         index,
         term: 3,
         kind: EntryKind::Normal,
         payload: payload.into(),
     });
-    let group = WriteBatch {
+    let group = RaftLogWriteBatch {
         hard_state: Some(HardState { term: 3, vote: 0, commit }),
         entries: entries.collect(),
         must_sync: true,
-        ..WriteBatch::default()
+        ..RaftLogWriteBatch::default()
     };
     log.append(&group).unwrap();
 }
 
 /// Syncs the history and takes a snapshot, as a daemon does.
 pub(crate) fn take_snapshot(data: &Path) {
-    let replayed = OfflineState::read(data).unwrap().replay_all().unwrap();
+    let replayed = OfflineRaftStorage::read(data).unwrap().replay_all().unwrap();
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, Some(from))).unwrap();
+    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(data, Some(from))).unwrap();
     for record in &replayed.records {
         history.handle.archive(record.clone()).unwrap();
     }

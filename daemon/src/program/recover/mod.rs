@@ -19,28 +19,28 @@ mod tests;
 
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::hardening::{self, HardeningError};
-use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::{Settings, SettingsError};
 use crate::local::wall_clock::wall_now;
-use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
-use confirm::{ConfirmError, confirm_cluster_name, os_user};
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError, ReplayedState};
+use confirm::{RecoverConfirmationError, confirm_cluster_name, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::cluster_recovery::{Incarnation, IncarnationCause};
+use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryParams, IncarnationCause};
 use tiebeam_core::config_tree::TreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_log::LogSettings;
-use tiebeam_replica::recovery::{self, RecoveryError, SNAPSHOT_FOLDER};
+use tiebeam_replica::raft_log::RaftLogSettings;
+use tiebeam_replica::recovery::{self, RaftRecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
-use tiebeamd_store::durable_file::{self, DurableError};
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tiebeamd_store::history::{
-    History, HistoryError, HistoryOptions, HistoryThread, verify_segments,
+    History, HistoryError, HistoryOptions, RunningHistory, verify_segments,
 };
 
 /// The options of `recover --only-voter`.
@@ -92,13 +92,13 @@ pub enum RecoverError {
     Damaged(#[source] HistoryError),
     /// The operator did not agree.
     #[error("nothing was changed")]
-    Confirm(#[source] ConfirmError),
+    Confirm(#[source] RecoverConfirmationError),
     /// The settings cannot be read.
     #[error("the settings are wrong")]
     Settings(#[source] SettingsError),
     /// The keys cannot be used.
     #[error("the keys cannot be used")]
-    Keys(#[source] KeyError),
+    Keys(#[source] NodeKeyError),
     /// A certificate cannot be issued without the CA's key.
     #[error(
         "this node has no usable key of the cluster's CA: with --new-ca it makes a new one, whose \
@@ -119,10 +119,10 @@ pub enum RecoverError {
     Snapshot(#[source] SnapshotError),
     /// The log cannot be reset.
     #[error("the log cannot be begun anew")]
-    Log(#[source] RecoveryError),
+    Log(#[source] RaftRecoveryError),
     /// The marker file cannot be written or synced.
     #[error("what is under way cannot be noted")]
-    Marker(#[source] DurableError),
+    Marker(#[source] DurableFileWriteError),
     /// A file cannot be removed.
     #[error("{} cannot be removed", .0.display())]
     Remove(PathBuf, #[source] std::io::Error),
@@ -164,7 +164,7 @@ fn run_only_voter_recovery(
     let identity = Identity::read_for_recovery(data).map_err(RecoverError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(RecoverError::Folder)?;
     let resumed = data.join(node_identity::RECOVERY_MARKER).exists();
-    let offline = OfflineState::read(data).map_err(RecoverError::Replay)?;
+    let offline = OfflineRaftStorage::read(data).map_err(RecoverError::Replay)?;
     // Check membership only against entries that are known to be committed.
     let committed =
         offline.replay_committed(identity.raft_id()).map_err(RecoverError::Replay)?.state;
@@ -260,7 +260,7 @@ fn check_history_against_log(
 
 /// Opens the history as a normal start does, and returns the index of its newest record.
 fn newest_record_index(data: &Path) -> Result<u64, HistoryError> {
-    let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, None))?;
+    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(data, None))?;
     let newest = thread.opened.last;
     thread.stop().map(|()| newest)
 }
@@ -279,7 +279,7 @@ fn check_ca_key(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), Recove
 /// The warning shown to the operator before the confirmation prompt.
 fn confirmation_text(
     identity: &Identity,
-    offline: &OfflineState,
+    offline: &OfflineRaftStorage,
     replayed: &ReplayedState,
 ) -> String {
     let state = &replayed.state;
@@ -312,7 +312,7 @@ fn build_recovered_incarnation(
     keys: &NodeKeys,
     state: &State,
     (term, uncertain, floor): (u64, u64, Option<(u64, Hash)>),
-) -> Result<Incarnation, RecoverError> {
+) -> Result<ClusterRecoveryParams, RecoverError> {
     let by = os_user();
     let mut facts = Map::new();
     facts.insert("index".into(), json!(state.applied));
@@ -321,7 +321,7 @@ fn build_recovered_incarnation(
         facts.insert("history_lost_below".into(), json!(index));
     }
     let reason = format!("the quorum was lost for good; node {} goes on alone", identity.node_id);
-    Ok(Incarnation {
+    Ok(ClusterRecoveryParams {
         cause: IncarnationCause::Recovered,
         term,
         node: identity.node_id,
@@ -343,12 +343,12 @@ fn build_recovered_incarnation(
 fn rewrite_history_tail(
     data: &Path,
     replayed: &ReplayedState,
-    make_incarnation: impl FnOnce(Option<(u64, Hash)>) -> Result<Incarnation, RecoverError>,
+    make_incarnation: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, RecoverError>,
 ) -> Result<State, RecoverError> {
     let failed = RecoverError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
     let thread =
-        HistoryThread::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
+        RunningHistory::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
     let written = (|| {
         for record in &replayed.records {
             thread.handle.archive(record.clone()).map_err(failed)?;
@@ -384,7 +384,7 @@ fn retention_floor_after_gaps(
     }
     // Read only the record's hash chain link, because the body of a read job's record may have been
     // pruned.
-    let links = history.links(last + 1, last + 1).map_err(RecoverError::History)?;
+    let links = history.chained_records(last + 1, last + 1).map_err(RecoverError::History)?;
     let previous = links.first().and_then(|record| chain::from_text(&record.link.previous));
     Ok(previous.map(|previous| (last + 1, previous)))
 }
@@ -443,7 +443,11 @@ fn write_recovery_snapshot(
         .map_err(RecoverError::Snapshot)?;
     hook("recover.snapshot.after")?;
     // `recovery::recover` resets the log when the snapshot is ahead of the log.
-    recovery::recover(DataDisk::new(data), LogSettings::default(), Box::new(SystemRng))
-        .map_err(RecoverError::Log)?;
+    recovery::recover_data_folder(
+        DataDisk::new(data),
+        RaftLogSettings::default(),
+        Box::new(SystemRng),
+    )
+    .map_err(RecoverError::Log)?;
     hook("recover.log.after")
 }

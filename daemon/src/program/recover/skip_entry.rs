@@ -5,23 +5,23 @@
 //! history record of the skip. The new log is written next to the old log, and the two are swapped
 //! atomically. The old log is kept for investigating the failure.
 
-use super::confirm::{ConfirmError, confirm_cluster_name};
+use super::confirm::{RecoverConfirmationError, confirm_cluster_name};
 use super::newest_record_index;
 use crate::local::hardening::{self, HardeningError};
 use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::raft_disk::{DataDisk, SystemRng};
-use crate::program::offline_state::{OfflineState, OfflineStateError};
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::path::{Path, PathBuf};
-use tiebeam_core::raft_proposal::{Body, DecodeError, Proposal};
+use tiebeam_core::raft_proposal::{Body, Proposal, ProposalDecodeError};
 use tiebeam_proto::canonical::hex;
 use tiebeam_replica::EntryKind;
-use tiebeam_replica::raft_log::LogSettings;
-use tiebeam_replica::recovery::{self, LOG_FOLDER, RecoveryError};
-use tiebeamd_store::durable_file::{self, DurableError};
+use tiebeam_replica::raft_log::RaftLogSettings;
+use tiebeam_replica::recovery::{self, LOG_FOLDER, RaftRecoveryError};
+use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 
 #[derive(Clone, Debug)]
-pub struct SkipOptions {
+pub struct SkipEntryOptions {
     /// The data folder.
     pub data: PathBuf,
     /// Log index of the entry.
@@ -31,7 +31,7 @@ pub struct SkipOptions {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum SkipError {
+pub enum SkipRaftEntryError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be used now")]
     Folder(#[source] HardeningError),
@@ -67,10 +67,10 @@ pub enum SkipError {
     NotSkippable(u64),
     /// The operator did not agree.
     #[error("nothing was changed")]
-    Confirm(#[source] ConfirmError),
+    Confirm(#[source] RecoverConfirmationError),
     /// The new log cannot be written.
     #[error("the log cannot be written again")]
-    Write(#[source] RecoveryError),
+    Write(#[source] RaftRecoveryError),
     /// The leftover of an earlier attempt cannot be removed.
     #[error("{} cannot be removed", .0.display())]
     Remove(PathBuf, #[source] std::io::Error),
@@ -79,11 +79,11 @@ pub enum SkipError {
     Exchange(#[source] std::io::Error),
     /// The folder cannot be made durable.
     #[error("the directory cannot be synced")]
-    Sync(#[source] DurableError),
+    Sync(#[source] DurableFileWriteError),
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum SkipOutcome {
+pub enum SkipEntryOutcome {
     /// This run replaced the entry.
     Replaced {
         /// SHA-256 of the original entry, in hex. It is the same on all nodes.
@@ -101,36 +101,36 @@ pub enum SkipOutcome {
 /// Replaces a log entry so that the daemon skips it.
 ///
 /// # Errors
-/// See [`SkipError`].
-pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
+/// See [`SkipRaftEntryError`].
+pub fn skip_entry(options: &SkipEntryOptions) -> Result<SkipEntryOutcome, SkipRaftEntryError> {
     let (data, index) = (&options.data, options.index);
-    let identity = Identity::read(data).map_err(SkipError::Identity)?;
-    let _lock = hardening::lock_data_dir(data).map_err(SkipError::Folder)?;
-    let offline = OfflineState::read(data).map_err(SkipError::Read)?;
+    let identity = Identity::read(data).map_err(SkipRaftEntryError::Identity)?;
+    let _lock = hardening::lock_data_dir(data).map_err(SkipRaftEntryError::Folder)?;
+    let offline = OfflineRaftStorage::read(data).map_err(SkipRaftEntryError::Read)?;
     let snapshot = offline.newest_snapshot_index();
     if index <= snapshot {
-        return Err(SkipError::Applied { index, snapshot });
+        return Err(SkipRaftEntryError::Applied { index, snapshot });
     }
     let mut log = offline.log().clone();
     let last = log.last_position().index;
     let entry = log.entries.iter_mut().find(|entry| entry.index == index);
-    let entry = entry.ok_or(SkipError::NoEntry { index, last })?;
+    let entry = entry.ok_or(SkipRaftEntryError::NoEntry { index, last })?;
     if entry.kind != EntryKind::Normal {
-        return Err(SkipError::NotSkippable(index));
+        return Err(SkipRaftEntryError::NotSkippable(index));
     }
     let decoded = Proposal::decode(&entry.payload);
     if let Ok(Proposal { body: Body::Skipped(skipped), .. }) = &decoded {
-        return Ok(SkipOutcome::AlreadyReplaced { digest: skipped.digest.clone() });
+        return Ok(SkipEntryOutcome::AlreadyReplaced { digest: skipped.digest.clone() });
     }
     if was_entry_applied(data, &offline, index, identity.raft_id()) {
-        return Err(SkipError::InHistory(index));
+        return Err(SkipRaftEntryError::InHistory(index));
     }
     let replacement = Proposal::skip_marker_for(&entry.payload);
     let digest = hex(&{
         use sha2::Digest;
         sha2::Sha256::digest(&entry.payload)
     });
-    let name = offline.cluster_name().map_err(SkipError::Read)?;
+    let name = offline.cluster_name().map_err(SkipRaftEntryError::Read)?;
     confirm_cluster_name(&name, options.cluster.as_deref(), || {
         format!(
             "node {} passes over entry {index} of term {}: {}\nsha256:{digest}\nDo the same on \
@@ -140,23 +140,23 @@ pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
             describe_log_entry(&decoded),
         )
     })
-    .map_err(SkipError::Confirm)?;
+    .map_err(SkipRaftEntryError::Confirm)?;
     entry.payload = replacement.encode().into();
     let old_log = format!("log-before-skip-{index}");
     replace_log(data, &old_log, &log)?;
-    Ok(SkipOutcome::Replaced { digest, old_log })
+    Ok(SkipEntryOutcome::Replaced { digest, old_log })
 }
 
 /// Whether the history has records beyond those that the entries before `index` produce. Skipping
 /// the entry would then produce conflicting records, and the node could never start again.
-fn was_entry_applied(data: &Path, offline: &OfflineState, index: u64, own: u64) -> bool {
+fn was_entry_applied(data: &Path, offline: &OfflineRaftStorage, index: u64, own: u64) -> bool {
     let before =
         offline.replay_committed_to(index - 1, own).map(|replayed| replayed.chain_head().index);
     before.is_ok_and(|before| newest_record_index(data).is_ok_and(|newest| newest > before))
 }
 
 /// Describes the entry in a few words, without its parameters.
-fn describe_log_entry(entry: &Result<Proposal, DecodeError>) -> String {
+fn describe_log_entry(entry: &Result<Proposal, ProposalDecodeError>) -> String {
     match entry {
         Ok(Proposal { body: Body::Submit(submission), .. }) => {
             format!("{} by {}, submitted", submission.name, submission.user)
@@ -175,28 +175,28 @@ fn replace_log(
     data: &Path,
     sibling: &str,
     content: &tiebeam_replica::raft_log::RecoveredLog,
-) -> Result<(), SkipError> {
+) -> Result<(), SkipRaftEntryError> {
     let (log, new) = (data.join(LOG_FOLDER), data.join(sibling));
     match std::fs::remove_dir_all(&new) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(SkipError::Remove(new, error));
+            return Err(SkipRaftEntryError::Remove(new, error));
         }
         Ok(()) | Err(_) => {}
     }
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
     let written =
-        recovery::write_replacement_log(disk, sibling, LogSettings::default(), rng, content);
-    let exchanged = written.map_err(SkipError::Write).and_then(|()| {
+        recovery::write_replacement_log(disk, sibling, RaftLogSettings::default(), rng, content);
+    let exchanged = written.map_err(SkipRaftEntryError::Write).and_then(|()| {
         tiebeamd_host::crash_point("skip.exchange.before");
         renameat_with(CWD, &new, CWD, &log, RenameFlags::EXCHANGE)
-            .map_err(|error| SkipError::Exchange(error.into()))
+            .map_err(|error| SkipRaftEntryError::Exchange(error.into()))
     });
     if exchanged.is_err() {
         // Delete the incomplete copy of the log, because the disk may be full.
         let _ = std::fs::remove_dir_all(&new);
     }
     exchanged?;
-    durable_file::sync_folder(data).map_err(SkipError::Sync)
+    durable_file::sync_folder(data).map_err(SkipRaftEntryError::Sync)
 }
 
 #[cfg(test)]
@@ -208,10 +208,10 @@ mod tests {
     async fn failed_exchange_removes_the_new_log() {
         let folder = init_single_node_dir().await;
         let data = folder.path();
-        let content = OfflineState::read(data).unwrap().log().clone();
+        let content = OfflineRaftStorage::read(data).unwrap().log().clone();
         std::fs::rename(data.join(LOG_FOLDER), data.join("elsewhere")).unwrap();
         let refused = replace_log(data, "log-before-skip-2", &content);
-        assert!(matches!(refused, Err(SkipError::Exchange(_))), "{refused:?}");
+        assert!(matches!(refused, Err(SkipRaftEntryError::Exchange(_))), "{refused:?}");
         assert!(!data.join("log-before-skip-2").exists());
     }
 }

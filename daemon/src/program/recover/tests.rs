@@ -3,13 +3,13 @@
 use super::fixture::{
     append_log_entries, config_set_proposal, encode_config_changes, init_single_node_dir,
 };
-use super::skip_entry::{SkipError, SkipOptions, SkipOutcome, skip_entry};
+use super::skip_entry::{SkipEntryOptions, SkipEntryOutcome, SkipRaftEntryError, skip_entry};
 use super::*;
 use crate::local::keys::ClusterKeys;
-use crate::program::offline_state::OfflineState;
+use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::Value;
 use tiebeam_core::apply::cluster_recovery::GAP;
-use tiebeam_core::replicated_state::{HistoryChain, Member, SharedKey};
+use tiebeam_core::replicated_state::{ClusterKeyStatus, HistoryChain, Member};
 use tiebeam_replica::recovery::{FIRST_POSITION, LOG_FOLDER};
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
 use tiebeamd_store::history::fixture::RecordGenerator;
@@ -28,7 +28,7 @@ async fn survivor_dir() -> ScratchFolder {
 async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
     let folder = init_single_node_dir().await;
     let data = folder.path().to_owned();
-    let mut state = OfflineState::read(&data).unwrap().replay_all().unwrap().state;
+    let mut state = OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap().state;
     for node in [12_u32, 13] {
         let raft_id = u64::from(node) << 16 | 1;
         let key_hash = format!("sha256:{node}");
@@ -46,7 +46,8 @@ async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
         SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters(members) };
     let body = tiebeam_core::state_snapshot::encode(&state);
     let disk = DataDisk::new(&data);
-    recovery::bootstrap(disk, LogSettings::default(), Box::new(SystemRng), meta, &body).unwrap();
+    recovery::bootstrap(disk, RaftLogSettings::default(), Box::new(SystemRng), meta, &body)
+        .unwrap();
     let entries = (2..=LAST).map(|index| config_set_proposal(&state, index).encode()).collect();
     append_log_entries(&data, entries, COMMITTED);
     folder
@@ -62,17 +63,17 @@ fn assert_recovered(folder: &ScratchFolder, steps: &str) {
     let data = folder.path();
     let identity = Identity::read(data).unwrap();
     assert_eq!((identity.incarnation, identity.node_id), (2, 11), "{steps}");
-    let offline = OfflineState::read(data).unwrap();
+    let offline = OfflineRaftStorage::read(data).unwrap();
     let state = offline.replay_committed(identity.raft_id()).unwrap().state;
     assert_eq!(state.applied, GAP, "{steps}");
     assert_eq!(state.members.keys().copied().collect::<Vec<_>>(), [11]);
     assert_eq!((state.cluster.incarnation, state.revision, state.last_job), (2, GAP, GAP));
     for index in 2..=LAST {
-        let at = tiebeam_core::Path::parse(&format!("app/n{index}")).unwrap();
+        let at = tiebeam_core::ConfigPath::parse(&format!("app/n{index}")).unwrap();
         assert_eq!(state.config.redacted_value(&at), Some(json!(index)), "{steps}: entry {index}");
     }
     let mut report = verify_segments(&data.join("history"), None).unwrap();
-    report.require_range(1, state.chain.index);
+    report.add_gaps_at_range_ends(1, state.chain.index);
     assert_eq!((report.problem_count, &report.gaps), (0, &Vec::new()), "{steps}: {report:?}");
     assert_eq!(report.head, chain::to_text(&state.chain.head), "{steps}");
     let certificate = ca::read_certificate(data, ca::NODE_CERTIFICATE).unwrap();
@@ -94,7 +95,7 @@ async fn the_survivor_becomes_the_only_voter_and_keeps_its_entire_log() {
     let outcome = become_only_voter(&recover_request(&folder)).unwrap();
     assert_eq!(outcome.identity.incarnation, 2);
     assert_recovered(&folder, "at once");
-    let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     let record =
         history.history.job_record(&format!("11.{GAP}")).unwrap().expect("the record of it");
     let record: Value = serde_json::from_slice(&record.canonical).unwrap();
@@ -155,7 +156,7 @@ async fn recovery_without_the_ca_key_requires_a_new_ca() {
 async fn secrets_sealed_with_a_pending_key_survive_recovery() {
     let next = ClusterKeys::generate().unwrap().generate_next(0).unwrap();
     let (print, secret) = (next.fingerprint(2).unwrap(), next.seal(b"secret").unwrap());
-    let shared_key = SharedKey { number: 2, print, used: true, due: false };
+    let shared_key = ClusterKeyStatus { number: 2, print, used: true, due: false };
     let folder = survivor_dir_with(|state| state.shared_key = shared_key).await;
     NodeKeys::load(folder.path()).unwrap().store_next_key(folder.path(), next).unwrap();
     become_only_voter(&recover_request(&folder)).unwrap();
@@ -168,11 +169,11 @@ async fn secrets_sealed_with_a_pending_key_survive_recovery() {
 fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
     let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().next_jobs(30));
     let hash = |index: usize| chain::from_text(&records[index - 1].link.this).unwrap();
-    let first = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let first = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     records[..10].iter().for_each(|record| first.handle.archive(record.clone()).unwrap());
     first.stop().unwrap();
     let behind = HistoryOptions::for_recovery(folder.path(), Head { index: 21, hash: hash(21) });
-    let thread = HistoryThread::spawn(&behind).unwrap();
+    let thread = RunningHistory::spawn(&behind).unwrap();
     records[21..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     // Record 22 belongs to a read job, so it is pruned.
     thread.handle.hide_read_jobs_below(31);
@@ -188,7 +189,7 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
 #[tokio::test]
 async fn an_unreadable_history_is_detected_before_recovery_starts() {
     let folder = survivor_dir().await;
-    let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     history.handle.archive(RecordGenerator::new().next_job()).unwrap();
     history.stop().unwrap();
     let segment = folder.path().join("history/00000000000000000001.seg");
@@ -205,17 +206,18 @@ async fn an_unreadable_history_is_detected_before_recovery_starts() {
 async fn an_applied_entry_cannot_be_skipped() {
     let folder = init_single_node_dir().await;
     let data = folder.path().to_owned();
-    let state = OfflineState::read(&data).unwrap().replay_all().unwrap().state;
+    let state = OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap().state;
     append_log_entries(&data, encode_config_changes(&state, 100, 2), 5);
-    let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(&data, None)).unwrap();
-    for record in OfflineState::read(&data).unwrap().replay_all().unwrap().records {
+    let history = RunningHistory::spawn(&HistoryOptions::in_data_dir(&data, None)).unwrap();
+    for record in OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap().records {
         history.handle.archive(record).unwrap();
     }
     history.stop().unwrap();
     for index in [2, 4] {
-        let request = SkipOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
+        let request =
+            SkipEntryOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
         let refused = skip_entry(&request);
-        assert!(matches!(refused, Err(SkipError::InHistory(_))), "{refused:?}");
+        assert!(matches!(refused, Err(SkipRaftEntryError::InHistory(_))), "{refused:?}");
     }
 }
 
@@ -225,22 +227,26 @@ async fn an_undecodable_entry_is_skipped_with_an_audit_record() {
     let data = folder.path().to_owned();
     append_log_entries(&data, vec![b"\x09no proposal".to_vec(), b"\x01more".to_vec()], LAST + 2);
     let ask = |index| {
-        let asked = SkipOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
+        let asked =
+            SkipEntryOptions { data: data.clone(), index, cluster: Some("prod".to_owned()) };
         skip_entry(&asked)
     };
     assert!(matches!(
-        OfflineState::read(&data).unwrap().replay_all(),
+        OfflineRaftStorage::read(&data).unwrap().replay_all(),
         Err(OfflineStateError::Entry { .. })
     ));
-    assert!(matches!(ask(1), Err(SkipError::Applied { snapshot: 1, .. })));
-    assert!(matches!(ask(50), Err(SkipError::NoEntry { last, .. }) if last == LAST + 2));
-    let SkipOutcome::Replaced { digest, old_log: kept } = ask(LAST + 1).unwrap() else {
+    assert!(matches!(ask(1), Err(SkipRaftEntryError::Applied { snapshot: 1, .. })));
+    assert!(matches!(ask(50), Err(SkipRaftEntryError::NoEntry { last, .. }) if last == LAST + 2));
+    let SkipEntryOutcome::Replaced { digest, old_log: kept } = ask(LAST + 1).unwrap() else {
         panic!("skipped before")
     };
     assert!(data.join(kept).is_dir(), "the old log is kept");
-    assert_eq!(ask(LAST + 1).unwrap(), SkipOutcome::AlreadyReplaced { digest: digest.clone() });
+    assert_eq!(
+        ask(LAST + 1).unwrap(),
+        SkipEntryOutcome::AlreadyReplaced { digest: digest.clone() }
+    );
     ask(LAST + 2).unwrap();
-    let replayed = OfflineState::read(&data).unwrap().replay_all().unwrap();
+    let replayed = OfflineRaftStorage::read(&data).unwrap().replay_all().unwrap();
     assert_eq!(replayed.state.applied, LAST + 2);
     let records: Vec<Value> = replayed
         .records

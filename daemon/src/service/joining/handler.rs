@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::membership::{JoinToken, RaftId};
 use tiebeam_core::replicated_state::Member;
 use tiebeam_jobs::NODE_JOIN;
@@ -86,7 +86,7 @@ pub async fn handle_join(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Va
 
 /// A join request with a valid token, and the public key for which the joining node proved that it
 /// has the private key.
-struct VerifiedRequest {
+struct VerifiedJoinRequest {
     request: JoinRequest,
     token_id: String,
     token: JoinToken,
@@ -136,7 +136,10 @@ async fn admit_joining_node(
 }
 
 /// Reads the request and checks its token.
-fn verify_join_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, JoinRefusal> {
+fn verify_join_request(
+    engine: &Engine,
+    call: &JoinCall,
+) -> Result<VerifiedJoinRequest, JoinRefusal> {
     let malformed = |text: &str| JoinRefusal::Malformed(text.to_owned());
     let request: Result<JoinRequest, _> = serde_json::from_slice(&call.body);
     let mut request = request.map_err(|_| malformed("this is no request to join"))?;
@@ -163,7 +166,7 @@ fn verify_join_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedReque
     if request.feature_level < state.feature_level {
         return Err(JoinRefusal::TooOld(state.feature_level));
     }
-    Ok(VerifiedRequest { request, token_id: presented.id, token, public_key, key_hash })
+    Ok(VerifiedJoinRequest { request, token_id: presented.id, token, public_key, key_hash })
 }
 
 /// Finds the member whose public key has this hash.
@@ -181,10 +184,10 @@ fn node_name(state: &State, node: u32) -> String {
 async fn run_node_add(
     engine: &Arc<Engine>,
     call: JoinCall,
-    verified: &VerifiedRequest,
+    verified: &VerifiedJoinRequest,
 ) -> Result<(), JoinRefusal> {
     let caller = caller_for_one_time_secret(&engine.applied.state(), &verified.token.issuer);
-    let VerifiedRequest { request, token_id, key_hash, .. } = verified;
+    let VerifiedJoinRequest { request, token_id, key_hash, .. } = verified;
     let mut params = json!({
         "name": request.name,
         "address": request.address,
@@ -195,7 +198,7 @@ async fn run_node_add(
         params["nid"] = json!(node);
     }
     let reason = format!("a node joins with the token whose id is {token_id}");
-    let kwargs = Kwargs::parse(&json!({"params": params, "reason": reason}));
+    let kwargs = JobCallOptions::parse(&json!({"params": params, "reason": reason}));
     let kwargs = kwargs.map_err(JoinRefusal::Call)?;
     let call = RpcCallContext {
         caller: Some(caller.ok_or(JoinRefusal::Token)?),

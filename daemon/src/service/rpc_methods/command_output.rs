@@ -2,8 +2,8 @@
 
 use super::arguments::RpcArguments;
 use super::job_lifecycle::audit_job_read;
-use super::{Method, MethodAccess, caller_name};
-use crate::background::output_replication::replicate::{self, OutputError};
+use super::{MethodAccess, RpcMethodDeclaration, caller_name};
+use crate::background::output_replication::replicate::{self, CommandOutputReadError};
 use crate::engine::Engine;
 use crate::pipeline::{job_result, live_output};
 use base64::Engine as _;
@@ -13,11 +13,11 @@ use std::sync::Arc;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeam_proto::{ErrorCode, RpcError};
-use tiebeamd_front::service_trait::{MethodClass, RpcCallContext};
+use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 
-pub(super) const JOB_OUTPUT: Method = Method {
+pub(super) const JOB_OUTPUT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_output",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id", "command", "from"],
     signatures: &[&["struct", "string", "string"], &["struct", "string", "string", "int"]],
@@ -91,13 +91,15 @@ fn find_command(
     })
 }
 
-fn to_rpc_error(error: OutputError) -> RpcError {
+fn to_rpc_error(error: CommandOutputReadError) -> RpcError {
     let (code, hint) = match error {
-        OutputError::Missing(_) => (
+        CommandOutputReadError::Missing(_) => (
             ErrorCode::TooBusy,
             "the record has its first and last 32 KiB: job_file without `command`",
         ),
-        OutputError::TooLong => (ErrorCode::TooLarge, "job_output gives it piece by piece"),
+        CommandOutputReadError::TooLong => {
+            (ErrorCode::TooLarge, "job_output gives it piece by piece")
+        }
     };
     RpcError::new(code, error.to_string()).hint(hint)
 }

@@ -3,7 +3,7 @@
 //! The subscriber's permissions are checked for each event at delivery.
 
 use super::arguments::RpcArguments;
-use super::{Method, MethodAccess, caller_name, until_revoked};
+use super::{MethodAccess, RpcMethodDeclaration, caller_name, until_revoked};
 use crate::engine::Engine;
 use crate::engine::event_subscriptions::POLL_S;
 use crate::engine::event_subscriptions::SubscriberCursor;
@@ -15,14 +15,14 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::apply_effects::{Event, EventBody};
+use tiebeam_core::apply_effects::{ClusterEventBody, Event};
 use tiebeam_proto::RpcError;
-use tiebeamd_front::service_trait::{Events, MethodClass, RpcCallContext};
+use tiebeamd_front::service_trait::{Events, RpcCallContext, RpcMethodPlacement};
 use tokio::sync::watch;
 
-pub(super) const SUBSCRIBE: Method = Method {
+pub(super) const SUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "subscribe",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["string"], &["string", "struct"]],
@@ -30,9 +30,9 @@ pub(super) const SUBSCRIBE: Method = Method {
     run: |engine, call, arguments| Box::pin(async move { subscribe(&engine, &call, &arguments) }),
 };
 
-pub(super) const UNSUBSCRIBE: Method = Method {
+pub(super) const UNSUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "unsubscribe",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["boolean", "string"]],
@@ -40,9 +40,9 @@ pub(super) const UNSUBSCRIBE: Method = Method {
     run: |engine, call, arguments| Box::pin(async move { unsubscribe(&engine, &call, &arguments) }),
 };
 
-pub(super) const EVENTS: Method = Method {
+pub(super) const EVENTS: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "events",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id", "timeout_s"],
     signatures: &[&["array", "string"], &["array", "string", "double"]],
@@ -57,7 +57,7 @@ const PAGE_SIZE: usize = 256;
 /// the newest event.
 fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCursor {
     let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event_cursor());
-    SubscriberCursor { cursor, progress_count: engine.metrics.progress.update_count() }
+    SubscriberCursor { cursor, progress_count: engine.metrics.progress.updates_so_far() }
 }
 
 /// The next events to deliver, and the cursor after them.
@@ -79,7 +79,9 @@ fn next_event_page(
     let is_public = |event: &Event| {
         matches!(
             event.body,
-            EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. }
+            ClusterEventBody::Node { .. }
+                | ClusterEventBody::Cluster { .. }
+                | ClusterEventBody::Master { .. }
         )
     };
     let may_see =

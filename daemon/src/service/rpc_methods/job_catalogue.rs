@@ -1,16 +1,16 @@
 //! `job_list`, `job_help` and `job_desc`. Every node serves them from the job declarations.
 
 use super::arguments::RpcArguments;
-use super::{Method, MethodAccess};
+use super::{MethodAccess, RpcMethodDeclaration};
 use crate::engine::Engine;
 use crate::pipeline::submit::find_job_definition;
 use serde_json::{Value, json};
 use tiebeam_proto::RpcError;
-use tiebeamd_front::service_trait::MethodClass;
+use tiebeamd_front::service_trait::RpcMethodPlacement;
 
-pub(super) const JOB_LIST: Method = Method {
+pub(super) const JOB_LIST: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_list",
-    class: MethodClass::Here,
+    class: RpcMethodPlacement::Here,
     right: MethodAccess::LoggedIn,
     arguments: &[],
     signatures: &[&["array"]],
@@ -18,9 +18,9 @@ pub(super) const JOB_LIST: Method = Method {
     run: |engine, _, _| Box::pin(async move { Ok(job_list(&engine)) }),
 };
 
-pub(super) const JOB_HELP: Method = Method {
+pub(super) const JOB_HELP: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_help",
-    class: MethodClass::Here,
+    class: RpcMethodPlacement::Here,
     right: MethodAccess::LoggedIn,
     arguments: &["name"],
     signatures: &[&["string", "string"]],
@@ -28,9 +28,9 @@ pub(super) const JOB_HELP: Method = Method {
     run: |engine, _, arguments| Box::pin(async move { job_help(&engine, &arguments) }),
 };
 
-pub(super) const JOB_DESC: Method = Method {
+pub(super) const JOB_DESC: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_desc",
-    class: MethodClass::Here,
+    class: RpcMethodPlacement::Here,
     right: MethodAccess::LoggedIn,
     arguments: &["name"],
     signatures: &[&["array", "string"]],

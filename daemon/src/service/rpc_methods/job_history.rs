@@ -3,7 +3,7 @@
 
 use super::arguments::RpcArguments;
 use super::child_jobs::add_parent_fields;
-use super::{Method, MethodAccess, caller_name};
+use super::{MethodAccess, RpcMethodDeclaration, caller_name};
 use crate::engine::Engine;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -17,16 +17,16 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 use tiebeam_proto::{canonical, report};
-use tiebeamd_front::service_trait::{MethodClass, RpcCallContext};
+use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 use tiebeamd_store::history::{HistoryError, HistoryRequest, PAGE_RECORDS_MAX, SearchPage};
 
 /// The longest time that a child job can outlive a stopped parent job, which equals the longest job
 /// deadline.
 const CHILD_OVERRUN_US: i64 = 7 * 86_400_000_000;
 
-pub(super) const JOB_HISTORY: Method = Method {
+pub(super) const JOB_HISTORY: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_history",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["struct"], &["struct", "struct"]],
@@ -103,7 +103,7 @@ async fn job_history(
 /// Resolves a name to the device's canonical name, which records use. An unknown name is returned
 /// unchanged, so that deleted devices can be found.
 fn canonical_device_name(state: &State, name: String) -> String {
-    let registry = DeviceRegistry::for_device(&state.config, &name);
+    let registry = DeviceRegistry::from_config_for_device(&state.config, &name);
     DeviceSelector::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
 }
 
@@ -124,7 +124,7 @@ fn search_history(
             && ["modify", "act"].iter().any(|kind| summary["kind"] == *kind);
         let id = summary["job"].as_str().filter(|_| may_be_child || may_be_dry);
         if let Some((record, _)) = id.and_then(|id| engine.job_record(id).ok()?) {
-            add_parent_and_mode(summary, &record);
+            add_parent_and_dry_run_fields(summary, &record);
         }
     }
     page.records
@@ -171,7 +171,9 @@ fn live_job_summaries(
             })
             && matches_filter(&job.record, request)
     });
-    jobs.take(PAGE_RECORDS_MAX).map(|job| job_summary(&job.record, job.stage.name())).collect()
+    jobs.take(PAGE_RECORDS_MAX)
+        .map(|job| job_record_summary(&job.record, job.stage.name()))
+        .collect()
 }
 
 /// Appends a page of the history. Drops live jobs that were archived in the meantime and are on the
@@ -207,7 +209,7 @@ fn matches_filter(record: &JobRecord, request: &HistoryRequest) -> bool {
         && filter.until.is_none_or(|until| submitted <= until)
 }
 
-fn job_summary(record: &JobRecord, stage: &str) -> Value {
+fn job_record_summary(record: &JobRecord, stage: &str) -> Value {
     let mut summary = json!({
         "job": record.job,
         "name": record.name,
@@ -219,12 +221,12 @@ fn job_summary(record: &JobRecord, stage: &str) -> Value {
         "revision": record.result.result_revision,
         "reason": record.reason,
     });
-    add_parent_and_mode(&mut summary, record);
+    add_parent_and_dry_run_fields(&mut summary, record);
     summary
 }
 
 /// Adds the fields that only child jobs and dry runs have.
-fn add_parent_and_mode(summary: &mut Value, record: &JobRecord) {
+fn add_parent_and_dry_run_fields(summary: &mut Value, record: &JobRecord) {
     add_parent_fields(summary, record);
     if record.mode == Mode::DryRun {
         summary["mode"] = json!(record.mode);

@@ -2,7 +2,8 @@
 
 use super::arguments::RpcArguments;
 use super::{
-    Method, MethodAccess, caller_name, child_jobs, command_output, until_revoked_or_isolated,
+    MethodAccess, RpcMethodDeclaration, caller_name, child_jobs, command_output,
+    until_revoked_or_isolated,
 };
 use crate::cluster::CommitWaitGuard;
 use crate::engine::Engine;
@@ -12,20 +13,20 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ApplyResult;
-use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::{Body, Cancel};
+use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_proto::limits::WAIT_SECONDS;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
-use tiebeamd_front::service_trait::{MethodClass, RpcCallContext};
+use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 
 const START_ARGUMENTS: &[&str] = &["name", "kwargs"];
 
-pub(super) const JOB_START: Method = Method {
+pub(super) const JOB_START: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_start",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: START_ARGUMENTS,
     signatures: &[&["string", "string"], &["string", "string", "struct"]],
@@ -33,9 +34,9 @@ pub(super) const JOB_START: Method = Method {
     run: |engine, call, arguments| Box::pin(job_start(engine, call, arguments)),
 };
 
-pub(super) const JOB_EXEC: Method = Method {
+pub(super) const JOB_EXEC: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_exec",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: START_ARGUMENTS,
     signatures: &[&["struct", "string"], &["struct", "string", "struct"]],
@@ -43,9 +44,9 @@ pub(super) const JOB_EXEC: Method = Method {
     run: |engine, call, arguments| Box::pin(job_exec(engine, call, arguments)),
 };
 
-pub(super) const JOB_WAIT: Method = Method {
+pub(super) const JOB_WAIT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_wait",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id", "timeout_s"],
     signatures: &[&["boolean", "string"], &["boolean", "string", "double"]],
@@ -53,9 +54,9 @@ pub(super) const JOB_WAIT: Method = Method {
     run: |engine, call, arguments| Box::pin(job_wait(engine, call, arguments)),
 };
 
-pub(super) const JOB_FINISHED: Method = Method {
+pub(super) const JOB_FINISHED: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_finished",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["boolean", "string"]],
@@ -65,9 +66,9 @@ pub(super) const JOB_FINISHED: Method = Method {
     },
 };
 
-pub(super) const JOB_RESULT: Method = Method {
+pub(super) const JOB_RESULT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_result",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["struct", "string"]],
@@ -75,9 +76,9 @@ pub(super) const JOB_RESULT: Method = Method {
     run: |engine, call, arguments| Box::pin(job_result(engine, call, arguments)),
 };
 
-pub(super) const JOB_INFO: Method = Method {
+pub(super) const JOB_INFO: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_info",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["struct", "string"]],
@@ -86,9 +87,9 @@ pub(super) const JOB_INFO: Method = Method {
     run: |engine, call, arguments| Box::pin(job_info(engine, call, arguments)),
 };
 
-pub(super) const JOB_CANCEL: Method = Method {
+pub(super) const JOB_CANCEL: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_cancel",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["string", "string"]],
@@ -96,9 +97,9 @@ pub(super) const JOB_CANCEL: Method = Method {
     run: |engine, call, arguments| Box::pin(job_cancel(engine, call, arguments)),
 };
 
-pub(super) const JOB_FILE: Method = Method {
+pub(super) const JOB_FILE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "job_file",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["string", "string"], &["string", "string", "string"]],
@@ -116,7 +117,7 @@ async fn job_start(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let kwargs = Kwargs::parse(a.value_at(1))?;
+    let kwargs = JobCallOptions::parse(a.value_at(1))?;
     if kwargs.wait_ms.is_some() {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "`wait_s` is for job_exec only")
             .field("wait_s")
@@ -137,7 +138,7 @@ async fn job_exec(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let kwargs = Kwargs::parse(a.value_at(1))?;
+    let kwargs = JobCallOptions::parse(a.value_at(1))?;
     let wait = kwargs.wait_ms.map(Duration::from_millis);
     let waits = engine.wait_limits.acquire(caller_name(&call))?;
     if kwargs.volatile {
@@ -417,7 +418,7 @@ async fn job_cancel(
     let Some((_, sequence)) = parse_job_id(id).filter(|_| !ended) else {
         return Ok(json!("too_late"));
     };
-    let cancel = Cancel {
+    let cancel = CancelJobProposal {
         job: sequence,
         user: user.to_owned(),
         time: engine.proposer.wall_now(),

@@ -2,9 +2,9 @@
 //! caller's identity.
 
 use super::arguments::RpcArguments;
-use super::{Method, MethodAccess};
+use super::{MethodAccess, RpcMethodDeclaration};
 use crate::auth;
-use crate::auth::bearer_token::Claims;
+use crate::auth::bearer_token::BearerTokenClaims;
 use crate::background::membership::key_rotation;
 use crate::engine::Engine;
 use crate::local::secret_wrapper::Secret;
@@ -14,21 +14,21 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::general_settings;
-use tiebeam_core::job_call_validation::Kwargs;
+use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::raft_proposal::{Body, REVOKED_MAX, RevokeToken};
+use tiebeam_core::raft_proposal::{Body, REVOKED_MAX, RevokeTokenProposal};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, time::Time};
-use tiebeamd_front::service_trait::{Credentials, MethodClass, RpcCallContext};
+use tiebeamd_front::service_trait::{RequestCredentials, RpcCallContext, RpcMethodPlacement};
 use zeroize::Zeroizing;
 
 /// The limit on logouts per user and hour. It applies once the table of revoked tokens is half
 /// full.
 const LOGOUTS_PER_HOUR: usize = 100;
 
-pub(super) const USER_LOGIN: Method = Method {
+pub(super) const USER_LOGIN: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_login",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::Everybody,
     arguments: &["name", "password", "ttl_s"],
     signatures: &[&["struct", "string", "string"], &["struct", "string", "string", "int"]],
@@ -36,9 +36,9 @@ pub(super) const USER_LOGIN: Method = Method {
     run: |engine, call, arguments| Box::pin(user_login(engine, call, arguments)),
 };
 
-pub(super) const USER_LOGOUT: Method = Method {
+pub(super) const USER_LOGOUT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_logout",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &["token"],
     signatures: &[&["boolean", "string"]],
@@ -46,9 +46,9 @@ pub(super) const USER_LOGOUT: Method = Method {
     run: |engine, call, arguments| Box::pin(user_logout(engine, call, arguments)),
 };
 
-pub(super) const USER_STATE: Method = Method {
+pub(super) const USER_STATE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_state",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::LoggedIn,
     arguments: &[],
     signatures: &[&["struct"]],
@@ -56,9 +56,9 @@ pub(super) const USER_STATE: Method = Method {
     run: |engine, call, _| Box::pin(async move { Ok(describe_caller(&engine, &call)) }),
 };
 
-pub(super) const USER_INIT: Method = Method {
+pub(super) const USER_INIT: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_init",
-    class: MethodClass::Master,
+    class: RpcMethodPlacement::Master,
     right: MethodAccess::Everybody,
     arguments: &["name", "one_time_secret", "password"],
     signatures: &[&["boolean", "string", "string", "string"]],
@@ -86,10 +86,10 @@ async fn user_login(
     let (user, password) =
         (a.required_string(0)?.to_owned(), Zeroizing::new(a.required_string(1)?.to_owned()));
     let source = format_request_source(call.source);
-    let credentials = Credentials::Basic { user, password };
+    let credentials = RequestCredentials::Basic { user, password };
     let login = match engine.auth.login(credentials, &source).await {
         Ok(login) => login,
-        Err(auth::Denied::Busy) => {
+        Err(auth::LoginDenied::Busy) => {
             return Err(RpcError::new(ErrorCode::TooBusy, "too many logins wait"));
         }
         Err(_) => return Err(invalid_login_error()),
@@ -122,7 +122,7 @@ async fn user_logout(
     if is_crowded && !engine.logouts.try_consume(&claims.user, 1, LOGOUTS_PER_HOUR) {
         return Err(logout_limit_error());
     }
-    let revoke = RevokeToken { token: claims.id.clone(), expires_us: claims.expires_us };
+    let revoke = RevokeTokenProposal { token: claims.id.clone(), expires_us: claims.expires_us };
     engine
         .proposer
         .propose(Body::Revoke(revoke))
@@ -141,7 +141,7 @@ fn logout_limit_error() -> RpcError {
 
 /// Whether a token is revoked or expired. A revocation can fail, because the table of revoked
 /// tokens is bounded.
-fn is_revoked_or_expired(state: &State, claims: &Claims) -> bool {
+fn is_revoked_or_expired(state: &State, claims: &BearerTokenClaims) -> bool {
     state.revoked.contains_key(claims.id.as_str()) || claims.expires_us <= state.clock_us
 }
 
@@ -184,11 +184,11 @@ async fn set_first_password(
         .ok_or_else(invalid_login_error)?;
     let call = RpcCallContext { caller: Some(caller), ..call };
     let params = params.as_object().cloned().unwrap_or_default();
-    let kwargs = Kwargs { params, ..Kwargs::default() };
+    let kwargs = JobCallOptions { params, ..JobCallOptions::default() };
     let started = submit::start_job(&engine, &call, &tiebeam_jobs::USER_INIT, kwargs).await?;
     let record = match started.record {
         Some(record) => record,
-        None => wait_for_record(&engine, &call, &started.id).await?,
+        None => wait_for_user_init_record(&engine, &call, &started.id).await?,
     };
     user_init_response(&record)
 }
@@ -210,7 +210,7 @@ fn user_init_response(record: &JobRecord) -> Result<Value, RpcError> {
 
 /// Waits for a `user_init` job that is queued behind the lock on its user account, and returns the
 /// job's record.
-async fn wait_for_record(
+async fn wait_for_user_init_record(
     engine: &Engine,
     call: &RpcCallContext,
     id: &str,
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn unrecorded_revocation_leaves_the_token_valid() {
         let mut state = State { clock_us: 5, ..State::default() };
-        let claims = Claims {
+        let claims = BearerTokenClaims {
             bound: None,
             wall_offset_us: None,
             user: "alice".to_owned(),
@@ -260,7 +260,10 @@ mod tests {
             id: "t".to_owned(),
         };
         assert!(!is_revoked_or_expired(&state, &claims), "there was no room for it");
-        assert!(is_revoked_or_expired(&state, &Claims { expires_us: 5, ..claims.clone() }));
+        assert!(is_revoked_or_expired(
+            &state,
+            &BearerTokenClaims { expires_us: 5, ..claims.clone() }
+        ));
         state.revoked.insert(Arc::from("t"), 6);
         assert!(is_revoked_or_expired(&state, &claims));
     }

@@ -20,7 +20,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::service_trait::{MethodClass, RpcCallContext};
+use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 
 pub use event_subscriptions::open_subscription;
 
@@ -37,9 +37,9 @@ pub type MethodFn =
     fn(Arc<Engine>, RpcCallContext, RpcArguments) -> BoxFuture<'static, Result<Value, RpcError>>;
 
 /// The declaration of an RPC method.
-pub struct Method {
+pub struct RpcMethodDeclaration {
     pub name: &'static str,
-    pub class: MethodClass,
+    pub class: RpcMethodPlacement,
     pub right: MethodAccess,
     /// The argument names, in positional order.
     pub arguments: &'static [&'static str],
@@ -50,7 +50,7 @@ pub struct Method {
 }
 
 /// All RPC methods, sorted by name.
-pub static METHODS: &[Method] = &[
+pub static METHODS: &[RpcMethodDeclaration] = &[
     web_console::CONSOLE_CODE,
     web_console::CONSOLE_VALUE,
     event_subscriptions::EVENTS,
@@ -76,7 +76,7 @@ pub static METHODS: &[Method] = &[
 ];
 
 /// Looks up a method by name.
-pub fn find_method(name: &str) -> Option<&'static Method> {
+pub fn find_method(name: &str) -> Option<&'static RpcMethodDeclaration> {
     METHODS.iter().find(|method| method.name == name)
 }
 
@@ -97,7 +97,7 @@ pub async fn dispatch_call(
     if method.right == MethodAccess::LoggedIn && call.caller.is_none() {
         return Err(RpcError::new(ErrorCode::LoginRequired, "log in first"));
     }
-    if method.class == MethodClass::Master && !engine.is_master() {
+    if method.class == RpcMethodPlacement::Master && !engine.is_master() {
         return Err(RpcError::new(ErrorCode::NoMaster, "this node is not the master"));
     }
     let arguments = RpcArguments::from_params(method.name, method.arguments, params)?;

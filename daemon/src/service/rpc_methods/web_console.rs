@@ -2,7 +2,7 @@
 //! link. `console_value` parses the input of a form field.
 
 use super::arguments::RpcArguments;
-use super::{Method, MethodAccess};
+use super::{MethodAccess, RpcMethodDeclaration};
 use crate::background::certificates::served_certificate;
 use crate::engine::Engine;
 use crate::engine::login_codes::LoginCodeGrant;
@@ -10,11 +10,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_proto::yaml::{self, YamlError};
 use tiebeam_proto::{ErrorCode, RpcError};
-use tiebeamd_front::service_trait::{AuthMethod, MethodClass, RpcCallContext};
+use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext, RpcMethodPlacement};
 
-pub(super) const CONSOLE_CODE: Method = Method {
+pub(super) const CONSOLE_CODE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "console_code",
-    class: MethodClass::Here,
+    class: RpcMethodPlacement::Here,
     right: MethodAccess::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["struct"], &["struct", "string", "string"]],
@@ -25,9 +25,9 @@ pub(super) const CONSOLE_CODE: Method = Method {
     },
 };
 
-pub(super) const CONSOLE_VALUE: Method = Method {
+pub(super) const CONSOLE_VALUE: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "console_value",
-    class: MethodClass::Here,
+    class: RpcMethodPlacement::Here,
     right: MethodAccess::LoggedIn,
     arguments: &["text", "strings"],
     signatures: &[&["struct", "string"], &["struct", "string", "array"]],

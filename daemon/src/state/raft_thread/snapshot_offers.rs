@@ -14,7 +14,8 @@ impl RaftThread {
         let status = self.node.status();
         for peer in &status.peers {
             if peer.in_snapshot && peer.matched >= status.floor.index {
-                self.node.receive_input(Input::SnapshotSent { peer: peer.id, delivered: false });
+                self.node
+                    .receive_input(RaftNodeInput::SnapshotSent { peer: peer.id, delivered: false });
             }
         }
         let is_late = |(_, (at, index)): &(&u64, &(Instant, u64))| {
@@ -33,7 +34,7 @@ impl RaftThread {
     /// the entries after the snapshot that the member may be fetching stay in memory.
     pub(super) fn reoffer_snapshot(&mut self, peer: u64, now: Instant) {
         self.offered.insert(peer, (now, 0));
-        self.node.receive_input(Input::SnapshotSent { peer, delivered: false });
+        self.node.receive_input(RaftNodeInput::SnapshotSent { peer, delivered: false });
     }
 
     /// Passes the withheld snapshot message to the raft node once the snapshot is downloaded. The
@@ -41,7 +42,7 @@ impl RaftThread {
     pub(super) fn on_snapshot_fetched(&mut self, position: LogPosition, state: Box<State>) {
         let Some(offer) = self.offer.take_if(|offer| offer.position == position) else { return };
         self.fetched = Some(state);
-        let message = Input::Message { from: offer.from, bytes: offer.message };
+        let message = RaftNodeInput::Message { from: offer.from, bytes: offer.message };
         for output in self.node.step(message) {
             self.handle_output(output);
         }
@@ -63,7 +64,7 @@ impl RaftThread {
             index: position.index,
             record: state.chain.index,
         });
-        let _ = self.to_apply.send(ToApply::Install(state));
+        let _ = self.to_apply.send(ApplyThreadMessage::Install(state));
         self.entry_cache.reset(position.index);
     }
 }

@@ -4,13 +4,13 @@
 use super::*;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, channel, sync_channel};
-use tiebeam_core::raft_proposal::{Body, Header, Proposal, RaiseLevel};
+use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader, RaiseFeatureLevel};
 use tiebeam_proto::time::Time;
 use tiebeam_replica::membership::RaftMemberChange;
-use tiebeam_replica::raft_node::NodeSettings;
-use tiebeam_replica::recovery::NodeStartState;
+use tiebeam_replica::raft_node::RaftNodeSettings;
+use tiebeam_replica::recovery::RaftNodeStartState;
 use tiebeam_replica::snapshot::SnapshotMeta;
-use tiebeam_replica::{HardState, WriteBatch};
+use tiebeam_replica::{HardState, RaftLogWriteBatch};
 
 /// Records the messages that the thread sent and the snapshot that it requested.
 #[derive(Default)]
@@ -19,8 +19,8 @@ struct RecordingOutbox {
     wanted: Mutex<Option<LogPosition>>,
 }
 
-impl Outbox for RecordingOutbox {
-    fn expect_message_to(&self, _to: u64) {}
+impl RaftPeerSender for RecordingOutbox {
+    fn announce_upcoming_message(&self, _to: u64) {}
 
     fn send(&self, _to: u64, message: Vec<u8>) -> bool {
         self.sent.lock().unwrap().push(message);
@@ -42,11 +42,11 @@ impl Outbox for RecordingOutbox {
 
 /// A leader and an empty learner. The raft thread drives the learner.
 struct LeaderLearnerPair {
-    leader: Node,
+    leader: RaftNode,
     thread: RaftThread,
     outbox: Arc<RecordingOutbox>,
-    for_log: Receiver<ToLog>,
-    for_apply: Receiver<ToApply>,
+    for_log: Receiver<LogWriterMessage>,
+    for_apply: Receiver<ApplyThreadMessage>,
 }
 
 const LEADER: u64 = 11 << 16 | 1;
@@ -54,15 +54,15 @@ const LEARNER: u64 = 12 << 16 | 1;
 /// Position of the leader's snapshot, where its log begins.
 const SNAPSHOT: LogPosition = LogPosition { index: 50, term: 2 };
 
-fn node(own: u64, mark: LogPosition) -> Node {
+fn node(own: u64, mark: LogPosition) -> RaftNode {
     let membership = Membership { voters: [LEADER].into(), learners: [LEARNER].into() };
-    let start = NodeStartState {
+    let start = RaftNodeStartState {
         snapshot: SnapshotMeta { position: mark, membership },
         floor: mark,
         entries: Vec::new(),
         hard_state: HardState { term: mark.term, vote: 0, commit: mark.index },
     };
-    Node::new(NodeSettings::new(own, 7), start).unwrap()
+    RaftNode::new(RaftNodeSettings::new(own, 7), start).unwrap()
 }
 
 impl LeaderLearnerPair {
@@ -93,17 +93,19 @@ impl LeaderLearnerPair {
 
     /// Steps the leader and exchanges its messages with the learner. The leader's writes complete
     /// immediately.
-    fn step_leader(&mut self, input: Input) {
+    fn step_leader(&mut self, input: RaftNodeInput) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             for output in self.leader.step(input) {
                 match output {
-                    Output::Persist(group) => inputs.push(Input::Persisted { group: group.number }),
-                    Output::Committed(entries) => {
-                        let index = entries.last().map_or(0, |entry| entry.index);
-                        inputs.push(Input::Applied { index });
+                    RaftNodeOutput::Persist(group) => {
+                        inputs.push(RaftNodeInput::Persisted { group: group.number })
                     }
-                    Output::Send(messages) => {
+                    RaftNodeOutput::Committed(entries) => {
+                        let index = entries.last().map_or(0, |entry| entry.index);
+                        inputs.push(RaftNodeInput::Applied { index });
+                    }
+                    RaftNodeOutput::Send(messages) => {
                         for message in messages {
                             let bytes = Bytes::from(message.encode());
                             self.step_thread(ToRaft::Message { from: LEADER, bytes });
@@ -115,15 +117,15 @@ impl LeaderLearnerPair {
         }
         let answers = std::mem::take(&mut *self.outbox.sent.lock().unwrap());
         for bytes in answers {
-            self.step_leader(Input::Message { from: LEARNER, bytes: bytes.into() });
+            self.step_leader(RaftNodeInput::Message { from: LEARNER, bytes: bytes.into() });
         }
     }
 
     /// Acknowledges all batches queued for the log writer, and returns them.
-    fn flush_log(&mut self) -> Vec<WriteBatch> {
+    fn flush_log(&mut self) -> Vec<RaftLogWriteBatch> {
         let mut groups = Vec::new();
         while let Ok(work) = self.for_log.try_recv() {
-            if let ToLog::Append(group) = work {
+            if let LogWriterMessage::Append(group) = work {
                 self.step_thread(ToRaft::Persisted(group.number));
                 groups.push(group);
             }
@@ -164,7 +166,7 @@ impl LeaderLearnerPair {
     /// Exchanges messages until the learner requests the leader's snapshot.
     fn run_until_offer(&mut self) -> LogPosition {
         for _ in 0..50 {
-            self.step_leader(Input::Tick);
+            self.step_leader(RaftNodeInput::Tick);
             if let Some(mark) = *self.outbox.wanted.lock().unwrap() {
                 return mark;
             }
@@ -183,8 +185,8 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
     assert_eq!(mark, SNAPSHOT);
     // Entries that arrive in the meantime also wait for the snapshot.
     for payload in ["one", "two"] {
-        pair.step_leader(Input::Propose { ticket: 1, payload: payload.into() });
-        pair.step_leader(Input::Tick);
+        pair.step_leader(RaftNodeInput::Propose { ticket: 1, payload: payload.into() });
+        pair.step_leader(RaftNodeInput::Tick);
     }
     assert!(pair.flush_log().is_empty(), "nothing reaches the log while the snapshot is fetched");
     assert!(pair.for_apply.try_recv().is_err(), "and nothing reaches State");
@@ -195,16 +197,16 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
     assert!(pair.flush_log().is_empty(), "another snapshot is not the one");
 
     pair.step_thread(ToRaft::Fetched { position: mark, state: state() });
-    assert!(matches!(pair.for_apply.try_recv(), Ok(ToApply::Install(_))));
+    assert!(matches!(pair.for_apply.try_recv(), Ok(ApplyThreadMessage::Install(_))));
     let groups = pair.flush_log();
     assert_eq!(groups.first().and_then(|group| group.reset), Some(SNAPSHOT), "it begins anew");
     assert!(groups.windows(2).all(|pair| pair[0].number < pair[1].number), "in order");
     // After the install, replication continues normally.
     pair.step_thread(ToRaft::Applied(SNAPSHOT.index));
-    pair.step_leader(Input::Tick);
-    pair.step_leader(Input::Propose { ticket: 2, payload: "three".into() });
+    pair.step_leader(RaftNodeInput::Tick);
+    pair.step_leader(RaftNodeInput::Propose { ticket: 2, payload: "three".into() });
     for _ in 0..10 {
-        pair.step_leader(Input::Tick);
+        pair.step_leader(RaftNodeInput::Tick);
     }
     let later = pair.flush_log();
     assert!(later.iter().any(|group| !group.entries.is_empty()), "entries follow");
@@ -218,8 +220,8 @@ fn a_node_answers_its_leader_while_fetching_a_snapshot() {
     let mark = pair.run_until_offer();
     pair.outbox.sent.lock().unwrap().clear();
     for _ in 0..20 {
-        for output in pair.leader.step(Input::Tick) {
-            let Output::Send(messages) = output else { continue };
+        for output in pair.leader.step(RaftNodeInput::Tick) {
+            let RaftNodeOutput::Send(messages) = output else { continue };
             for message in messages {
                 let bytes = Bytes::from(message.encode());
                 pair.step_thread(ToRaft::Message { from: LEADER, bytes });
@@ -243,7 +245,7 @@ fn replication_resumes_after_a_member_installs_an_older_snapshot() {
     assert!(pair.is_awaiting_snapshot(), "it lacks what the log begins behind");
     pair.step_thread(ToRaft::Unreachable(LEARNER));
     assert!(!pair.thread.offered.is_empty(), "entries stay for it");
-    let replica::Status { last: mark, membership, .. } = pair.thread.node.status();
+    let replica::RaftNodeStatus { last: mark, membership, .. } = pair.thread.node.status();
     pair.step_thread(ToRaft::Snapshotted { position: mark, membership, record: 0 });
     pair.receive_from_learner(MessageType::MsgHeartbeatResponse, 0, false);
     assert!(pair.is_awaiting_snapshot(), "it is offered the newer one");
@@ -266,12 +268,12 @@ fn a_slow_snapshot_fetch_does_not_block_offers_to_other_members() {
 fn new_snapshots_do_not_compact_entries_that_a_lagging_member_needs() {
     let mut pair = LeaderLearnerPair::new();
     pair.drive_leader();
-    let held = DurableRange { from: 0, to: u64::MAX };
+    let held = DurableHistoryRange { from: 0, to: u64::MAX };
     pair.step_thread(ToRaft::DurableRanges([(LEADER, held), (LEARNER, held)].into()));
     for ticket in 1..=2 {
-        pair.thread.node.receive_input(Input::Propose { ticket, payload: "one".into() });
+        pair.thread.node.receive_input(RaftNodeInput::Propose { ticket, payload: "one".into() });
         pair.persist_and_apply();
-        let replica::Status { last: mark, membership, .. } = pair.thread.node.status();
+        let replica::RaftNodeStatus { last: mark, membership, .. } = pair.thread.node.status();
         pair.step_thread(ToRaft::Snapshotted { position: mark, membership, record: 0 });
     }
     assert_eq!(pair.thread.node.status().floor, SNAPSHOT);
@@ -282,7 +284,7 @@ fn more_entries_are_retained_while_a_member_waits_for_a_snapshot() {
     let mut pair = LeaderLearnerPair::new();
     pair.drive_leader();
     let index = pair.thread.node.status().last.index;
-    pair.thread.node.receive_input(Input::Compact { index });
+    pair.thread.node.receive_input(RaftNodeInput::Compact { index });
     pair.receive_from_learner(MessageType::MsgAppendResponse, SNAPSHOT.index, true);
     assert!(!pair.is_awaiting_snapshot(), "the one that is there is too old");
     assert!(!pair.thread.offered.is_empty());
@@ -298,11 +300,14 @@ fn a_failed_snapshot_is_not_retried_on_every_heartbeat() {
     let mut pair = LeaderLearnerPair::new();
     pair.drive_leader();
     let index = pair.thread.node.status().last.index;
-    pair.thread.node.receive_input(Input::Compact { index });
+    pair.thread.node.receive_input(RaftNodeInput::Compact { index });
     pair.receive_from_learner(MessageType::MsgAppendResponse, SNAPSHOT.index, true);
     let asked = |pair: &mut LeaderLearnerPair| {
         pair.receive_from_learner(MessageType::MsgHeartbeatResponse, 0, false);
-        pair.for_apply.try_iter().filter(|work| matches!(work, ToApply::Snapshot)).count()
+        pair.for_apply
+            .try_iter()
+            .filter(|work| matches!(work, ApplyThreadMessage::Snapshot))
+            .count()
     };
     assert_ne!(asked(&mut pair), 0);
     pair.thread.metrics.snapshot_missing.record_attempt(true);
@@ -319,8 +324,8 @@ fn an_impossible_conf_change_is_reported_as_stale() {
     pair.drive_leader();
     let propose = |pair: &mut LeaderLearnerPair, change, payload: Vec<u8>| {
         let (reply, mut answer) = oneshot::channel();
-        let header = Header { wall: Time(0), elapsed_us: 0, proposer: 11 };
-        let body = Body::Raise(RaiseLevel { level: 1 });
+        let header = RaftProposalHeader { wall: Time(0), elapsed_us: 0, proposer: 11 };
+        let body = Body::Raise(RaiseFeatureLevel { level: 1 });
         let proposal = Arc::new(Proposal { header, body });
         let proposed = PendingProposal { payload, proposal, reply, change };
         pair.step_thread(ToRaft::Request(RaftRequest::Propose(Box::new(proposed))));

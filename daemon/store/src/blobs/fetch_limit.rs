@@ -12,12 +12,12 @@ use tokio::sync::Notify;
 const CONCURRENT_MAX: usize = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct FetchLimit {
+pub(super) struct BlobFetchLimiter {
     in_flight: Mutex<BTreeSet<String>>,
     freed: Notify,
 }
 
-impl FetchLimit {
+impl BlobFetchLimiter {
     fn in_flight(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -30,12 +30,12 @@ impl FetchLimit {
 
 /// A semaphore-like permit to fetch one blob from a peer. The permit is released on drop.
 #[derive(Debug)]
-pub struct FetchPermit {
+pub struct BlobFetchPermit {
     blobs: BlobStore,
     digest: String,
 }
 
-impl Drop for FetchPermit {
+impl Drop for BlobFetchPermit {
     fn drop(&mut self) {
         let limit = &self.blobs.shared.fetch_limit;
         limit.in_flight().remove(&self.digest);
@@ -45,14 +45,14 @@ impl Drop for FetchPermit {
 
 impl BlobStore {
     /// Waits until this blob is not being fetched and a fetch slot is free.
-    pub async fn acquire_fetch_permit(&self, digest: &str) -> FetchPermit {
+    pub async fn acquire_fetch_permit(&self, digest: &str) -> BlobFetchPermit {
         let limit = &self.shared.fetch_limit;
         loop {
             let mut freed = std::pin::pin!(limit.freed.notified());
             // Register for notifications before the check, so that none is missed.
             freed.as_mut().enable();
             if limit.try_reserve_slot(digest) {
-                return FetchPermit { blobs: self.clone(), digest: digest.to_owned() };
+                return BlobFetchPermit { blobs: self.clone(), digest: digest.to_owned() };
             }
             freed.await;
         }

@@ -14,9 +14,9 @@
 mod fetch_limit;
 pub mod job_references;
 
-use crate::durable_file::{self, DurableError};
-use fetch_limit::FetchLimit;
-pub use fetch_limit::FetchPermit;
+use crate::durable_file::{self, DurableFileWriteError};
+use fetch_limit::BlobFetchLimiter;
+pub use fetch_limit::BlobFetchPermit;
 use job_references::BlobRefs;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -62,8 +62,8 @@ pub enum BlobError {
     },
 }
 
-impl From<DurableError> for BlobError {
-    fn from(DurableError { operation, path, source }: DurableError) -> BlobError {
+impl From<DurableFileWriteError> for BlobError {
+    fn from(DurableFileWriteError { operation, path, source }: DurableFileWriteError) -> BlobError {
         BlobError::Io { operation, path, source }
     }
 }
@@ -85,7 +85,7 @@ struct BlobStoreState {
     /// Held while a blob is renamed or deleted, or its references change. Poisoning is harmless,
     /// because the state is in the files and a panic leaves them as a crash would.
     change_lock: Mutex<()>,
-    fetch_limit: FetchLimit,
+    fetch_limit: BlobFetchLimiter,
     /// The digests of local command outputs that had too few replicas when their command ended.
     under_replicated: Mutex<BTreeSet<String>>,
 }

@@ -23,11 +23,11 @@
 use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
 use super::lookup::HistoryShared;
 use super::record_batch::RecordBatch;
-use super::segment::{BlockLocation, Segment, SegmentExtent, segment_path};
+use super::segment::{HistoryBlockLocation, HistorySegment, SegmentExtent, segment_path};
 use super::segment_index_writer::sync_folder;
 use super::segment_set::SegmentSet;
 use super::segment_writer::{list_folder, remove_if_exists};
-use super::write_queue::WriterCommand;
+use super::write_queue::HistoryWriterCommand;
 use super::writer_thread::HistoryHandle;
 use super::{BLOCK_RAW_BYTES, HistoryError, hot_indexer, segment_scan};
 use std::collections::VecDeque;
@@ -65,7 +65,7 @@ pub enum BackfillOutcome {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct MissingRange {
+struct MissingHistoryRange {
     from: u64,
     to: u64,
     /// The expected hash of the last missing record, whose index is `to`.
@@ -74,7 +74,7 @@ struct MissingRange {
 
 /// A fetched batch of history records that is stored in a `.part` file.
 #[derive(Debug)]
-struct WrittenBatch {
+struct StoredBackfillBatch {
     first: u64,
     last: u64,
     previous: Hash,
@@ -83,15 +83,15 @@ struct WrittenBatch {
 }
 
 /// The fetched batches of one gap. They are contiguous and ordered oldest first.
-pub(super) struct Backfill {
+pub(super) struct FetchedGapBatches {
     segment_set: Arc<SegmentSet>,
     segment_bytes: u64,
-    batches: VecDeque<WrittenBatch>,
+    batches: VecDeque<StoredBackfillBatch>,
     compressor: zstd::bulk::Compressor<'static>,
 }
 
 impl HistoryHandle {
-    fn lock_backfill(&self) -> MutexGuard<'_, Backfill> {
+    fn lock_backfill(&self) -> MutexGuard<'_, FetchedGapBatches> {
         // Ignore poisoning. The files are authoritative, and a panic leaves the list in its old or
         // its new state.
         self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
@@ -106,7 +106,7 @@ impl HistoryHandle {
     /// An I/O error.
     pub fn next_missing_range(&self) -> Result<Option<(u64, u64)>, HistoryError> {
         let mut filler = self.lock_backfill();
-        let wanted = filler.next_missing_range(&self.shared);
+        let wanted = filler.merge_batches_and_find_gap(&self.shared);
         self.shared.metrics.collected.store(filler.fetched_records(), Relaxed);
         Ok(wanted?.map(|wanted| (wanted.from, wanted.to)))
     }
@@ -134,30 +134,30 @@ impl HistoryHandle {
     }
 }
 
-impl Backfill {
+impl FetchedGapBatches {
     fn add_batch(
         &mut self,
         shared: &HistoryShared,
         batch: &RecordBatch,
     ) -> Result<BackfillOutcome, HistoryError> {
-        let Some(wanted) = self.next_missing_range(shared)? else {
+        let Some(wanted) = self.merge_batches_and_find_gap(shared)? else {
             return Ok(BackfillOutcome::NotWanted);
         };
-        if batch.last() != wanted.to || batch.first() < wanted.from {
+        if batch.last_index() != wanted.to || batch.first_index() < wanted.from {
             return Ok(BackfillOutcome::NotWanted);
         }
         let (reads_below, digests_from) =
-            (shared.reads.hidden_below(), shared.reads.second_chain_start().0);
+            (shared.reads.hidden_below(), shared.reads.digest_chain_start().0);
         verify_batch(&batch.0, &wanted.anchor, (reads_below, digests_from))
             .map_err(HistoryError::Mismatch)?;
         self.write_batch(&batch.0)?;
-        if batch.first() == wanted.from || self.fetched_bytes() >= self.segment_bytes {
+        if batch.first_index() == wanted.from || self.fetched_bytes() >= self.segment_bytes {
             self.install_segment()?;
             // Wake the history thread, because the new segment may hold records of read jobs that
             // are due for pruning.
-            let _ = shared.queue.push_command(WriterCommand::Wake);
+            let _ = shared.queue.push_command(HistoryWriterCommand::Wake);
         }
-        Ok(BackfillOutcome::Stored { records: batch.last() + 1 - batch.first() })
+        Ok(BackfillOutcome::Stored { records: batch.last_index() + 1 - batch.first_index() })
     }
 }
 
@@ -196,22 +196,22 @@ fn batch_file_path(folder: &Path, first: u64) -> PathBuf {
     folder.join(format!("{first:020}.part"))
 }
 
-impl Backfill {
+impl FetchedGapBatches {
     /// Loads the batches that an earlier run left, and removes the unusable ones.
-    pub(super) fn open(
+    pub(super) fn load_saved_batches(
         segment_set: &Arc<SegmentSet>,
         segment_bytes: u64,
-    ) -> Result<Backfill, HistoryError> {
+    ) -> Result<FetchedGapBatches, HistoryError> {
         let folder = &segment_set.folder;
         let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
             .map_err(HistoryError::io("compress for", folder))?;
-        let mut batches: VecDeque<WrittenBatch> = VecDeque::new();
+        let mut batches: VecDeque<StoredBackfillBatch> = VecDeque::new();
         let mut paths = list_folder(folder)?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "part"));
         paths.sort_unstable_by(|one, other| other.cmp(one));
         for path in paths {
             let part = read_batch_file(&path).filter(|part| {
-                let below = |above: &WrittenBatch| part.last + 1 == above.first;
+                let below = |above: &StoredBackfillBatch| part.last + 1 == above.first;
                 batches.front().is_none_or(|a| below(a) && part.head == a.previous)
             });
             match part {
@@ -219,7 +219,12 @@ impl Backfill {
                 None => remove_if_exists(&path)?,
             }
         }
-        Ok(Backfill { segment_set: Arc::clone(segment_set), segment_bytes, batches, compressor })
+        Ok(FetchedGapBatches {
+            segment_set: Arc::clone(segment_set),
+            segment_bytes,
+            batches,
+            compressor,
+        })
     }
 
     /// The number of records in fetched batches.
@@ -233,10 +238,10 @@ impl Backfill {
 
     /// Returns the unfetched part of the newest gap. As a side effect, batches that fill their gap
     /// become a segment, and obsolete batches are deleted.
-    fn next_missing_range(
+    fn merge_batches_and_find_gap(
         &mut self,
         shared: &HistoryShared,
-    ) -> Result<Option<MissingRange>, HistoryError> {
+    ) -> Result<Option<MissingHistoryRange>, HistoryError> {
         loop {
             let gaps = shared.gaps(shared.floor().max(1));
             if let Some((oldest, newest)) = self.batches.front().zip(self.batches.back()) {
@@ -245,7 +250,7 @@ impl Backfill {
                     None => self.discard_batches()?,
                     Some(gap) if oldest.first > gap.0 && gaps.last() == Some(gap) => {
                         let (to, anchor) = (oldest.first - 1, oldest.previous);
-                        return Ok(Some(MissingRange { from: gap.0, to, anchor }));
+                        return Ok(Some(MissingHistoryRange { from: gap.0, to, anchor }));
                     }
                     // The fetched batches fill their gap completely, or a newer gap takes priority.
                     Some(_) => self.install_segment()?,
@@ -253,7 +258,11 @@ impl Backfill {
                 continue;
             }
             let newest = gaps.last().and_then(|(from, to)| {
-                shared.gap_end_hash(*to).map(|anchor| MissingRange { from: *from, to: *to, anchor })
+                shared.gap_end_hash(*to).map(|anchor| MissingHistoryRange {
+                    from: *from,
+                    to: *to,
+                    anchor,
+                })
             });
             return Ok(newest);
         }
@@ -276,7 +285,7 @@ impl Backfill {
         create_file(&draft)?.write_all(&bytes).map_err(HistoryError::io("write", &draft))?;
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
         let previous = batch.stored_record(batch.first).map_or(GENESIS, |kept| kept.previous);
-        self.batches.push_front(WrittenBatch {
+        self.batches.push_front(StoredBackfillBatch {
             first: batch.first,
             last: batch.last_record_index(),
             previous,
@@ -325,7 +334,7 @@ impl Backfill {
             locations: places,
             sealed: None,
         };
-        let segment = Arc::new(Segment::new(folder, oldest.first, extent));
+        let segment = Arc::new(HistorySegment::new(folder, oldest.first, extent));
         if let Err(error) = sync_folder(folder).and_then(|()| hot_indexer::seal_blocking(&segment))
         {
             // Remove the segment, because the next attempt may start at an older record and use
@@ -334,7 +343,7 @@ impl Backfill {
             return Err(error);
         }
         tracing::info!(from = oldest.first, to = newest.last, "missing history is here now");
-        let insert = |list: &mut Vec<Arc<Segment>>| {
+        let insert = |list: &mut Vec<Arc<HistorySegment>>| {
             let at = list.partition_point(|other| other.first < segment.first);
             list.insert(at, Arc::clone(&segment));
         };
@@ -347,7 +356,7 @@ impl Backfill {
     fn concatenate_batches(
         &self,
         draft: &Path,
-    ) -> Result<Option<(Vec<BlockLocation>, u64)>, HistoryError> {
+    ) -> Result<Option<(Vec<HistoryBlockLocation>, u64)>, HistoryError> {
         let mut out = BufWriter::new(create_file(draft)?);
         let (mut places, mut offset) = (Vec::new(), 0);
         for part in &self.batches {
@@ -355,7 +364,7 @@ impl Backfill {
             let bytes = fs::read(&path).map_err(HistoryError::io("read", &path))?;
             let mut rest = bytes.as_slice();
             while let Some((header, stored)) = split_first_block(&mut rest) {
-                places.push(BlockLocation { first: header.first, offset });
+                places.push(HistoryBlockLocation { first: header.first, offset });
                 out.write_all(&header.encode_at_offset(offset, stored))
                     .and_then(|()| out.write_all(stored))
                     .map_err(HistoryError::io("write", draft))?;
@@ -382,10 +391,10 @@ fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(BlockHeader, &'a [u8])
 }
 
 /// Reads a written batch; `None` if it is incomplete.
-fn read_batch_file(path: &Path) -> Option<WrittenBatch> {
+fn read_batch_file(path: &Path) -> Option<StoredBackfillBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
     let scan = segment_scan::scan_segment(path, first, true).ok()?;
-    (scan.torn == 0 && scan.last >= first).then_some(WrittenBatch {
+    (scan.torn == 0 && scan.last >= first).then_some(StoredBackfillBatch {
         first,
         last: scan.last,
         previous: scan.previous,

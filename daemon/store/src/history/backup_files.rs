@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// An open segment or index file to copy into a backup.
 #[derive(Debug)]
-pub struct ExportFile {
+pub struct HistoryBackupFile {
     /// The file's name in the history directory.
     pub name: String,
     /// The open file, positioned at its start.
@@ -24,7 +24,7 @@ pub struct ExportFile {
 ///
 /// # Errors
 /// An I/O error, for example because retention deleted a segment in the meantime.
-pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<ExportFile>, HistoryError> {
+pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<HistoryBackupFile>, HistoryError> {
     if upto == 0 {
         return Ok(Vec::new());
     }
@@ -50,9 +50,9 @@ pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<ExportFile>, Hi
     Ok(files)
 }
 
-fn open_export_file(path: &Path) -> Result<ExportFile, HistoryError> {
+fn open_export_file(path: &Path) -> Result<HistoryBackupFile, HistoryError> {
     let file = File::open(path).map_err(HistoryError::io("open", path))?;
     let bytes = file.metadata().map_err(HistoryError::io("read", path))?.len();
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    Ok(ExportFile { name, file, bytes })
+    Ok(HistoryBackupFile { name, file, bytes })
 }

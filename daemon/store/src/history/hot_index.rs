@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 const CACHE_BYTES: u64 = 4 << 20;
 
 #[derive(Debug, thiserror::Error)]
-pub enum IndexError {
+pub enum HotIndexError {
     /// The storage engine returned an error.
     #[error("the engine refused")]
     Engine(#[source] sled::Error),
@@ -65,13 +65,13 @@ pub trait HotIndex: Send + Sync {
     ///
     /// # Errors
     /// Fails if the storage engine fails.
-    fn write(&self, batch: IndexBatch) -> Result<(), IndexError>;
+    fn write(&self, batch: IndexBatch) -> Result<(), HotIndexError>;
 
     /// The value of a key.
     ///
     /// # Errors
     /// Fails if the storage engine fails.
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError>;
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, HotIndexError>;
 
     /// Returns up to `limit` rows with `from <= key <= to`, in ascending key order unless
     /// `descending` is set.
@@ -84,30 +84,30 @@ pub trait HotIndex: Send + Sync {
         to: &[u8],
         descending: bool,
         limit: usize,
-    ) -> Result<Vec<IndexRow>, IndexError>;
+    ) -> Result<Vec<IndexRow>, HotIndexError>;
 
     /// Makes everything written durable.
     ///
     /// # Errors
     /// Fails on a storage engine error or an I/O error.
-    fn sync(&self) -> Result<(), IndexError>;
+    fn sync(&self) -> Result<(), HotIndexError>;
 }
 
 /// The hot index in sled 0.34.
-pub struct SledIndex {
+pub struct SledHotIndex {
     db: sled::Db,
     file: PathBuf,
 }
 
-impl SledIndex {
+impl SledHotIndex {
     /// Opens the index in `folder`, creating the directory if needed.
     ///
     /// # Errors
-    /// [`IndexError::Panicked`] if sled panics on its files, otherwise a sled error or an I/O
+    /// [`HotIndexError::Panicked`] if sled panics on its files, otherwise a sled error or an I/O
     /// error.
-    pub fn open(folder: &Path) -> Result<SledIndex, IndexError> {
+    pub fn open(folder: &Path) -> Result<SledHotIndex, HotIndexError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-        created.map_err(|error| IndexError::Sync(folder.to_owned(), error))?;
+        created.map_err(|error| HotIndexError::Sync(folder.to_owned(), error))?;
         let db = catch_panic(|| {
             sled::Config::default()
                 .path(folder)
@@ -116,7 +116,7 @@ impl SledIndex {
                 .flush_every_ms(None)
                 .open()
         })?;
-        let index = SledIndex { db, file: folder.join("db") };
+        let index = SledHotIndex { db, file: folder.join("db") };
         for path in [folder, folder.parent().unwrap_or(folder)] {
             sync_path(path)?;
         }
@@ -125,10 +125,10 @@ impl SledIndex {
 }
 
 /// Calls the storage engine and converts a panic into an error.
-fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, IndexError> {
+fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, HotIndexError> {
     match catch_unwind(AssertUnwindSafe(call)) {
-        Ok(result) => result.map_err(IndexError::Engine),
-        Err(_) => Err(IndexError::Panicked),
+        Ok(result) => result.map_err(HotIndexError::Engine),
+        Err(_) => Err(HotIndexError::Panicked),
     }
 }
 
@@ -139,20 +139,20 @@ pub(super) fn drop_failed_index(index: Box<dyn HotIndex>) {
     }
 }
 
-fn sync_path(path: &Path) -> Result<(), IndexError> {
+fn sync_path(path: &Path) -> Result<(), HotIndexError> {
     let synced = std::fs::File::open(path).and_then(|file| file.sync_data());
-    synced.map_err(|error| IndexError::Sync(path.to_owned(), error))
+    synced.map_err(|error| HotIndexError::Sync(path.to_owned(), error))
 }
 
-impl HotIndex for SledIndex {
-    fn write(&self, batch: IndexBatch) -> Result<(), IndexError> {
+impl HotIndex for SledHotIndex {
+    fn write(&self, batch: IndexBatch) -> Result<(), HotIndexError> {
         let mut rows = sled::Batch::default();
         batch.removes.into_iter().for_each(|key| rows.remove(key));
         batch.puts.into_iter().for_each(|(key, value)| rows.insert(key, value));
         catch_panic(|| self.db.apply_batch(rows))
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, HotIndexError> {
         catch_panic(|| Ok(self.db.get(key)?.map(|value| value.to_vec())))
     }
 
@@ -162,7 +162,7 @@ impl HotIndex for SledIndex {
         to: &[u8],
         descending: bool,
         limit: usize,
-    ) -> Result<Vec<IndexRow>, IndexError> {
+    ) -> Result<Vec<IndexRow>, HotIndexError> {
         let owned = |row: sled::Result<(sled::IVec, sled::IVec)>| {
             row.map(|(key, value)| (key.to_vec(), value.to_vec()))
         };
@@ -176,7 +176,7 @@ impl HotIndex for SledIndex {
         })
     }
 
-    fn sync(&self) -> Result<(), IndexError> {
+    fn sync(&self) -> Result<(), HotIndexError> {
         catch_panic(|| self.db.flush())?;
         sync_path(&self.file)
     }
@@ -193,23 +193,26 @@ const SHARED_BITS: u32 = 6;
 
 /// The key of a shared row, and the slot of one job or revision in that row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RowSlot {
+pub(super) struct HotIndexRowSlot {
     pub(super) key: Vec<u8>,
     pub(super) low: u8,
 }
 
-impl RowSlot {
+impl HotIndexRowSlot {
     /// The slot that holds the record index of a job.
-    pub(super) fn for_job(id: JobId) -> RowSlot {
+    pub(super) fn for_job(id: JobId) -> HotIndexRowSlot {
         let high = id.sequence >> SHARED_BITS;
         let key = encode_key(b'j', &[&id.node.to_be_bytes(), &high.to_be_bytes()]);
-        RowSlot { key, low: slot_in_row(id.sequence) }
+        HotIndexRowSlot { key, low: slot_in_row(id.sequence) }
     }
 
     /// The slot that holds the index of the record that created a revision.
-    pub(super) fn for_revision(revision: u64) -> RowSlot {
+    pub(super) fn for_revision(revision: u64) -> HotIndexRowSlot {
         let high = revision >> SHARED_BITS;
-        RowSlot { key: encode_key(b'r', &[&high.to_be_bytes()]), low: slot_in_row(revision) }
+        HotIndexRowSlot {
+            key: encode_key(b'r', &[&high.to_be_bytes()]),
+            low: slot_in_row(revision),
+        }
     }
 }
 
@@ -235,7 +238,7 @@ pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
 }
 
 /// Reconstructs a revision from a shared row's key and the low bits.
-pub(super) fn decode_revision(key: &[u8], low: u8) -> Result<u64, IndexError> {
+pub(super) fn decode_revision(key: &[u8], low: u8) -> Result<u64, HotIndexError> {
     Ok(trailing_u64(key)? << SHARED_BITS | u64::from(low))
 }
 
@@ -257,6 +260,6 @@ fn encode_key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Decodes the big-endian `u64` at the end of a key or value.
-pub(super) fn trailing_u64(bytes: &[u8]) -> Result<u64, IndexError> {
-    bytes.last_chunk().map(|chunk| u64::from_be_bytes(*chunk)).ok_or(IndexError::CorruptRow)
+pub(super) fn trailing_u64(bytes: &[u8]) -> Result<u64, HotIndexError> {
+    bytes.last_chunk().map(|chunk| u64::from_be_bytes(*chunk)).ok_or(HotIndexError::CorruptRow)
 }

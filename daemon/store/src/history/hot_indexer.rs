@@ -10,11 +10,11 @@ use super::HistoryError;
 use super::block_format::RecordBlock;
 use super::block_summary::{self, BlockSummary};
 use super::hot_index::{
-    HotIndex, IndexBatch, IndexError, RowSlot, SledIndex, addendum_key, decode_shared_row,
-    encode_shared_row, summary_key, trailing_u64, watermark_key,
+    HotIndex, HotIndexError, HotIndexRowSlot, IndexBatch, SledHotIndex, addendum_key,
+    decode_shared_row, encode_shared_row, summary_key, trailing_u64, watermark_key,
 };
 use super::index_fields::{IndexFields, RecordSubject};
-use super::segment::Segment;
+use super::segment::HistorySegment;
 use super::segment_index_writer;
 use super::segment_writer::SegmentWriter;
 use std::borrow::Borrow;
@@ -29,7 +29,7 @@ const APPLIED: &str = "history.applied";
 const FROM: &str = "history.from";
 
 /// The hot index, together with the first record that it covers.
-pub(super) struct Indexer {
+pub(super) struct OpenedHotIndex {
     pub(super) index: Box<dyn HotIndex>,
     /// The oldest record that is in the hot index.
     pub(super) from: u64,
@@ -38,7 +38,10 @@ pub(super) struct Indexer {
 }
 
 /// Opens the index and makes it agree with the segments.
-pub(super) fn open(folder: &Path, segments: &SegmentWriter) -> Result<Indexer, HistoryError> {
+pub(super) fn open(
+    folder: &Path,
+    segments: &SegmentWriter,
+) -> Result<OpenedHotIndex, HistoryError> {
     let (index, applied, from, rebuilt) = match open_existing(folder, segments) {
         Ok((index, applied, from)) => (index, applied, from, None),
         Err(reason) => {
@@ -48,13 +51,13 @@ pub(super) fn open(folder: &Path, segments: &SegmentWriter) -> Result<Indexer, H
                 }
                 Ok(()) | Err(_) => {}
             }
-            let index = SledIndex::open(folder).map_err(HistoryError::Index)?;
+            let index = SledHotIndex::open(folder).map_err(HistoryError::Index)?;
             let has_segments = !segments.segment_set.segments().is_empty();
             (index, 0, 0, has_segments.then_some(reason))
         }
     };
-    let mut hot = Indexer { index: Box::new(index), from, rebuild_reason: rebuilt };
-    hot.catch_up(segments, applied)?;
+    let mut hot = OpenedHotIndex { index: Box::new(index), from, rebuild_reason: rebuilt };
+    hot.index_or_seal_backlog(segments, applied)?;
     hot.init_watermarks(segments).map_err(HistoryError::Index)?;
     hot.index.sync().map_err(HistoryError::Index)?;
     Ok(hot)
@@ -62,8 +65,11 @@ pub(super) fn open(folder: &Path, segments: &SegmentWriter) -> Result<Indexer, H
 
 /// Opens the existing index and returns it with its `applied` and `from` watermarks. The error says
 /// why the index is unusable.
-fn open_existing(folder: &Path, segments: &SegmentWriter) -> Result<(SledIndex, u64, u64), String> {
-    let index = SledIndex::open(folder).map_err(|error| chain(&error))?;
+fn open_existing(
+    folder: &Path,
+    segments: &SegmentWriter,
+) -> Result<(SledHotIndex, u64, u64), String> {
+    let index = SledHotIndex::open(folder).map_err(|error| chain(&error))?;
     let read = |name| index.get(&watermark_key(name)).map_err(|error| chain(&error));
     let (Some(applied), Some(from)) = (read(APPLIED)?, read(FROM)?) else {
         return Err("it has no watermark".to_owned());
@@ -83,10 +89,14 @@ fn open_existing(folder: &Path, segments: &SegmentWriter) -> Result<(SledIndex, 
     Ok((index, at, from))
 }
 
-impl Indexer {
+impl OpenedHotIndex {
     /// Indexes all unsealed records above `applied`. Segments that this index cannot cover are
     /// sealed immediately.
-    fn catch_up(&mut self, segments: &SegmentWriter, applied: u64) -> Result<(), HistoryError> {
+    fn index_or_seal_backlog(
+        &mut self,
+        segments: &SegmentWriter,
+        applied: u64,
+    ) -> Result<(), HistoryError> {
         for segment in segments.segments_to_seal() {
             let is_covered =
                 applied >= segment.last_index() && self.is_block_indexed(segment.first)?;
@@ -122,12 +132,12 @@ impl Indexer {
     }
 
     /// Writes the initial watermarks of an index that is empty because all segments are sealed.
-    fn init_watermarks(&mut self, segments: &SegmentWriter) -> Result<(), IndexError> {
+    fn init_watermarks(&mut self, segments: &SegmentWriter) -> Result<(), HotIndexError> {
         let newest = segments.segment_set.segments().pop();
         let Some(segment) = newest.filter(|_| self.from == 0) else {
             return Ok(());
         };
-        let (last, head) = (segment.last_index(), segment.extent().head);
+        let (last, head) = (segment.last_index(), segment.read_lock_extent().head);
         self.from = last + 1;
         let puts = vec![
             (watermark_key(APPLIED), encode_applied_watermark(head, last)),
@@ -141,7 +151,7 @@ impl Indexer {
         &mut self,
         block: &RecordBlock,
         fields: &[F],
-    ) -> Result<(), IndexError> {
+    ) -> Result<(), HotIndexError> {
         let mut batch = IndexBatch::default();
         let mut shared_rows: BTreeMap<Vec<u8>, BTreeMap<u8, u64>> = BTreeMap::new();
         for (index, fields) in (block.first..).zip(fields) {
@@ -179,7 +189,7 @@ impl Indexer {
         &mut self,
         boundary: u64,
         blocks: usize,
-    ) -> Result<bool, IndexError> {
+    ) -> Result<bool, HotIndexError> {
         let last = boundary.saturating_sub(1);
         if self.from > last || self.from == 0 {
             return Ok(false);
@@ -188,8 +198,8 @@ impl Indexer {
         let (mut batch, mut shared) = (IndexBatch::default(), BTreeSet::new());
         let mut from = boundary;
         for (key, value) in &rows {
-            let summary = BlockSummary::parse_header(value).ok_or(IndexError::CorruptRow)?;
-            let fields = summary.decode_rows().ok_or(IndexError::CorruptRow)?;
+            let summary = BlockSummary::parse_header(value).ok_or(HotIndexError::CorruptRow)?;
+            let fields = summary.decode_rows().ok_or(HotIndexError::CorruptRow)?;
             for (index, fields) in (summary.first..).zip(&fields) {
                 shared.extend(row_slots(fields).map(|shared| shared.key));
                 if let RecordSubject::Addendum(id) = fields.subject {
@@ -218,12 +228,12 @@ impl Indexer {
 }
 
 /// The slots in shared rows that point to a record.
-fn row_slots(fields: &IndexFields) -> impl Iterator<Item = RowSlot> {
+fn row_slots(fields: &IndexFields) -> impl Iterator<Item = HotIndexRowSlot> {
     fields
         .job_id()
-        .map(RowSlot::for_job)
+        .map(HotIndexRowSlot::for_job)
         .into_iter()
-        .chain(fields.revision.map(RowSlot::for_revision))
+        .chain(fields.revision.map(HotIndexRowSlot::for_revision))
 }
 
 /// Encodes the value of the `applied` watermark: the record's hash and index.
@@ -240,13 +250,13 @@ pub(super) fn block_index_fields(block: &RecordBlock) -> Vec<IndexFields> {
 }
 
 /// Seals a segment on this thread.
-pub(super) fn seal_blocking(segment: &Arc<Segment>) -> Result<(), HistoryError> {
+pub(super) fn seal_blocking(segment: &Arc<HistorySegment>) -> Result<(), HistoryError> {
     seal_cancellable(segment, &AtomicBool::new(false))
 }
 
 /// Seals a segment; ends early with an error when `stop` is set.
 pub(super) fn seal_cancellable(
-    segment: &Arc<Segment>,
+    segment: &Arc<HistorySegment>,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {
     let locations = segment.block_locations()?;

@@ -96,7 +96,7 @@ struct RecordFields {
     audit: Option<String>,
     event: Option<String>,
     clock_offset_us: Option<i64>,
-    tree: Option<TreeFields>,
+    tree: Option<ConfigTreeRecordFields>,
     name: Option<String>,
     user: Option<String>,
     reason: Option<String>,
@@ -104,38 +104,38 @@ struct RecordFields {
     object: Option<String>,
     kind: Option<Kind>,
     outcome: Option<Outcome>,
-    scheduling: Option<SchedulingFields>,
-    stages: Option<StageFields>,
+    scheduling: Option<JobRecordMasterField>,
+    stages: Option<JobStageTimes>,
     #[serde(default)]
-    commands: Vec<CommandFields>,
-    result: Option<ResultFields>,
+    commands: Vec<IndexedCommandFields>,
+    result: Option<IndexedJobResultFields>,
     time: Option<Time>,
 }
 
 #[derive(Deserialize)]
-struct TreeFields {
+struct ConfigTreeRecordFields {
     revision: u64,
 }
 
 #[derive(Deserialize)]
-struct SchedulingFields {
+struct JobRecordMasterField {
     master: u32,
 }
 
 #[derive(Deserialize)]
-struct StageFields {
+struct JobStageTimes {
     submitted: Option<Time>,
     finished: Option<Time>,
     committed: Option<Time>,
 }
 
 #[derive(Deserialize)]
-struct CommandFields {
+struct IndexedCommandFields {
     node: u32,
 }
 
 #[derive(Deserialize)]
-struct ResultFields {
+struct IndexedJobResultFields {
     result_revision: Option<u64>,
 }
 
@@ -268,7 +268,7 @@ impl IndexFields {
     }
 
     /// The job's last stage, or `None` if this is not a job record.
-    pub fn stage(&self) -> Option<Stage> {
+    pub fn job_stage(&self) -> Option<Stage> {
         let stage = if self.committed { Stage::Committed } else { Stage::Finished };
         self.job_id().map(|_| stage)
     }
@@ -304,7 +304,7 @@ impl IndexFields {
         put(if audit { "audit" } else { "name" }, json!(self.name));
         put("user", json!(self.user));
         put("outcome", json!(self.outcome));
-        put("stage", json!(self.stage()));
+        put("stage", json!(self.job_stage()));
         put("revision", json!(self.revision));
         if self.job_id().is_some() {
             put("submitted", json!(Time(self.begun)));

@@ -7,19 +7,21 @@
 //! and never panics.
 
 use super::HistoryError;
-use super::backfill::Backfill;
+use super::backfill::FetchedGapBatches;
 use super::hot_index::{
-    HotIndex, IndexError, RowSlot as SharedRow, addendum_key, decode_revision, decode_shared_row,
-    trailing_u64, watermark_key,
+    HotIndex, HotIndexError, HotIndexRowSlot as SharedRow, addendum_key, decode_revision,
+    decode_shared_row, trailing_u64, watermark_key,
 };
-use super::hot_indexer::Indexer;
+use super::hot_indexer::OpenedHotIndex;
 use super::index_fields::{IndexFields, JobId};
-use super::read_job_pruning::PruneState;
-use super::segment::Segment;
+use super::read_job_pruning::ReadJobPruneBounds;
+use super::segment::HistorySegment;
 use super::segment_index::IndexSection;
 use super::segment_set::SegmentSet;
-use super::verify::{HistoryVerifyReport, SecondChainBounds, VerifyCursor, verify_with_lock};
-use super::write_queue::{PendingRecord, WriteQueue};
+use super::verify::{
+    HistoryDigestChainBounds, HistoryVerifyCursor, HistoryVerifyReport, verify_with_lock,
+};
+use super::write_queue::{HistoryWriteQueue, PendingRecord};
 use super::writer_thread::HistoryMetrics;
 use serde::Deserialize;
 use std::path::Path;
@@ -43,19 +45,19 @@ const REVISIONS_SCANNED_MAX: usize = 2_000;
 
 pub(super) struct HistoryShared {
     pub(super) segment_set: Arc<SegmentSet>,
-    pub(super) hot: RwLock<Option<Indexer>>,
-    pub(super) queue: WriteQueue,
+    pub(super) hot: RwLock<Option<OpenedHotIndex>>,
+    pub(super) queue: HistoryWriteQueue,
     pub(super) metrics: HistoryMetrics,
     /// The retention floor. Readers see no records below this index, even if they are still on
     /// disk.
     pub(super) floor: AtomicU64,
     /// The bounds up to which records of read jobs are hidden or may be removed from disk.
-    pub(super) reads: PruneState,
+    pub(super) reads: ReadJobPruneBounds,
     /// The hash chain head that the history last skipped ahead to, as after installing a snapshot.
     /// Earlier records may be missing.
     pub(super) skipped: Mutex<Option<Head>>,
     /// The record batches that were fetched from peers to fill a gap.
-    pub(super) backfill: Mutex<Backfill>,
+    pub(super) backfill: Mutex<FetchedGapBatches>,
 }
 
 /// A record with its chain link. A pruned record has only the link and possibly a digest.
@@ -98,7 +100,7 @@ pub struct RevisionPage {
 }
 
 #[derive(Deserialize)]
-struct ChangedPaths {
+struct RecordChangedPaths {
     #[serde(default)]
     change: Vec<ChangedPathField>,
 }
@@ -115,10 +117,10 @@ impl History {
 
     pub(super) fn with_hot_index<T>(
         &self,
-        read: impl FnOnce(&dyn HotIndex) -> Result<T, IndexError>,
+        read: impl FnOnce(&dyn HotIndex) -> Result<T, HotIndexError>,
     ) -> Result<T, HistoryError> {
         let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
-        let hot = slot.as_ref().ok_or(IndexError::Disabled);
+        let hot = slot.as_ref().ok_or(HotIndexError::Disabled);
         hot.and_then(|hot| read(&*hot.index)).map_err(HistoryError::Index)
     }
 
@@ -130,7 +132,7 @@ impl History {
         if index < self.shared.floor() {
             return Ok(None);
         }
-        let record = match self.shared.queue.record(index) {
+        let record = match self.shared.queue.queued_record_at(index) {
             Some(pending) => Some(pending.record),
             None => self.shared.segment_set.record(index)?,
         };
@@ -318,7 +320,7 @@ impl History {
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
-    pub fn links(&self, from: u64, to: u64) -> Result<Vec<ChainedRecord>, HistoryError> {
+    pub fn chained_records(&self, from: u64, to: u64) -> Result<Vec<ChainedRecord>, HistoryError> {
         let (mut links, mut bytes) = (Vec::new(), 0);
         let to = to.min(self.shared.newest_index().unwrap_or(0));
         let mut index = self.skip_gap(from.max(self.shared.floor()));
@@ -337,7 +339,7 @@ impl History {
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
-    pub fn second_chain_link_before(&self, index: u64) -> Result<Option<Hash>, HistoryError> {
+    pub fn digest_chain_link_before(&self, index: u64) -> Result<Option<Hash>, HistoryError> {
         let (first, mut link) = self.second_chain_start();
         let mut next = first;
         if first == 0 || index <= first {
@@ -358,11 +360,12 @@ impl History {
     }
 
     fn chained_record(&self, index: u64) -> Result<Option<ChainedRecord>, HistoryError> {
-        let since =
-            |segment: Arc<Segment>| segment.sealed_index().map(|sealed| sealed.footer.times.0);
+        let since = |segment: Arc<HistorySegment>| {
+            segment.sealed_index().map(|sealed| sealed.footer.times.0)
+        };
         let since_us =
             || self.shared.segment_set.segment_for_record(index).and_then(since).unwrap_or(0);
-        if let Some(PendingRecord { record, .. }) = self.shared.queue.record(index) {
+        if let Some(PendingRecord { record, .. }) = self.shared.queue.queued_record_at(index) {
             let (link, canonical) = (record.link, Some(record.canonical));
             return Ok(Some(ChainedRecord { link, canonical, digest: None, since_us: 0 }));
         }
@@ -399,7 +402,7 @@ impl History {
     /// The first record of the second hash chain, which covers record digests, and the link before
     /// that record. The index is 0 if there is no such chain.
     pub fn second_chain_start(&self) -> (u64, Hash) {
-        self.shared.reads.second_chain_start()
+        self.shared.reads.digest_chain_start()
     }
 
     /// The directory of the segments.
@@ -429,7 +432,7 @@ impl History {
     ///
     /// # Errors
     /// Fails if the hot index fails.
-    pub fn watermark(&self, name: &str) -> Result<Option<u64>, HistoryError> {
+    pub fn read_named_watermark(&self, name: &str) -> Result<Option<u64>, HistoryError> {
         let value = self.with_hot_index(|index| index.get(&watermark_key(name)))?;
         value.map(|value| trailing_u64(&value).map_err(HistoryError::Index)).transpose()
     }
@@ -438,10 +441,13 @@ impl History {
     ///
     /// # Errors
     /// Fails on an I/O error. Corruption is listed in the report instead.
-    pub fn verify(&self, proven: SecondChainBounds) -> Result<HistoryVerifyReport, HistoryError> {
+    pub fn verify(
+        &self,
+        proven: HistoryDigestChainBounds,
+    ) -> Result<HistoryVerifyReport, HistoryError> {
         let upto = self.shared.metrics.written.load(Ordering::Relaxed);
         let segment_set = &self.shared.segment_set;
-        verify_with_lock(&segment_set.folder, VerifyCursor::new(Some(upto), proven), || {
+        verify_with_lock(&segment_set.folder, HistoryVerifyCursor::new(Some(upto), proven), || {
             segment_set.lock_files_shared()
         })
     }
@@ -454,7 +460,7 @@ pub fn changes_path(canonical: &[u8], path: &str) -> bool {
             .strip_prefix(outer)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || outer.is_empty())
     };
-    let parsed = serde_json::from_slice::<ChangedPaths>(canonical);
+    let parsed = serde_json::from_slice::<RecordChangedPaths>(canonical);
     parsed.is_ok_and(|parsed| {
         parsed.change.iter().any(|line| inside(&line.path, path) || inside(path, &line.path))
     })

@@ -14,7 +14,7 @@ use tiebeam_proto::chain::{Hash, Head};
 
 impl HistoryShared {
     /// The hash chain head that the history last skipped ahead to, as after installing a snapshot.
-    fn skipped_head(&self) -> Option<Head> {
+    fn last_skip_ahead_chain_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -22,7 +22,7 @@ impl HistoryShared {
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         // Read the head before the segments. Otherwise a segment added in between would look like a
         // gap.
-        let end = self.skipped_head().map_or(0, |head| head.index);
+        let end = self.last_skip_ahead_chain_head().map_or(0, |head| head.index);
         let (mut gaps, mut next) = (Vec::new(), floor);
         for segment in self.visible_segments() {
             if segment.first > next {
@@ -38,14 +38,14 @@ impl HistoryShared {
 
     /// The hash that the record at the end of a gap must have.
     pub(super) fn gap_end_hash(&self, to: u64) -> Option<Hash> {
-        if let Some(head) = self.skipped_head().filter(|head| head.index == to) {
+        if let Some(head) = self.last_skip_ahead_chain_head().filter(|head| head.index == to) {
             return Some(head.hash);
         }
         let next = self
             .segment_set
             .segment_for_record(to + 1)
             .filter(|segment| segment.first == to + 1)?;
-        let previous = next.extent().previous;
+        let previous = next.read_lock_extent().previous;
         Some(previous)
     }
 }
@@ -67,7 +67,7 @@ impl SegmentWriter {
 impl History {
     /// The lowest index at or above `floor` from which the history is contiguous up to the newest
     /// record.
-    pub fn contiguous_above(&self, floor: u64) -> u64 {
+    pub fn contiguous_start_at_or_above(&self, floor: u64) -> u64 {
         self.shared.gaps(floor).last().map_or(floor, |(_, to)| to + 1)
     }
 

@@ -68,7 +68,7 @@ pub mod fixture;
 mod tests;
 
 pub use backfill::{BackfillError, BackfillOutcome};
-pub use hot_index::{HotIndex, IndexBatch, IndexError, IndexRow, SledIndex};
+pub use hot_index::{HotIndex, HotIndexError, IndexBatch, IndexRow, SledHotIndex};
 pub use index_fields::{IndexFields, JobId, RecordSubject};
 pub use lookup::{ChainedRecord, History, RevisionPage, changes_path};
 pub use options::HistoryOptions;
@@ -77,9 +77,10 @@ pub use search::{PAGE_RECORDS_MAX, SearchHits, SearchPage};
 pub use search_filter::{HistoryFilter, HistoryRequest, RecordSelection};
 pub use segment_writer::HistoryOpenReport;
 pub use verify::{
-    HistoryProblem, HistoryVerifyReport, SecondChainBounds, verify_against_state, verify_segments,
+    HistoryDigestChainBounds, HistoryProblem, HistoryVerifyReport, verify_against_state,
+    verify_segments,
 };
-pub use writer_thread::{HistoryHandle, HistoryMetrics, HistoryThread};
+pub use writer_thread::{HistoryHandle, HistoryMetrics, RunningHistory};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -142,7 +143,7 @@ pub enum HistoryError {
     Mismatch(#[source] BackfillError),
     /// The hot index failed.
     #[error("the hot index failed")]
-    Index(#[source] IndexError),
+    Index(#[source] HotIndexError),
     /// A filter is invalid.
     #[error("`{field}` is not valid: {reason}")]
     BadFilter {

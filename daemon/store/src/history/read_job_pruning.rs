@@ -15,12 +15,12 @@ use super::HistoryError;
 use super::block_format::{RECORD_OVERHEAD, RecordBlock, RecordBody, StoredRecord, ZSTD_LEVEL};
 use super::index_fields::IndexFields;
 use super::lookup::HistoryShared;
-use super::segment::{BlockLocation, Segment, SegmentExtent, index_path};
+use super::segment::{HistoryBlockLocation, HistorySegment, SegmentExtent, index_path};
 use super::segment_index::SegmentIndex;
 use super::segment_index_writer::{self, sync_folder};
 use super::segment_set::SegmentSet;
 use super::segment_writer::remove_if_exists;
-use super::write_queue::WriterCommand;
+use super::write_queue::HistoryWriterCommand;
 use super::{BLOCK_RAW_BYTES, History, HistoryHandle};
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -41,7 +41,7 @@ const LOCK_ATTEMPTS: u32 = 6_000;
 
 /// The bounds for pruning the records of read jobs. The indexes never decrease.
 #[derive(Debug, Default)]
-pub(super) struct PruneState {
+pub(super) struct ReadJobPruneBounds {
     /// Records of read jobs below this index are hidden. The replicated state sets the value.
     below: AtomicU64,
     /// The value of `below` in the latest durable snapshot.
@@ -53,7 +53,7 @@ pub(super) struct PruneState {
     proof: Mutex<(u64, Hash)>,
 }
 
-impl PruneState {
+impl ReadJobPruneBounds {
     /// The index below which records of read jobs are hidden.
     pub(super) fn hidden_below(&self) -> u64 {
         self.below.load(Relaxed)
@@ -67,7 +67,7 @@ impl PruneState {
 
     /// The first record of the second hash chain, which covers record digests, and the link before
     /// that record. The index is 0 if there is no such chain.
-    pub(super) fn second_chain_start(&self) -> (u64, Hash) {
+    pub(super) fn digest_chain_start(&self) -> (u64, Hash) {
         *self.proof.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -112,18 +112,18 @@ impl HistoryHandle {
 /// Wakes the history thread to check for work. If the thread has stopped, the work is done after
 /// the daemon restarts.
 fn wake_writer(shared: &HistoryShared) {
-    let _ = shared.queue.push_command(WriterCommand::Wake);
+    let _ = shared.queue.push_command(HistoryWriterCommand::Wake);
 }
 
 impl History {
     /// The index below which records of read jobs are hidden.
-    pub fn read_jobs_hidden_below(&self) -> u64 {
+    pub fn read_job_visibility_floor(&self) -> u64 {
         self.shared.reads.hidden_below()
     }
 }
 
 /// Whether the segment ends before index `below` and may hold records of read jobs.
-pub(super) fn needs_pruning(segment: &Segment, below: u64) -> bool {
+pub(super) fn needs_pruning(segment: &HistorySegment, below: u64) -> bool {
     segment.last_index() < below
         && segment.sealed_index().is_some_and(|sealed| sealed.footer.reads != Some(0))
 }
@@ -136,19 +136,19 @@ pub(super) fn needs_pruning(segment: &Segment, below: u64) -> bool {
 /// file fails, the segment becomes unsealed and is sealed again.
 pub(super) fn prune_segment(
     segment_set: &SegmentSet,
-    segment: &Segment,
+    segment: &HistorySegment,
     digests_from: u64,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {
-    let drafts = PruneTempFiles::for_segment(segment);
+    let drafts = SegmentRewriteFiles::for_segment(segment);
     let pruned = drafts.write(segment, digests_from, stop)?;
     let Some(_changing) = wait_for_exclusive_lock(segment_set, stop) else {
         drafts.discard();
         let busy = std::io::ErrorKind::WouldBlock.into();
         return Err(HistoryError::io("exchange", &segment.path)(busy));
     };
-    let before = segment.extent().bytes;
-    let bytes = pruned.extent().bytes;
+    let before = segment.read_lock_extent().bytes;
+    let bytes = pruned.read_lock_extent().bytes;
     drafts.swap_in(segment_set, pruned)?;
     tracing::info!(
         first = segment.first,
@@ -179,18 +179,21 @@ fn wait_for_exclusive_lock<'a>(
 }
 
 /// The temporary files of a segment that is being rewritten.
-struct PruneTempFiles {
-    segment: Segment,
+struct SegmentRewriteFiles {
+    segment: HistorySegment,
     index: PathBuf,
 }
 
-impl PruneTempFiles {
-    fn for_segment(segment: &Segment) -> PruneTempFiles {
-        let extent = segment.extent().clone();
+impl SegmentRewriteFiles {
+    fn for_segment(segment: &HistorySegment) -> SegmentRewriteFiles {
+        let extent = segment.read_lock_extent().clone();
         let extent = SegmentExtent { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
-        let draft =
-            Segment::with_path(segment.path.with_extension("seg.tmp"), segment.first, extent);
-        PruneTempFiles { segment: draft, index: segment.path.with_extension("pruned.tmp") }
+        let draft = HistorySegment::with_path(
+            segment.path.with_extension("seg.tmp"),
+            segment.first,
+            extent,
+        );
+        SegmentRewriteFiles { segment: draft, index: segment.path.with_extension("pruned.tmp") }
     }
 
     fn discard(&self) {
@@ -203,10 +206,10 @@ impl PruneTempFiles {
     /// after the swap.
     fn write(
         &self,
-        old: &Segment,
+        old: &HistorySegment,
         digests_from: u64,
         stop: &AtomicBool,
-    ) -> Result<Segment, HistoryError> {
+    ) -> Result<HistorySegment, HistoryError> {
         let since_us = old.sealed_index().map_or(0, |sealed| sealed.footer.times.0);
         let written = write_pruned_copy(old, &self.segment, digests_from, stop).and_then(|()| {
             let locations = self.segment.block_locations()?;
@@ -223,12 +226,12 @@ impl PruneTempFiles {
             return Err(error);
         }
         let folder = old.path.parent().unwrap_or(Path::new("."));
-        Ok(Segment::new(folder, old.first, self.segment.extent().clone()))
+        Ok(HistorySegment::new(folder, old.first, self.segment.read_lock_extent().clone()))
     }
 
     /// Replaces a segment's files with the pruned ones. After a crash at any point, an index file
     /// either matches its segment or is absent.
-    fn swap_in(self, segment_set: &SegmentSet, pruned: Segment) -> Result<(), HistoryError> {
+    fn swap_in(self, segment_set: &SegmentSet, pruned: HistorySegment) -> Result<(), HistoryError> {
         let index = index_path(&segment_set.folder, pruned.first);
         let aside = index.with_extension("old.tmp");
         rename(&index, &aside)?;
@@ -246,7 +249,7 @@ impl PruneTempFiles {
             .and_then(|()| rename(&self.index, &index))
             .and_then(|()| remove_if_exists(&aside))
             .and_then(|()| sync_folder(&segment_set.folder))
-            .and_then(|()| SegmentIndex::open(&index, pruned.extent().bytes))
+            .and_then(|()| SegmentIndex::open(&index, pruned.read_lock_extent().bytes))
             .map(|sealed| sealed.map(Arc::new));
         if let Ok(Some(sealed)) = &installed {
             pruned.update_extent(|extent| {
@@ -303,7 +306,7 @@ impl PrunedBlockBuilder {
     fn flush(
         &mut self,
         out: &mut BufWriter<File>,
-        draft: &Segment,
+        draft: &HistorySegment,
         compressor: &mut zstd::bulk::Compressor<'_>,
     ) -> Result<(), HistoryError> {
         if self.records.is_empty() {
@@ -314,7 +317,7 @@ impl PrunedBlockBuilder {
             Err(digest) => (*this, RecordBody::Pruned(*digest)),
         });
         let block = RecordBlock::from_records(self.first, self.previous, records);
-        let offset = draft.extent().bytes;
+        let offset = draft.read_lock_extent().bytes;
         // Mark all earlier blocks as durable, because the file is only renamed after it is fully
         // synced.
         let bytes = block
@@ -322,7 +325,7 @@ impl PrunedBlockBuilder {
             .map_err(HistoryError::io("compress for", &draft.path))?;
         out.write_all(&bytes).map_err(HistoryError::io("write", &draft.path))?;
         draft.update_extent(|extent| {
-            extent.locations.push(BlockLocation { first: self.first, offset });
+            extent.locations.push(HistoryBlockLocation { first: self.first, offset });
             extent.bytes = offset + bytes.len() as u64;
         });
         *self = PrunedBlockBuilder::default();
@@ -333,8 +336,8 @@ impl PrunedBlockBuilder {
 /// Copies the segment's records to the temporary file, reducing read records to their hashes, and
 /// syncs the file.
 fn write_pruned_copy(
-    old: &Segment,
-    draft: &Segment,
+    old: &HistorySegment,
+    draft: &HistorySegment,
     digests_from: u64,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {
@@ -365,7 +368,7 @@ fn write_pruned_copy(
         }
     }
     builder.flush(&mut out, draft, &mut compressor)?;
-    let (last, hash) = (draft.extent().last, draft.extent().head);
+    let (last, hash) = (draft.read_lock_extent().last, draft.read_lock_extent().head);
     if head != (last, hash) {
         return Err(HistoryError::damaged(&old.path, 0, "it does not end with its last record"));
     }

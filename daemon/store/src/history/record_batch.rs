@@ -72,12 +72,12 @@ impl RecordBatch {
     }
 
     /// The index of the first record.
-    pub fn first(&self) -> u64 {
+    pub fn first_index(&self) -> u64 {
         self.0.first
     }
 
     /// The index of the last record.
-    pub fn last(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         self.0.last_record_index()
     }
 }
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn batch_round_trip_preserves_pruned_records() {
         let batch = RecordBatch::decode(&batch().encode().unwrap()).unwrap();
-        assert_eq!((batch.first(), batch.last()), (7, 8));
+        assert_eq!((batch.first_index(), batch.last_index()), (7, 8));
         let records: Vec<_> =
             batch.0.records().map(|stored| (stored.previous[0], stored.canonical)).collect();
         assert_eq!(records, [(9, Some(&b"{\"a\":1}"[..])), (1, None)]);

@@ -12,7 +12,7 @@
 
 use super::HistoryError;
 use super::lookup::{History, HistoryShared};
-use super::segment::{Segment, index_path};
+use super::segment::{HistorySegment, index_path};
 use super::segment_index_writer::sync_folder;
 use super::segment_set::SegmentSet;
 use super::segment_writer::{SegmentWriter, remove_if_exists};
@@ -22,10 +22,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::Hash;
 use tiebeam_proto::record::TreeRecord;
 
-impl Segment {
+impl HistorySegment {
     /// Bytes of the segment and its index file.
     fn total_bytes(&self) -> u64 {
-        let extent = self.extent();
+        let extent = self.read_lock_extent();
         extent.bytes + extent.sealed.as_ref().map_or(0, |sealed| sealed.file_size())
     }
 }
@@ -44,14 +44,15 @@ impl SegmentWriter {
     /// Fails on an I/O error. Remaining files are dropped after the next start.
     pub(super) fn drop_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
         let segments = self.segment_set.segments();
-        let old = |segment: &&Arc<Segment>| segment.last_index() < floor;
+        let old = |segment: &&Arc<HistorySegment>| segment.last_index() < floor;
         let count = segments.iter().take_while(old).count().min(segments.len().saturating_sub(1));
         let Some(dropped) = segments.get(..count).filter(|dropped| !dropped.is_empty()) else {
             return Ok(0);
         };
         // Remove by identity, not position, because a backfill may insert an earlier segment
         // concurrently.
-        let is_dropped = |own: &Arc<Segment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
+        let is_dropped =
+            |own: &Arc<HistorySegment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
         self.segment_set.update(|list| list.retain(|own| !is_dropped(own)), true);
         for segment in dropped {
             remove_if_exists(&index_path(&self.segment_set.folder, segment.first))?;
@@ -86,7 +87,7 @@ impl HistoryShared {
     }
 
     /// The segments that readers see, oldest first.
-    pub(super) fn visible_segments(&self) -> Vec<Arc<Segment>> {
+    pub(super) fn visible_segments(&self) -> Vec<Arc<HistorySegment>> {
         let (floor, mut segments) = (self.floor(), self.segment_set.segments());
         segments.retain(|segment| segment.last_index() >= floor);
         segments
@@ -111,7 +112,7 @@ impl History {
                 break;
             }
             bytes -= oldest.total_bytes();
-            floor = Some((next.first, next.extent().previous));
+            floor = Some((next.first, next.read_lock_extent().previous));
         }
         floor
     }

@@ -9,12 +9,12 @@
 
 use super::HistoryError;
 use super::block_summary::BlockSummary;
-use super::hot_index::{IndexError, summary_key};
+use super::hot_index::{HotIndexError, summary_key};
 use super::index_fields::{IndexFields, JobId};
 use super::lookup::History;
 use super::search_filter::{HistoryFilter, RecordSelection};
-use super::segment::Segment;
-use super::segment_index::{SegmentIndex, runs_with_term};
+use super::segment::HistorySegment;
+use super::segment_index::{SegmentIndex, record_runs_with_term};
 use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -148,7 +148,7 @@ impl History {
     }
 
     fn search_all_records(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
-        for (index, fields) in self.shared.queue.fields_up_to(walk.next) {
+        for (index, fields) in self.shared.queue.index_fields_up_to(walk.next) {
             if walk.visit_record(index, &fields).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
@@ -174,7 +174,7 @@ impl History {
     fn search_unsealed_segment(
         &self,
         walk: &mut SearchScan<'_>,
-        segment: &Arc<Segment>,
+        segment: &Arc<HistorySegment>,
     ) -> Result<Flow, HistoryError> {
         loop {
             let (from, to) = (summary_key(segment.first), summary_key(walk.next));
@@ -183,7 +183,7 @@ impl History {
             {
                 // Without the hot index, the newest records are not found. The health check reports
                 // this.
-                Err(HistoryError::Index(IndexError::Disabled)) => Vec::new(),
+                Err(HistoryError::Index(HotIndexError::Disabled)) => Vec::new(),
                 rows => rows?,
             };
             for (_, bytes) in &rows {
@@ -206,14 +206,14 @@ impl History {
 
 fn search_sealed_segment(
     walk: &mut SearchScan<'_>,
-    segment: &Arc<Segment>,
+    segment: &Arc<HistorySegment>,
     sealed: &SegmentIndex,
 ) -> Result<Flow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
     if !walk.filter.overlaps_time_range(sealed.footer.times) || walk.next < segment.first {
         return Ok(walk.check_budget());
     }
-    let runs = sealed.read_run_locations()?;
+    let runs = sealed.read_summary_locations()?;
     let mut wanted: Option<Vec<usize>> = None;
     let filter_terms = walk.filter.required_index_terms(walk.visible_to);
     let event_names = match walk.filter.subjects {
@@ -223,16 +223,16 @@ fn search_sealed_segment(
     let terms = if filter_terms.is_empty() && event_names.is_empty() {
         Vec::new()
     } else {
-        sealed.read_terms()?
+        sealed.read_search_terms_section()?
     };
-    if !event_names.is_empty() && !runs_with_term(&terms, HAS_EVENT_TERMS).is_empty() {
+    if !event_names.is_empty() && !record_runs_with_term(&terms, HAS_EVENT_TERMS).is_empty() {
         let matching = event_names
             .iter()
-            .flat_map(|word| runs_with_term(&terms, &encode_term(b'e', word.as_bytes())));
+            .flat_map(|word| record_runs_with_term(&terms, &encode_term(b'e', word.as_bytes())));
         wanted = Some(BTreeSet::from_iter(matching).into_iter().collect());
     }
     for term in &filter_terms {
-        let matching = runs_with_term(&terms, term);
+        let matching = record_runs_with_term(&terms, term);
         wanted = Some(match wanted {
             None => matching,
             Some(before) => {

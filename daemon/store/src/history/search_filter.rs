@@ -206,7 +206,7 @@ impl HistoryFilter {
                 || facts.job_id().and(facts.kind).is_some_and(|kind| self.kinds.contains(&kind)))
             && self.node.is_none_or(|node| facts.nodes.contains(&node))
             && self.outcome.is_none_or(|outcome| facts.outcome == Some(outcome))
-            && self.stage.is_none_or(|stage| facts.stage() == Some(stage))
+            && self.stage.is_none_or(|stage| facts.job_stage() == Some(stage))
             && self.since.is_none_or(|since| facts.master_end_time() >= since.0)
             && self.until.is_none_or(|until| facts.master_end_time() <= until.0)
             && self.revision.is_none_or(|revision| facts.revision == Some(revision))

@@ -15,7 +15,7 @@ use tiebeam_proto::chain::Hash;
 
 /// A block's offset and its first record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BlockLocation {
+pub(super) struct HistoryBlockLocation {
     pub(super) first: u64,
     pub(super) offset: u64,
 }
@@ -31,14 +31,14 @@ pub(super) struct SegmentExtent {
     /// Total size of the completely written blocks.
     pub(super) bytes: u64,
     /// Every block, oldest first; empty once the segment is sealed.
-    pub(super) locations: Vec<BlockLocation>,
+    pub(super) locations: Vec<HistoryBlockLocation>,
     /// The index file, once the segment is sealed.
     pub(super) sealed: Option<Arc<SegmentIndex>>,
 }
 
 /// A segment of the history.
 #[derive(Debug)]
-pub(super) struct Segment {
+pub(super) struct HistorySegment {
     /// The index of the first record, which is also the file name.
     pub(super) first: u64,
     pub(super) path: PathBuf,
@@ -55,18 +55,18 @@ pub(super) fn index_path(folder: &Path, first: u64) -> PathBuf {
     folder.join(format!("{first:020}.idx"))
 }
 
-impl Segment {
-    pub(super) fn new(folder: &Path, first: u64, extent: SegmentExtent) -> Segment {
-        Segment::with_path(segment_path(folder, first), first, extent)
+impl HistorySegment {
+    pub(super) fn new(folder: &Path, first: u64, extent: SegmentExtent) -> HistorySegment {
+        HistorySegment::with_path(segment_path(folder, first), first, extent)
     }
 
     /// Creates a segment with an explicit path, for a temporary file that is being written.
-    pub(super) fn with_path(path: PathBuf, first: u64, extent: SegmentExtent) -> Segment {
-        Segment { first, path, extent: RwLock::new(extent) }
+    pub(super) fn with_path(path: PathBuf, first: u64, extent: SegmentExtent) -> HistorySegment {
+        HistorySegment { first, path, extent: RwLock::new(extent) }
     }
 
     /// Locks the segment's mutable state for reading. Hold the guard only briefly.
-    pub(super) fn extent(&self) -> RwLockReadGuard<'_, SegmentExtent> {
+    pub(super) fn read_lock_extent(&self) -> RwLockReadGuard<'_, SegmentExtent> {
         // The lock guards plain fields, which no panic leaves half written.
         self.extent.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,12 +78,12 @@ impl Segment {
 
     /// Index of the last record.
     pub(super) fn last_index(&self) -> u64 {
-        self.extent().last
+        self.read_lock_extent().last
     }
 
     /// The index file, if the segment is sealed.
     pub(super) fn sealed_index(&self) -> Option<Arc<SegmentIndex>> {
-        self.extent().sealed.clone()
+        self.read_lock_extent().sealed.clone()
     }
 
     /// Opens the file for reading.
@@ -92,9 +92,12 @@ impl Segment {
     }
 
     /// The location of the block with this record.
-    pub(super) fn block_location(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
+    pub(super) fn block_location(
+        &self,
+        index: u64,
+    ) -> Result<Option<HistoryBlockLocation>, HistoryError> {
         {
-            let extent = self.extent();
+            let extent = self.read_lock_extent();
             if index < self.first || index > extent.last {
                 return Ok(None);
             }
@@ -107,10 +110,10 @@ impl Segment {
     }
 
     /// The locations of all blocks, oldest first.
-    pub(super) fn block_locations(&self) -> Result<Vec<BlockLocation>, HistoryError> {
+    pub(super) fn block_locations(&self) -> Result<Vec<HistoryBlockLocation>, HistoryError> {
         match self.verified_index()? {
             Some(sealed) => sealed.block_locations(),
-            None => Ok(self.extent().locations.clone()),
+            None => Ok(self.read_lock_extent().locations.clone()),
         }
     }
 
@@ -118,7 +121,7 @@ impl Segment {
     pub(super) fn read_block(
         &self,
         file: &File,
-        location: BlockLocation,
+        location: HistoryBlockLocation,
     ) -> Result<RecordBlock, HistoryError> {
         let header = self.read_header(file, location.offset)?;
         if header.first != location.first {
@@ -138,7 +141,7 @@ impl Segment {
     fn read_header(&self, file: &File, offset: u64) -> Result<BlockHeader, HistoryError> {
         let mut bytes = [0; HEADER_BYTES];
         file.read_exact_at(&mut bytes, offset).map_err(HistoryError::io("read", &self.path))?;
-        let left = self.extent().bytes.saturating_sub(offset);
+        let left = self.read_lock_extent().bytes.saturating_sub(offset);
         BlockHeader::parse(&bytes)
             .filter(|header| header.size_on_disk() <= left)
             .ok_or_else(|| HistoryError::damaged(&self.path, offset, "no block begins here"))

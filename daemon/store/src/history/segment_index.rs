@@ -14,7 +14,7 @@
 use super::HistoryError;
 use super::block_summary::VarintReader;
 use super::index_fields::JobId;
-use super::segment::BlockLocation;
+use super::segment::HistoryBlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ impl IndexSection {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct SectionSpan {
+pub(super) struct HistoryIndexSectionSpan {
     pub(super) offset: u64,
     pub(super) bytes: u64,
     pub(super) crc: u32,
@@ -85,7 +85,7 @@ pub(super) struct IndexFooter {
     pub(super) reads: Option<u64>,
     pub(super) previous: Hash,
     pub(super) head: Hash,
-    pub(super) spans: [SectionSpan; SECTIONS],
+    pub(super) spans: [HistoryIndexSectionSpan; SECTIONS],
 }
 
 impl IndexFooter {
@@ -135,7 +135,11 @@ impl IndexFooter {
             head: std::array::from_fn(|i| bytes[112 + i]),
             spans: std::array::from_fn(|nth| {
                 let at = 144 + nth * 20;
-                SectionSpan { offset: u64_at(at), bytes: u64_at(at + 8), crc: u32_at(at + 16) }
+                HistoryIndexSectionSpan {
+                    offset: u64_at(at),
+                    bytes: u64_at(at + 8),
+                    crc: u32_at(at + 16),
+                }
             }),
         })
     }
@@ -218,7 +222,7 @@ impl SegmentIndex {
         HistoryError::damaged(&self.path, offset, "the index file is not what was written")
     }
 
-    fn section_span(&self, section: IndexSection) -> SectionSpan {
+    fn section_span(&self, section: IndexSection) -> HistoryIndexSectionSpan {
         self.footer.spans.get(section as usize).copied().unwrap_or_default()
     }
 
@@ -239,7 +243,7 @@ impl SegmentIndex {
     }
 
     /// The number of rows whose prefix is at most `key`.
-    fn upper_bound<const N: usize>(
+    fn count_rows_up_to_key<const N: usize>(
         &self,
         file: &File,
         section: IndexSection,
@@ -267,21 +271,26 @@ impl SegmentIndex {
     }
 
     /// The location of the block with this record.
-    pub(super) fn block_location(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
+    pub(super) fn block_location(
+        &self,
+        index: u64,
+    ) -> Result<Option<HistoryBlockLocation>, HistoryError> {
         let file = self.open_file()?;
-        let after = self.upper_bound::<16>(&file, IndexSection::Locations, &index.to_be_bytes())?;
+        let after =
+            self.count_rows_up_to_key::<16>(&file, IndexSection::Locations, &index.to_be_bytes())?;
         let row = after
             .checked_sub(1)
             .map(|nth| self.read_row::<16>(&file, IndexSection::Locations, nth));
         Ok(row
             .transpose()?
-            .map(|row| BlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
+            .map(|row| HistoryBlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
     }
 
     /// The locations of all blocks, oldest first.
-    pub(super) fn block_locations(&self) -> Result<Vec<BlockLocation>, HistoryError> {
+    pub(super) fn block_locations(&self) -> Result<Vec<HistoryBlockLocation>, HistoryError> {
         let bytes = self.read_section(IndexSection::Locations)?;
-        let place = |row: &[u8]| BlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
+        let place =
+            |row: &[u8]| HistoryBlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
         Ok(bytes.chunks_exact(16).map(place).collect())
     }
 
@@ -298,7 +307,7 @@ impl SegmentIndex {
         let file = self.open_file()?;
         let mut key = id.node.to_be_bytes().to_vec();
         key.extend_from_slice(&id.sequence.to_be_bytes());
-        let mut nth = self.upper_bound::<20>(&file, section, &key)?;
+        let mut nth = self.count_rows_up_to_key::<20>(&file, section, &key)?;
         let mut found = Vec::new();
         while let Some(before) = nth.checked_sub(1) {
             let row = self.read_row::<20>(&file, section, before)?;
@@ -321,8 +330,11 @@ impl SegmentIndex {
             return Ok(None);
         }
         let file = self.open_file()?;
-        let after =
-            self.upper_bound::<16>(&file, IndexSection::Revisions, &revision.to_be_bytes())?;
+        let after = self.count_rows_up_to_key::<16>(
+            &file,
+            IndexSection::Revisions,
+            &revision.to_be_bytes(),
+        )?;
         let row = after
             .checked_sub(1)
             .map(|nth| self.read_row::<16>(&file, IndexSection::Revisions, nth));
@@ -330,12 +342,12 @@ impl SegmentIndex {
     }
 
     /// Reads the terms section, so that the caller can look up several terms in it.
-    pub(super) fn read_terms(&self) -> Result<Vec<u8>, HistoryError> {
+    pub(super) fn read_search_terms_section(&self) -> Result<Vec<u8>, HistoryError> {
         self.read_section(IndexSection::Terms)
     }
 
     /// The location of the summary of each run of records, oldest first.
-    pub(super) fn read_run_locations(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
+    pub(super) fn read_summary_locations(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
         let bytes = self.read_section(IndexSection::Runs)?;
         let run = |row: &[u8]| SummaryLocation {
             first: u64_at(row, 0),
@@ -373,19 +385,19 @@ fn u64_at(row: &[u8], at: usize) -> u64 {
 }
 
 /// The numbers of the runs of records that contain a search term, oldest first.
-pub(super) fn runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
+pub(super) fn record_runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(terms);
     while let (Some(key), Some(packed)) =
         (reader.read_length_prefixed(), reader.read_length_prefixed())
     {
         if key == term {
-            return decode_deltas(packed);
+            return decode_run_number_deltas(packed);
         }
     }
     Vec::new()
 }
 
-fn decode_deltas(packed: &[u8]) -> Vec<usize> {
+fn decode_run_number_deltas(packed: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(packed);
     let (mut runs, mut at) = (Vec::new(), 0);
     while let Some(step) = reader.read_varint() {

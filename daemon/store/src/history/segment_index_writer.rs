@@ -7,8 +7,10 @@
 use super::HistoryError;
 use super::block_summary;
 use super::index_fields::{IndexFields, RecordSubject};
-use super::segment::{BlockLocation, Segment, index_path};
-use super::segment_index::{IndexFooter, IndexSection, SECTIONS, SectionSpan, SegmentIndex};
+use super::segment::{HistoryBlockLocation, HistorySegment, index_path};
+use super::segment_index::{
+    HistoryIndexSectionSpan, IndexFooter, IndexSection, SECTIONS, SegmentIndex,
+};
 use crate::durable_file;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -26,8 +28,8 @@ const RUN_RECORDS: usize = 512;
 /// # Errors
 /// Fails on an I/O error or a corrupt block, or with `Interrupted` once `stop` is set.
 pub(super) fn build_index_file(
-    segment: &Segment,
-    locations: &[BlockLocation],
+    segment: &HistorySegment,
+    locations: &[HistoryBlockLocation],
     stop: &AtomicBool,
 ) -> Result<SegmentIndex, HistoryError> {
     let folder = segment.path.parent().unwrap_or(Path::new("."));
@@ -36,7 +38,7 @@ pub(super) fn build_index_file(
     write_index_file(segment, locations, &draft, 0, stop)?;
     fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
     sync_folder(folder)?;
-    let bytes = segment.extent().bytes;
+    let bytes = segment.read_lock_extent().bytes;
     SegmentIndex::open(&path, bytes)?
         .ok_or_else(|| HistoryError::damaged(&path, 0, "it does not read back"))
 }
@@ -49,8 +51,8 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
 /// Writes and syncs a segment's index file at `draft`, and removes the file on failure. Pruned
 /// records at the segment's start get the time `since_us`.
 pub(super) fn write_index_file(
-    segment: &Segment,
-    locations: &[BlockLocation],
+    segment: &HistorySegment,
+    locations: &[HistoryBlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
@@ -64,8 +66,8 @@ pub(super) fn write_index_file(
 }
 
 fn write_sections(
-    segment: &Segment,
-    locations: &[BlockLocation],
+    segment: &HistorySegment,
+    locations: &[HistoryBlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
@@ -77,13 +79,19 @@ fn write_sections(
         .mode(0o600)
         .open(draft)
         .map_err(HistoryError::io("create", draft))?;
-    let mut out = SectionWriter { out: BufWriter::new(file), at: 0, span: SectionSpan::default() };
+    let mut out = HistoryIndexFileWriter {
+        out: BufWriter::new(file),
+        at: 0,
+        span: HistoryIndexSectionSpan::default(),
+    };
     let mut tables = IndexTables { newest_us: since_us, ..IndexTables::default() };
-    write_run_summaries(segment, locations, stop, &mut tables, &mut |outline| out.put(outline))?;
-    let put = |out: &mut SectionWriter, bytes: &[u8]| {
+    write_record_group_summaries(segment, locations, stop, &mut tables, &mut |outline| {
+        out.put(outline)
+    })?;
+    let put = |out: &mut HistoryIndexFileWriter, bytes: &[u8]| {
         out.put(bytes).map_err(HistoryError::io("write", draft))
     };
-    let mut spans = [SectionSpan::default(); SECTIONS];
+    let mut spans = [HistoryIndexSectionSpan::default(); SECTIONS];
     spans[IndexSection::Summaries as usize] = out.end_section();
     for (section, bytes) in tables.encode_sections(locations) {
         put(&mut out, &bytes)?;
@@ -96,13 +104,13 @@ fn write_sections(
 }
 
 /// Writes an index file and tracks the span of the current section.
-struct SectionWriter {
+struct HistoryIndexFileWriter {
     out: BufWriter<File>,
     at: u64,
-    span: SectionSpan,
+    span: HistoryIndexSectionSpan,
 }
 
-impl SectionWriter {
+impl HistoryIndexFileWriter {
     fn put(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.span.crc = crc32c::crc32c_append(self.span.crc, bytes);
         self.at += bytes.len() as u64;
@@ -111,8 +119,11 @@ impl SectionWriter {
     }
 
     /// Ends the current section and returns its span.
-    fn end_section(&mut self) -> SectionSpan {
-        std::mem::replace(&mut self.span, SectionSpan { offset: self.at, ..SectionSpan::default() })
+    fn end_section(&mut self) -> HistoryIndexSectionSpan {
+        std::mem::replace(
+            &mut self.span,
+            HistoryIndexSectionSpan { offset: self.at, ..HistoryIndexSectionSpan::default() },
+        )
     }
 }
 
@@ -134,9 +145,9 @@ struct IndexTables {
     newest_us: i64,
 }
 
-fn write_run_summaries(
-    segment: &Segment,
-    locations: &[BlockLocation],
+fn write_record_group_summaries(
+    segment: &HistorySegment,
+    locations: &[HistoryBlockLocation],
     stop: &AtomicBool,
     tables: &mut IndexTables,
     put: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
@@ -152,7 +163,7 @@ fn write_run_summaries(
         let block = segment.read_block(&file, *location)?;
         run.extend(block.records().map(|stored| tables.extract_fields(stored.canonical)));
         if run.len() >= RUN_RECORDS || at + 1 == locations.len() {
-            let summary = tables.add_run(first, &run);
+            let summary = tables.index_record_run(first, &run);
             put(&summary).map_err(HistoryError::io("write", &segment.path))?;
             first += run.len() as u64;
             run.clear();
@@ -175,7 +186,7 @@ impl IndexTables {
     }
 
     /// Indexes a run of consecutive records and returns the run's encoded summary.
-    fn add_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
+    fn index_record_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
         for (index, fields) in (first..).zip(run) {
             match fields.subject {
                 RecordSubject::Job(id) => self.jobs.push((id.node, id.sequence, index)),
@@ -211,9 +222,9 @@ impl IndexTables {
 
     fn encode_sections(
         &mut self,
-        locations: &[BlockLocation],
+        locations: &[HistoryBlockLocation],
     ) -> [(IndexSection, Vec<u8>); SECTIONS - 1] {
-        let place = |place: &BlockLocation| {
+        let place = |place: &HistoryBlockLocation| {
             [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat()
         };
         let mut terms = Vec::new();
@@ -233,8 +244,12 @@ impl IndexTables {
         ]
     }
 
-    fn build_footer(&self, segment: &Segment, spans: [SectionSpan; SECTIONS]) -> IndexFooter {
-        let extent = segment.extent();
+    fn build_footer(
+        &self,
+        segment: &HistorySegment,
+        spans: [HistoryIndexSectionSpan; SECTIONS],
+    ) -> IndexFooter {
+        let extent = segment.read_lock_extent();
         let numbers = || self.jobs.iter().chain(&self.addenda).map(|(_, sequence, _)| *sequence);
         let (first, last) = (self.revisions.first(), self.revisions.last());
         IndexFooter {

@@ -7,7 +7,7 @@
 
 use super::HistoryError;
 use super::block_format::{BlockHeader, FORMATS, HEADER_BYTES, MAGIC, RecordBlock};
-use super::segment::BlockLocation;
+use super::segment::HistoryBlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -15,7 +15,7 @@ use tiebeam_proto::chain::{GENESIS, Hash};
 
 #[derive(Debug)]
 pub(super) struct SegmentScan {
-    pub(super) locations: Vec<BlockLocation>,
+    pub(super) locations: Vec<HistoryBlockLocation>,
     /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
     /// Index of the last record; one less than the first if there is none.
@@ -55,7 +55,7 @@ pub(super) fn scan_segment(
         if scan.locations.is_empty() {
             scan.previous = header.previous;
         }
-        scan.locations.push(BlockLocation { first: header.first, offset: scan.bytes });
+        scan.locations.push(HistoryBlockLocation { first: header.first, offset: scan.bytes });
         scan.last = header.last_record_index();
         scan.bytes += header.size_on_disk();
         newest = Some(header);

@@ -6,7 +6,7 @@
 
 use super::HistoryError;
 use super::block_format::RecordBlock;
-use super::segment::Segment;
+use super::segment::HistorySegment;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
@@ -19,7 +19,7 @@ const CACHE_BYTES: usize = 2 << 20;
 #[derive(Debug)]
 pub(super) struct SegmentSet {
     pub(super) folder: PathBuf,
-    segments: RwLock<Vec<Arc<Segment>>>,
+    segments: RwLock<Vec<Arc<HistorySegment>>>,
     /// Most recently used first.
     cache: Mutex<VecDeque<Arc<RecordBlock>>>,
     /// Held shared to read the files of sealed segments, and exclusively to replace them.
@@ -28,7 +28,7 @@ pub(super) struct SegmentSet {
 
 impl SegmentSet {
     /// Creates a set from segments that are sorted oldest first.
-    pub(super) fn new(folder: PathBuf, segments: Vec<Arc<Segment>>) -> SegmentSet {
+    pub(super) fn new(folder: PathBuf, segments: Vec<Arc<HistorySegment>>) -> SegmentSet {
         let (segments, cache) = (RwLock::new(segments), Mutex::default());
         SegmentSet { folder, segments, cache, files: RwLock::new(()) }
     }
@@ -50,12 +50,16 @@ impl SegmentSet {
     }
 
     /// The segments as they are now, oldest first.
-    pub(super) fn segments(&self) -> Vec<Arc<Segment>> {
+    pub(super) fn segments(&self) -> Vec<Arc<HistorySegment>> {
         self.segments.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Modifies the segment list. Set `clear_cache` if records may have been removed.
-    pub(super) fn update(&self, change: impl FnOnce(&mut Vec<Arc<Segment>>), clear_cache: bool) {
+    pub(super) fn update(
+        &self,
+        change: impl FnOnce(&mut Vec<Arc<HistorySegment>>),
+        clear_cache: bool,
+    ) {
         change(&mut self.segments.write().unwrap_or_else(PoisonError::into_inner));
         if clear_cache {
             self.cache.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -63,7 +67,7 @@ impl SegmentSet {
     }
 
     /// The segment that would hold this record.
-    pub(super) fn segment_for_record(&self, index: u64) -> Option<Arc<Segment>> {
+    pub(super) fn segment_for_record(&self, index: u64) -> Option<Arc<HistorySegment>> {
         let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
         let after = segments.partition_point(|segment| segment.first <= index);
         after.checked_sub(1).and_then(|at| segments.get(at)).cloned()
@@ -91,7 +95,7 @@ impl SegmentSet {
 
     fn read_and_cache_block(
         &self,
-        segment: &Segment,
+        segment: &HistorySegment,
         index: u64,
     ) -> Result<Option<Arc<RecordBlock>>, HistoryError> {
         let Some(location) = segment.block_location(index)? else {
@@ -102,7 +106,7 @@ impl SegmentSet {
         Ok(Some(block))
     }
 
-    fn contains(&self, segment: &Arc<Segment>) -> bool {
+    fn contains(&self, segment: &Arc<HistorySegment>) -> bool {
         let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
         segments.iter().any(|other| Arc::ptr_eq(other, segment))
     }

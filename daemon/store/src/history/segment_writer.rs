@@ -11,7 +11,9 @@
 use super::HistoryError;
 use super::block_format::{RecordBlock, ZSTD_LEVEL};
 use super::retention;
-use super::segment::{BlockLocation, Segment, SegmentExtent, index_path, segment_path};
+use super::segment::{
+    HistoryBlockLocation, HistorySegment, SegmentExtent, index_path, segment_path,
+};
 use super::segment_index::SegmentIndex;
 use super::segment_index_writer::sync_folder;
 use super::segment_scan;
@@ -71,7 +73,7 @@ pub(super) struct SegmentWriter {
     pub(super) segment_set: Arc<SegmentSet>,
     /// The segment being appended to. After a full segment or a gap, it is `None` until the next
     /// append.
-    pub(super) open: Option<(Arc<Segment>, File)>,
+    pub(super) open: Option<(Arc<HistorySegment>, File)>,
     /// The hash chain head: the newest stored record, or the replicated state's newest record if
     /// that is newer. `None` in an empty directory.
     pub(super) head: Option<Head>,
@@ -117,7 +119,7 @@ impl SegmentWriter {
         };
         writer.head = writer.stored_chain_head();
         if let Some(expected) = expected {
-            writer.align_to_head(expected, keep_beyond, &mut opened)?;
+            writer.align_to_expected_chain_head(expected, keep_beyond, &mut opened)?;
         }
         writer.reopen_newest_segment()?;
         opened.last = writer.stored_chain_head().map_or(0, |head| head.index);
@@ -126,13 +128,13 @@ impl SegmentWriter {
 
     fn stored_chain_head(&self) -> Option<Head> {
         let segment = self.segment_set.segments().pop()?;
-        let extent = segment.extent();
+        let extent = segment.read_lock_extent();
         Some(Head { index: extent.last, hash: extent.head })
     }
 
     /// Aligns the history with the hash chain head that the replicated state expects, by truncating
     /// records or by reporting a gap.
-    fn align_to_head(
+    fn align_to_expected_chain_head(
         &mut self,
         expected: Head,
         keep_beyond: bool,
@@ -183,7 +185,11 @@ impl SegmentWriter {
         Ok(removed)
     }
 
-    fn truncate_segment(&mut self, segment: &Segment, index: u64) -> Result<(), HistoryError> {
+    fn truncate_segment(
+        &mut self,
+        segment: &HistorySegment,
+        index: u64,
+    ) -> Result<(), HistoryError> {
         let file = open_writable(&segment.path)?;
         segment.unseal()?;
         remove_if_exists(&index_path(&self.segment_set.folder, segment.first))?;
@@ -217,7 +223,7 @@ impl SegmentWriter {
         let Some(segment) = newest.filter(|segment| segment.sealed_index().is_none()) else {
             return Ok(());
         };
-        let (last, bytes) = (segment.last_index(), segment.extent().bytes);
+        let (last, bytes) = (segment.last_index(), segment.read_lock_extent().bytes);
         let file = open_writable(&segment.path)?;
         // Sync any data that a crash left unsynced, before appending to this segment or the next
         // segment.
@@ -272,10 +278,10 @@ impl SegmentWriter {
         let bytes = block
             .encode(self.durable_to, &mut self.compressor)
             .map_err(HistoryError::io("compress for", &segment.path))?;
-        let offset = segment.extent().bytes;
+        let offset = segment.read_lock_extent().bytes;
         file.write_all_at(&bytes, offset).map_err(HistoryError::io("write", &segment.path))?;
         segment.update_extent(|extent| {
-            extent.locations.push(BlockLocation { first: first.index, offset });
+            extent.locations.push(HistoryBlockLocation { first: first.index, offset });
             extent.bytes = offset + bytes.len() as u64;
             (extent.last, extent.head) = (last.index, last.this);
         });
@@ -321,7 +327,7 @@ impl SegmentWriter {
             locations: Vec::new(),
             sealed: None,
         };
-        let segment = Arc::new(Segment::new(&folder, entry.index, extent));
+        let segment = Arc::new(HistorySegment::new(&folder, entry.index, extent));
         self.segment_set.update(|list| list.push(Arc::clone(&segment)), false);
         self.durable_to = 0;
         self.open = Some((segment, file));
@@ -334,7 +340,7 @@ impl SegmentWriter {
     /// An I/O error. The segment must then not be reported as durable.
     pub(super) fn sync(&mut self) -> Result<(), HistoryError> {
         if let Some((segment, file)) = &self.open {
-            let bytes = segment.extent().bytes;
+            let bytes = segment.read_lock_extent().bytes;
             if self.durable_to < bytes {
                 file.sync_data().map_err(HistoryError::io("sync", &segment.path))?;
                 self.durable_to = bytes;
@@ -346,8 +352,9 @@ impl SegmentWriter {
     /// Syncs and closes the open segment if it is full, so that it can be sealed. Returns whether
     /// it was closed.
     pub(super) fn close_if_full(&mut self) -> Result<bool, HistoryError> {
-        let full =
-            |(segment, _): &(Arc<Segment>, File)| segment.extent().bytes >= self.segment_bytes;
+        let full = |(segment, _): &(Arc<HistorySegment>, File)| {
+            segment.read_lock_extent().bytes >= self.segment_bytes
+        };
         if !self.open.as_ref().is_some_and(full) {
             return Ok(false);
         }
@@ -358,7 +365,7 @@ impl SegmentWriter {
 
     /// The size of the open segment in bytes.
     pub(super) fn open_segment_size(&self) -> u64 {
-        self.open.as_ref().map_or(0, |(segment, _)| segment.extent().bytes)
+        self.open.as_ref().map_or(0, |(segment, _)| segment.read_lock_extent().bytes)
     }
 
     /// The first record that no index file covers.
@@ -370,7 +377,7 @@ impl SegmentWriter {
     }
 
     /// The segments that no longer grow and are not sealed, oldest first.
-    pub(super) fn segments_to_seal(&self) -> Vec<Arc<Segment>> {
+    pub(super) fn segments_to_seal(&self) -> Vec<Arc<HistorySegment>> {
         let open = self.open.as_ref().map(|(segment, _)| segment.first);
         let mut segments = self.segment_set.segments();
         segments.retain(|own| Some(own.first) != open && own.sealed_index().is_none());
@@ -396,11 +403,11 @@ pub(super) fn remove_if_exists(path: &Path) -> Result<(), HistoryError> {
 fn load_segments(
     folder: &Path,
     opened: &mut HistoryOpenReport,
-) -> Result<Vec<Arc<Segment>>, HistoryError> {
+) -> Result<Vec<Arc<HistorySegment>>, HistoryError> {
     remove_temp_files(folder)?;
     let files = list_segment_starts(folder)?;
     retention::remove_orphan_index_files(folder, &list_folder(folder)?, &files)?;
-    let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(files.len());
+    let mut segments: Vec<Arc<HistorySegment>> = Vec::with_capacity(files.len());
     for (nth, first) in files.iter().enumerate() {
         let tail = nth + 1 == files.len();
         let path = segment_path(folder, *first);
@@ -426,7 +433,7 @@ fn load_segments(
             continue;
         }
         opened.unindexed += usize::from(!tail && extent.sealed.is_none());
-        segments.push(Arc::new(Segment::new(folder, *first, extent)));
+        segments.push(Arc::new(HistorySegment::new(folder, *first, extent)));
     }
     Ok(segments)
 }

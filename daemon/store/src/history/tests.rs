@@ -19,19 +19,19 @@ fn test_options(folder: &ScratchFolder, expected: Option<Head>) -> HistoryOption
     HistoryOptions { segment_bytes: 9_000, ..HistoryOptions::in_data_dir(folder.path(), expected) }
 }
 
-fn spawn(folder: &ScratchFolder) -> HistoryThread {
-    HistoryThread::spawn(&test_options(folder, None)).unwrap()
+fn spawn(folder: &ScratchFolder) -> RunningHistory {
+    RunningHistory::spawn(&test_options(folder, None)).unwrap()
 }
 
 /// Archives the records in batches and syncs each batch, so that many blocks are written.
-fn archive(thread: &HistoryThread, records: &[Archived]) {
+fn archive(thread: &RunningHistory, records: &[Archived]) {
     for group in records.chunks(25) {
         group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         thread.handle.sync_to(group[group.len() - 1].link.index).unwrap();
     }
 }
 
-fn wait_until_sealed(thread: &HistoryThread) {
+fn wait_until_sealed(thread: &RunningHistory) {
     let library = &thread.history.shared.segment_set;
     let behind = || library.segments().iter().rev().skip(1).any(|s| s.sealed_index().is_none());
     eventually("the full segments are sealed", || !behind());
@@ -51,7 +51,7 @@ fn write_history(count: usize, segment_bytes: u64) -> (ScratchFolder, Vec<Archiv
     let folder = ScratchFolder::new();
     let records = RecordGenerator::new().next_jobs(count);
     let thread = HistoryOptions { segment_bytes, ..test_options(&folder, None) };
-    let thread = HistoryThread::spawn(&thread).unwrap();
+    let thread = RunningHistory::spawn(&thread).unwrap();
     archive(&thread, &records);
     wait_until_sealed(&thread);
     thread.stop().unwrap();
@@ -103,7 +103,7 @@ fn the_history_works_without_its_index_until_that_can_be_created() {
     // Block the index directory with a file that the history cannot remove.
     let index_path = folder.path().join("index");
     std::fs::write(&index_path, "in the way").unwrap();
-    let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     records[..20].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     thread.handle.sync_to(20).unwrap();
     let out_of_use = || thread.handle.metrics().index_out_of_use.load(Relaxed);
@@ -153,7 +153,7 @@ fn records_in_sealed_segments_are_found_without_the_hot_index() {
     std::fs::write(&index_path, "in the way").unwrap();
     // The newest segment is not full, so it has no index file.
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
-    let thread = HistoryThread::spawn(&start).unwrap();
+    let thread = RunningHistory::spawn(&start).unwrap();
     let hash = tiebeam_proto::chain::from_text(&records[399].link.this).unwrap();
     archive(&thread, &RecordGenerator(Head { index: 400, hash }).next_jobs(5));
     assert!(thread.handle.metrics().index_out_of_use.load(Relaxed));
@@ -196,7 +196,9 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
                         assert!(found.windows(2).all(|two| two[0] == two[1] + 1), "{found:?}");
                         assert!(found[0] >= newest);
                         // No record is missed while it moves from memory to a segment.
-                        let links = history.links(newest.saturating_sub(9).max(1), newest).unwrap();
+                        let links = history
+                            .chained_records(newest.saturating_sub(9).max(1), newest)
+                            .unwrap();
                         assert_eq!(links.len() as u64, newest.min(10));
                     }
                 }
@@ -268,7 +270,7 @@ fn a_flipped_bit_is_never_silently_dropped() {
         index: 140,
         hash: tiebeam_proto::chain::from_text(&records[139].link.this).unwrap(),
     };
-    let thread = HistoryThread::spawn(&test_options(&folder, Some(head))).unwrap();
+    let thread = RunningHistory::spawn(&test_options(&folder, Some(head))).unwrap();
     let missing = thread.opened.missing.unwrap();
     assert_eq!((missing.1, thread.opened.torn_bytes > 0), (140, true));
     drop(thread);
@@ -277,7 +279,7 @@ fn a_flipped_bit_is_never_silently_dropped() {
     let (folder, _) = unsealed_history(140);
     let last = segment_files(&folder, "seg").pop().unwrap();
     flip_bit(&last, 100);
-    match HistoryThread::spawn(&test_options(&folder, None)) {
+    match RunningHistory::spawn(&test_options(&folder, None)) {
         Err(HistoryError::Damaged { path, offset, .. }) => assert_eq!((path, offset), (last, 0)),
         other => panic!("{:?}", other.map(|thread| thread.opened)),
     }
@@ -362,12 +364,12 @@ fn a_missing_or_corrupt_hot_index_is_rebuilt() {
 struct FailingHotIndex;
 
 impl HotIndex for FailingHotIndex {
-    fn write(&self, _: IndexBatch) -> Result<(), IndexError> {
-        Err(IndexError::Panicked)
+    fn write(&self, _: IndexBatch) -> Result<(), HotIndexError> {
+        Err(HotIndexError::Panicked)
     }
 
-    fn get(&self, _: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
-        Err(IndexError::Panicked)
+    fn get(&self, _: &[u8]) -> Result<Option<Vec<u8>>, HotIndexError> {
+        Err(HotIndexError::Panicked)
     }
 
     fn scan(
@@ -376,12 +378,12 @@ impl HotIndex for FailingHotIndex {
         _: &[u8],
         _: bool,
         _: usize,
-    ) -> Result<Vec<hot_index::IndexRow>, IndexError> {
-        Err(IndexError::Panicked)
+    ) -> Result<Vec<hot_index::IndexRow>, HotIndexError> {
+        Err(HotIndexError::Panicked)
     }
 
-    fn sync(&self) -> Result<(), IndexError> {
-        Err(IndexError::Panicked)
+    fn sync(&self) -> Result<(), HotIndexError> {
+        Err(HotIndexError::Panicked)
     }
 }
 
@@ -391,10 +393,13 @@ fn a_hot_index_that_fails_at_runtime_is_rebuilt() {
     // Use a large segment so that nothing is sealed. Sealing moves rows to an index file and would
     // hit the failing index first.
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
-    let (thread, mut records) = (HistoryThread::spawn(&start).unwrap(), maker.next_jobs(60));
+    let (thread, mut records) = (RunningHistory::spawn(&start).unwrap(), maker.next_jobs(60));
     archive(&thread, &records);
-    let broken =
-        hot_indexer::Indexer { index: Box::new(FailingHotIndex), from: 1, rebuild_reason: None };
+    let broken = hot_indexer::OpenedHotIndex {
+        index: Box::new(FailingHotIndex),
+        from: 1,
+        rebuild_reason: None,
+    };
     *thread.history.shared.hot.write().unwrap() = Some(broken);
     assert!(matches!(thread.history.job_record("11.7"), Err(HistoryError::Index(_))));
     records.extend(maker.next_jobs(60));
@@ -459,7 +464,7 @@ fn the_history_is_aligned_with_the_chain_head_of_the_state() {
         hash: tiebeam_proto::chain::from_text(&records[index - 1].link.this).unwrap(),
     };
     for keep in [397, 130, 20] {
-        let thread = HistoryThread::spawn(&test_options(&folder, Some(head(keep)))).unwrap();
+        let thread = RunningHistory::spawn(&test_options(&folder, Some(head(keep)))).unwrap();
         assert_eq!(thread.opened.last, keep as u64);
         assert!(thread.opened.cut_records > 0);
         assert!(thread.history.record(keep as u64 + 1).unwrap().is_none());
@@ -469,10 +474,10 @@ fn the_history_is_aligned_with_the_chain_head_of_the_state() {
     }
     // A forked history does not contain the chain head of `State`.
     let wrong = Head { index: 10, hash: [7; 32] };
-    let error = HistoryThread::spawn(&test_options(&folder, Some(wrong))).err();
+    let error = RunningHistory::spawn(&test_options(&folder, Some(wrong))).err();
     assert!(matches!(error, Some(HistoryError::Forked { index: 10 })), "{error:?}");
     // If `State` is ahead, the history records a gap and continues after it.
-    let thread = HistoryThread::spawn(&test_options(&folder, Some(head(300)))).unwrap();
+    let thread = RunningHistory::spawn(&test_options(&folder, Some(head(300)))).unwrap();
     assert_eq!(thread.opened.missing, Some((21, 300)));
     archive(&thread, &records[300..]);
     wait_until_sealed(&thread);
@@ -497,8 +502,8 @@ fn a_watermark_survives_a_restart() {
     thread.handle.set_watermark("published", 17);
     thread.stop().unwrap();
     let thread = spawn(&folder);
-    assert_eq!(thread.history.watermark("published").unwrap(), Some(17));
-    assert_eq!(thread.history.watermark("other").unwrap(), None);
+    assert_eq!(thread.history.read_named_watermark("published").unwrap(), Some(17));
+    assert_eq!(thread.history.read_named_watermark("other").unwrap(), None);
     thread.stop().unwrap();
 }
 
@@ -511,7 +516,7 @@ fn a_block_of_a_newer_format_is_not_truncated_as_a_torn_tail() {
     bytes[3] = b'7';
     std::fs::write(&path, &bytes).unwrap();
     let error =
-        HistoryThread::spawn(&test_options(&folder, None)).err().expect("refused").to_string();
+        RunningHistory::spawn(&test_options(&folder, None)).err().expect("refused").to_string();
     assert!(error.contains("has format 7, which this version does not read"), "{error}");
     assert_eq!(std::fs::read(&path).unwrap(), bytes, "nothing was cut");
 }

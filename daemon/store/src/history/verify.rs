@@ -5,7 +5,7 @@
 //! with the next segment. Unreadable records do not count as verified.
 
 use super::block_format::{RecordBlock, StoredRecord};
-use super::segment::{Segment, SegmentExtent, index_path, segment_path};
+use super::segment::{HistorySegment, SegmentExtent, index_path, segment_path};
 use super::segment_index::SegmentIndex;
 use super::segment_scan;
 use super::{HistoryError, segment_writer};
@@ -58,7 +58,7 @@ pub struct HistoryVerifyReport {
 impl HistoryVerifyReport {
     /// Reports the records that are missing at either end of `floor..=newest` as gaps. Adds no gaps
     /// if corruption was reported, because the ends are then unknown.
-    pub fn require_range(&mut self, floor: u64, newest: u64) {
+    pub fn add_gaps_at_range_ends(&mut self, floor: u64, newest: u64) {
         let floor = floor.max(1);
         self.gaps.retain(|(_, to)| *to >= floor);
         if self.problem_count > 0 || newest < floor {
@@ -97,7 +97,7 @@ impl HistoryVerifyReport {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SecondChainBounds {
+pub struct HistoryDigestChainBounds {
     /// The first record of the second chain, or 0 if there is no second chain.
     pub first: u64,
     /// The link that precedes the first record.
@@ -116,7 +116,11 @@ pub fn verify_segments(
     folder: &Path,
     upto: Option<u64>,
 ) -> Result<HistoryVerifyReport, HistoryError> {
-    verify_with_lock(folder, VerifyCursor::new(upto, SecondChainBounds::default()), || ())
+    verify_with_lock(
+        folder,
+        HistoryVerifyCursor::new(upto, HistoryDigestChainBounds::default()),
+        || (),
+    )
 }
 
 /// Like [`verify_segments`], but also checks the history against the replicated state. `begin` is
@@ -128,38 +132,38 @@ pub fn verify_segments(
 pub fn verify_against_state(
     folder: &Path,
     begin: Head,
-    proven: SecondChainBounds,
+    proven: HistoryDigestChainBounds,
 ) -> Result<HistoryVerifyReport, HistoryError> {
     verify_with_lock(
         folder,
-        VerifyCursor { begin: Some(begin), ..VerifyCursor::new(None, proven) },
+        HistoryVerifyCursor { begin: Some(begin), ..HistoryVerifyCursor::new(None, proven) },
         || (),
     )
 }
 
 #[derive(Default)]
-pub(super) struct VerifyCursor {
+pub(super) struct HistoryVerifyCursor {
     /// The last record to verify.
     upto: Option<u64>,
     /// The hash chain head that precedes the oldest stored record.
     begin: Option<Head>,
     /// The last record visited, or `None` after corruption.
     head: Option<Head>,
-    proven: SecondChainBounds,
+    proven: HistoryDigestChainBounds,
     /// The second-chain link of the last record visited. `None` before the second chain starts and
     /// after a gap.
     link: Option<Hash>,
 }
 
-impl VerifyCursor {
+impl HistoryVerifyCursor {
     /// Creates a cursor that verifies all records, or those up to `upto`.
-    pub(super) fn new(upto: Option<u64>, proven: SecondChainBounds) -> VerifyCursor {
-        VerifyCursor { upto, proven, ..VerifyCursor::default() }
+    pub(super) fn new(upto: Option<u64>, proven: HistoryDigestChainBounds) -> HistoryVerifyCursor {
+        HistoryVerifyCursor { upto, proven, ..HistoryVerifyCursor::default() }
     }
 
     /// Computes a record's link in the second chain. The error describes an inconsistency.
-    fn check_second_chain(&mut self, stored: &StoredRecord<'_>) -> Result<(), &'static str> {
-        let SecondChainBounds { first, begin, last, head } = self.proven;
+    fn check_digest_chain_link(&mut self, stored: &StoredRecord<'_>) -> Result<(), &'static str> {
+        let HistoryDigestChainBounds { first, begin, last, head } = self.proven;
         if first == 0 || stored.index < first {
             return Ok(());
         }
@@ -184,7 +188,7 @@ impl VerifyCursor {
 /// that its files are not replaced.
 pub(super) fn verify_with_lock<T>(
     folder: &Path,
-    mut walk: VerifyCursor,
+    mut walk: HistoryVerifyCursor,
     lock: impl Fn() -> T,
 ) -> Result<HistoryVerifyReport, HistoryError> {
     let mut report = HistoryVerifyReport::default();
@@ -252,7 +256,7 @@ fn verify_segment_blocks(
     folder: &Path,
     first: u64,
     scan: segment_scan::SegmentScan,
-    walk: &mut VerifyCursor,
+    walk: &mut HistoryVerifyCursor,
     report: &mut HistoryVerifyReport,
 ) {
     report.segments += 1;
@@ -264,7 +268,7 @@ fn verify_segment_blocks(
         locations: Vec::new(),
         sealed: None,
     };
-    let segment = Segment::new(folder, first, extent);
+    let segment = HistorySegment::new(folder, first, extent);
     let file = match segment.open() {
         Ok(file) => file,
         Err(error) => return report.add_problem(&segment.path, chain(&error)),
@@ -283,7 +287,7 @@ fn verify_segment_blocks(
 fn verify_block_hashes(
     path: &Path,
     block: &RecordBlock,
-    walk: &mut VerifyCursor,
+    walk: &mut HistoryVerifyCursor,
     report: &mut HistoryVerifyReport,
 ) {
     let upto = walk.upto;
@@ -314,7 +318,7 @@ fn verify_block_hashes(
                 report.add_problem(path, format!("record {} has not its hash", stored.index));
             }
         }
-        if let Err(what) = walk.check_second_chain(&stored) {
+        if let Err(what) = walk.check_digest_chain_link(&stored) {
             report.add_problem(path, format!("record {} {what}", stored.index));
         }
         walk.head = Some(Head { index: stored.index, hash: stored.this });

@@ -26,7 +26,7 @@ const LINGER: Duration = Duration::from_millis(20);
 pub(super) type SyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
 
 /// A command for the history thread.
-pub(super) enum WriterCommand {
+pub(super) enum HistoryWriterCommand {
     /// Runs the callback once all records up to this index are durable.
     SyncTo(u64, SyncCallback),
     /// Stores a watermark.
@@ -56,29 +56,29 @@ struct WriteQueueState {
     /// The newest record that the thread has taken to write.
     taken: u64,
     untaken_bytes: usize,
-    commands: Vec<WriterCommand>,
+    commands: Vec<HistoryWriterCommand>,
     /// Whether the thread waits for a first record, as opposed to more records for a small block.
     idle: bool,
     stopping: bool,
     failed: Option<Arc<str>>,
 }
 
-pub(super) struct WriterWork {
+pub(super) struct HistoryWriterWork {
     pub(super) records: Vec<PendingRecord>,
-    pub(super) commands: Vec<WriterCommand>,
+    pub(super) commands: Vec<HistoryWriterCommand>,
     /// The queue is stopped and drained.
     pub(super) ended: bool,
 }
 
 /// The queue that producers, the writer thread and readers share.
 #[derive(Default)]
-pub(super) struct WriteQueue {
+pub(super) struct HistoryWriteQueue {
     inner: Mutex<WriteQueueState>,
     work: Condvar,
     not_full: Condvar,
 }
 
-impl WriteQueue {
+impl HistoryWriteQueue {
     fn lock(&self) -> MutexGuard<'_, WriteQueueState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -106,8 +106,8 @@ impl WriteQueue {
     /// Queues a command, or returns it if the thread has ended.
     pub(super) fn push_command(
         &self,
-        command: WriterCommand,
-    ) -> Result<(), (WriterCommand, HistoryError)> {
+        command: HistoryWriterCommand,
+    ) -> Result<(), (HistoryWriterCommand, HistoryError)> {
         let mut inner = self.lock();
         if let Err(error) = inner.ensure_running() {
             return Err((command, error));
@@ -120,7 +120,7 @@ impl WriteQueue {
 
     /// Waits up to `wait` for work, then takes up to one block of records and all commands. If
     /// `urgent` is set, a small block does not wait for more records.
-    pub(super) fn wait_for_work(&self, wait: Option<Duration>, urgent: bool) -> WriterWork {
+    pub(super) fn wait_for_work(&self, wait: Option<Duration>, urgent: bool) -> HistoryWriterWork {
         let mut inner = self.lock();
         if !inner.has_work() {
             inner.idle = true;
@@ -177,7 +177,7 @@ impl WriteQueue {
     }
 
     /// Records that the thread has ended and why, and returns the commands that will never run.
-    pub(super) fn mark_failed(&self, reason: Arc<str>) -> Vec<WriterCommand> {
+    pub(super) fn mark_failed(&self, reason: Arc<str>) -> Vec<HistoryWriterCommand> {
         let mut inner = self.lock();
         inner.failed = Some(reason);
         self.not_full.notify_all();
@@ -185,7 +185,7 @@ impl WriteQueue {
     }
 
     /// The record with this index, if it is queued.
-    pub(super) fn record(&self, index: u64) -> Option<PendingRecord> {
+    pub(super) fn queued_record_at(&self, index: u64) -> Option<PendingRecord> {
         self.lock().pending.get(&index).cloned()
     }
 
@@ -209,7 +209,7 @@ impl WriteQueue {
     }
 
     /// The index fields of all queued records up to `last`, newest first.
-    pub(super) fn fields_up_to(&self, last: u64) -> Vec<(u64, Arc<IndexFields>)> {
+    pub(super) fn index_fields_up_to(&self, last: u64) -> Vec<(u64, Arc<IndexFields>)> {
         let inner = self.lock();
         let range = inner.pending.range(..=last).rev();
         range.map(|(index, pending)| (*index, Arc::clone(&pending.fields))).collect()
@@ -271,7 +271,7 @@ impl WriteQueueState {
         small && self.commands.is_empty() && !self.stopping
     }
 
-    fn take_work(&mut self) -> WriterWork {
+    fn take_work(&mut self) -> HistoryWriterWork {
         let (mut records, mut bytes, mut all) = (Vec::new(), 0, true);
         for (index, pending) in self.pending.range(self.taken + 1..) {
             if bytes >= super::BLOCK_RAW_BYTES {
@@ -284,6 +284,6 @@ impl WriteQueueState {
         }
         self.untaken_bytes = if all { 0 } else { self.untaken_bytes.saturating_sub(bytes).max(1) };
         let ended = self.stopping && records.is_empty() && self.commands.is_empty();
-        WriterWork { records, commands: std::mem::take(&mut self.commands), ended }
+        HistoryWriterWork { records, commands: std::mem::take(&mut self.commands), ended }
     }
 }

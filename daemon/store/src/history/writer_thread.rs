@@ -8,16 +8,18 @@
 
 mod segment_tasks;
 
-use super::backfill::Backfill;
+use super::backfill::FetchedGapBatches;
 use super::block_format::RecordBlock;
-use super::hot_index::{IndexBatch, IndexError, drop_failed_index, watermark_key};
-use super::hot_indexer::{self, Indexer};
+use super::hot_index::{HotIndexError, IndexBatch, drop_failed_index, watermark_key};
+use super::hot_indexer::{self, OpenedHotIndex};
 use super::index_fields::IndexFields;
 use super::lookup::{History, HistoryShared};
-use super::read_job_pruning::{self, PruneState};
-use super::segment::Segment;
+use super::read_job_pruning::{self, ReadJobPruneBounds};
+use super::segment::HistorySegment;
 use super::segment_writer::{HistoryOpenReport, RecordToAppend, SegmentWriter};
-use super::write_queue::{SyncCallback, WriteQueue, WriterCommand, WriterWork};
+use super::write_queue::{
+    HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWork, SyncCallback,
+};
 use super::{HistoryError, HistoryOptions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -85,7 +87,7 @@ pub struct HistoryMetrics {
 }
 
 /// A running history.
-pub struct HistoryThread {
+pub struct RunningHistory {
     /// The write handle, which is cheap to clone.
     pub handle: HistoryHandle,
     /// The read handle, which is cheap to clone.
@@ -100,14 +102,14 @@ pub struct HistoryHandle {
     pub(super) shared: Arc<HistoryShared>,
 }
 
-impl HistoryThread {
+impl RunningHistory {
     /// Opens the history on the calling thread, then starts the writer. Blocks during crash
     /// recovery.
     ///
     /// # Errors
     /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
     /// State's head is not in this history, or an I/O error.
-    pub fn spawn(options: &HistoryOptions) -> Result<HistoryThread, HistoryError> {
+    pub fn spawn(options: &HistoryOptions) -> Result<RunningHistory, HistoryError> {
         let (segments, mut opened) = SegmentWriter::open(
             &options.folder,
             (options.expected, options.keep_beyond),
@@ -118,14 +120,17 @@ impl HistoryThread {
         let index_tried = hot.is_none().then(Instant::now);
         let skipped = segments.head.filter(|_| opened.missing.is_some());
         let shared = Arc::new(HistoryShared {
-            backfill: Mutex::new(Backfill::open(&segments.segment_set, options.segment_bytes)?),
+            backfill: Mutex::new(FetchedGapBatches::load_saved_batches(
+                &segments.segment_set,
+                options.segment_bytes,
+            )?),
             skipped: Mutex::new(skipped),
             segment_set: Arc::clone(&segments.segment_set),
             hot: RwLock::new(hot),
-            queue: WriteQueue::default(),
+            queue: HistoryWriteQueue::default(),
             metrics: HistoryMetrics::default(),
             floor: AtomicU64::new(0),
-            reads: PruneState::default(),
+            reads: ReadJobPruneBounds::default(),
         });
         shared.metrics.index_out_of_use.store(index_tried.is_some(), Relaxed);
         let end = skipped.map_or(opened.last, |head| head.index);
@@ -150,7 +155,7 @@ impl HistoryThread {
             .spawn(move || writer.run())
             .map_err(HistoryError::io("start the thread of", &options.folder))?;
         let handle = HistoryHandle { shared: Arc::clone(&shared) };
-        Ok(HistoryThread { handle, history: History::new(shared), opened, join })
+        Ok(RunningHistory { handle, history: History::new(shared), opened, join })
     }
 
     /// Writes and syncs all queued records, then stops the thread.
@@ -216,7 +221,9 @@ impl HistoryHandle {
         self.sync_to(self.shared.newest_index().unwrap_or(0))?;
         let (sender, receiver) = mpsc::sync_channel(1);
         let then: SyncCallback = Box::new(move |result| drop(sender.send(result)));
-        if let Err((_, error)) = self.shared.queue.push_command(WriterCommand::SkipTo(head, then)) {
+        if let Err((_, error)) =
+            self.shared.queue.push_command(HistoryWriterCommand::SkipTo(head, then))
+        {
             return Err(error);
         }
         let ended = || Err(HistoryError::Stopped(Arc::from("the history thread ended")));
@@ -225,8 +232,8 @@ impl HistoryHandle {
 
     /// Calls `then` on the history thread once all records up to `index` are durable.
     pub fn on_synced(&self, index: u64, then: SyncCallback) {
-        if let Err((WriterCommand::SyncTo(_, then), error)) =
-            self.shared.queue.push_command(WriterCommand::SyncTo(index, then))
+        if let Err((HistoryWriterCommand::SyncTo(_, then), error)) =
+            self.shared.queue.push_command(HistoryWriterCommand::SyncTo(index, then))
         {
             then(Err(error));
         }
@@ -242,14 +249,17 @@ impl HistoryHandle {
     pub fn drop_segments_below(&self, index: u64) {
         self.set_retention_floor(index);
         // If the history thread has stopped, the segments are dropped after the next start.
-        let _ = self.shared.queue.push_command(WriterCommand::DropBelow(index));
+        let _ = self.shared.queue.push_command(HistoryWriterCommand::DropBelow(index));
     }
 
     /// Stores a named watermark of this node. The watermark is lost if the hot index is rebuilt,
     /// and `History::watermark` then returns `None`.
     pub fn set_watermark(&self, name: &str, value: u64) {
         // Ignore errors, because a lost watermark only causes extra work at the next start.
-        let _ = self.shared.queue.push_command(WriterCommand::SetWatermark(name.to_owned(), value));
+        let _ = self
+            .shared
+            .queue
+            .push_command(HistoryWriterCommand::SetWatermark(name.to_owned(), value));
     }
 
     pub fn metrics(&self) -> &HistoryMetrics {
@@ -257,13 +267,13 @@ impl HistoryHandle {
     }
 
     /// The number and total size of queued records that are not written yet.
-    pub fn unwritten_size(&self) -> (usize, usize) {
+    pub fn unwritten_count_and_bytes(&self) -> (usize, usize) {
         self.shared.queue.size()
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SegmentTask {
+enum HistorySegmentTask {
     Seal,
     /// Prunes read records below this index.
     Prune(u64),
@@ -278,10 +288,10 @@ struct HistoryWriter {
     index_folder: PathBuf,
     waiters: Vec<Waiter>,
     /// The thread that seals or prunes a segment. At most one runs at a time.
-    sealing: Option<JoinHandle<(SegmentTask, Result<(), HistoryError>)>>,
+    sealing: Option<JoinHandle<(HistorySegmentTask, Result<(), HistoryError>)>>,
     /// Failed tasks, each with its segment's first record. A failed task blocks no other segment,
     /// and is retried at the next full segment or the next pruning.
-    tried: Vec<(SegmentTask, u64)>,
+    tried: Vec<(HistorySegmentTask, u64)>,
     /// The pruning bound and the segment count at the last scan that found nothing to prune. The
     /// scan is skipped while both are unchanged.
     prune_checked: (u64, usize),
@@ -314,7 +324,8 @@ impl HistoryWriter {
         }
         let reason: Arc<str> = Arc::from(failed.as_deref().unwrap_or("the daemon ends"));
         self.waiters.extend(
-            group_commands(self.shared.queue.mark_failed(Arc::clone(&reason))).into_waiters(),
+            group_commands_by_kind(self.shared.queue.mark_failed(Arc::clone(&reason)))
+                .into_waiters(),
         );
         for (_, then) in self.waiters.drain(..) {
             then(Err(HistoryError::Stopped(Arc::clone(&reason))));
@@ -332,7 +343,7 @@ impl HistoryWriter {
             if ended || self.synced_at.elapsed() >= SYNC_EVERY || self.has_ready_waiter() {
                 self.sync()?;
             }
-            self.poll_segment_task();
+            self.join_and_start_segment_task();
             self.drop_segments()?;
             more = self.maintain_index()?;
             if ended {
@@ -359,10 +370,10 @@ impl HistoryWriter {
         self.waiters.iter().any(|(index, _)| *index <= written)
     }
 
-    fn process_work(&mut self, taken: WriterWork) -> Result<(), HistoryError> {
+    fn process_work(&mut self, taken: HistoryWriterWork) -> Result<(), HistoryError> {
         // Handle commands first, so that their waiters are notified even if writing a record fails
         // and stops the thread.
-        let commands = group_commands(taken.commands);
+        let commands = group_commands_by_kind(taken.commands);
         self.drop_below = self.drop_below.max(commands.drop_below);
         self.waiters.extend(commands.waiters);
         self.write_watermarks(commands.marks)?;
@@ -407,8 +418,8 @@ impl HistoryWriter {
         fields: &[Arc<super::IndexFields>],
     ) -> Result<(), HistoryError> {
         let before = self.segments.open_segment_size();
-        let block = self.append_with_retry(entries)?;
-        self.with_hot_index(|hot| hot.index_block(&block, fields))?;
+        let block = self.append_retrying_on_full_disk(entries)?;
+        self.with_hot_index_or_rebuild(|hot| hot.index_block(&block, fields))?;
         let metrics = &self.shared.metrics;
         let bytes: usize = entries.iter().map(|entry| entry.canonical.len()).sum();
         metrics.records.fetch_add(entries.len() as u64, Relaxed);
@@ -425,7 +436,7 @@ impl HistoryWriter {
     /// Appends a block, retrying while the disk is full. Unlike a failed sync, such a write is safe
     /// to repeat. Meanwhile the node releases its disk reserve and rejects new jobs, and readers
     /// find the records in the queue.
-    fn append_with_retry(
+    fn append_retrying_on_full_disk(
         &mut self,
         entries: &[RecordToAppend],
     ) -> Result<Arc<RecordBlock>, HistoryError> {
@@ -446,16 +457,16 @@ impl HistoryWriter {
     /// Runs `operation` on the hot index, and rebuilds the index if the operation fails. If the
     /// rebuild fails too, the index is disabled for a while. It holds only derived data, so its
     /// failure must not stop the node.
-    fn with_hot_index<T: Default>(
+    fn with_hot_index_or_rebuild<T: Default>(
         &mut self,
-        operation: impl FnOnce(&mut Indexer) -> Result<T, IndexError>,
+        operation: impl FnOnce(&mut OpenedHotIndex) -> Result<T, HotIndexError>,
     ) -> Result<T, HistoryError> {
         self.index_dirty = true;
         if self.index_failed_at.is_some_and(|at| at.elapsed() < INDEX_RETRY_DELAY) {
             return Ok(T::default());
         }
         let mut slot = self.shared.hot.write().unwrap_or_else(PoisonError::into_inner);
-        let result = slot.as_mut().ok_or(IndexError::Disabled).and_then(operation);
+        let result = slot.as_mut().ok_or(HotIndexError::Disabled).and_then(operation);
         let error = match result {
             Ok(value) => return Ok(value),
             Err(error) => error,
@@ -482,7 +493,9 @@ impl HistoryWriter {
         let row =
             |(name, value): (String, u64)| (watermark_key(&name), value.to_be_bytes().to_vec());
         let puts = marks.into_iter().map(row).collect();
-        self.with_hot_index(|hot| hot.index.write(IndexBatch { puts, removes: Vec::new() }))
+        self.with_hot_index_or_rebuild(|hot| {
+            hot.index.write(IndexBatch { puts, removes: Vec::new() })
+        })
     }
 
     fn sync(&mut self) -> Result<(), HistoryError> {
@@ -512,10 +525,11 @@ impl HistoryWriter {
         let should_rebuild =
             self.index_failed_at.is_some_and(|at| at.elapsed() >= INDEX_RETRY_DELAY);
         let more = (due || should_rebuild)
-            && self.with_hot_index(|hot| hot.remove_sealed_rows(boundary, RETIRE_BLOCKS))?;
+            && self
+                .with_hot_index_or_rebuild(|hot| hot.remove_sealed_rows(boundary, RETIRE_BLOCKS))?;
         if self.index_synced_at.elapsed() >= INDEX_SYNC_EVERY && self.index_dirty {
             self.index_synced_at = Instant::now();
-            self.with_hot_index(|hot| hot.index.sync())?;
+            self.with_hot_index_or_rebuild(|hot| hot.index.sync())?;
             self.index_dirty = false;
         }
         Ok(more)
@@ -523,7 +537,7 @@ impl HistoryWriter {
 
     fn final_sync(&mut self) -> Result<(), HistoryError> {
         self.sync()?;
-        self.with_hot_index(|hot| hot.index.sync())
+        self.with_hot_index_or_rebuild(|hot| hot.index.sync())
     }
 }
 
@@ -531,8 +545,8 @@ impl HistoryWriter {
 /// full disk or a failure of the index engine is tolerated, because the node works without the
 /// index.
 fn index_or_disabled(
-    opened: Result<Indexer, HistoryError>,
-) -> Result<Option<Indexer>, HistoryError> {
+    opened: Result<OpenedHotIndex, HistoryError>,
+) -> Result<Option<OpenedHotIndex>, HistoryError> {
     match opened {
         Ok(hot) => Ok(Some(hot)),
         Err(error @ (HistoryError::Damaged { .. } | HistoryError::Forked { .. })) => Err(error),
@@ -545,14 +559,14 @@ fn index_or_disabled(
 
 /// Commands, grouped by purpose.
 #[derive(Default)]
-struct WriterCommands {
+struct GroupedHistoryWriterCommands {
     waiters: Vec<Waiter>,
     marks: Vec<(String, u64)>,
     skips: Vec<(Head, SyncCallback)>,
     drop_below: u64,
 }
 
-impl WriterCommands {
+impl GroupedHistoryWriterCommands {
     /// All callbacks that wait for a result, including those of skips.
     fn into_waiters(self) -> impl Iterator<Item = Waiter> {
         let skips = self.skips.into_iter().map(|(head, then)| (head.index, then));
@@ -560,15 +574,17 @@ impl WriterCommands {
     }
 }
 
-fn group_commands(commands: Vec<WriterCommand>) -> WriterCommands {
-    let mut grouped = WriterCommands::default();
+fn group_commands_by_kind(commands: Vec<HistoryWriterCommand>) -> GroupedHistoryWriterCommands {
+    let mut grouped = GroupedHistoryWriterCommands::default();
     for command in commands {
         match command {
-            WriterCommand::SyncTo(index, then) => grouped.waiters.push((index, then)),
-            WriterCommand::SkipTo(head, then) => grouped.skips.push((head, then)),
-            WriterCommand::SetWatermark(name, value) => grouped.marks.push((name, value)),
-            WriterCommand::DropBelow(index) => grouped.drop_below = grouped.drop_below.max(index),
-            WriterCommand::Wake => {}
+            HistoryWriterCommand::SyncTo(index, then) => grouped.waiters.push((index, then)),
+            HistoryWriterCommand::SkipTo(head, then) => grouped.skips.push((head, then)),
+            HistoryWriterCommand::SetWatermark(name, value) => grouped.marks.push((name, value)),
+            HistoryWriterCommand::DropBelow(index) => {
+                grouped.drop_below = grouped.drop_below.max(index)
+            }
+            HistoryWriterCommand::Wake => {}
         }
     }
     grouped

@@ -9,7 +9,7 @@ use tiebeam_proto::jobfile::bounds::{Bounds, NAME};
 
 /// The `bounds.json` of one job file directory, which records the range of job files that must
 /// exist.
-pub(super) struct BoundsFile {
+pub(super) struct JobFileBoundsFile {
     path: PathBuf,
     /// The current bounds, which may not be written yet.
     pub(super) current: Bounds,
@@ -17,10 +17,10 @@ pub(super) struct BoundsFile {
     written: Option<Bounds>,
 }
 
-impl BoundsFile {
+impl JobFileBoundsFile {
     /// Loads the bounds of a directory in which the files after record `known` will be rewritten.
     /// Without `bounds.json`, it is unknown which older job files were deleted legitimately.
-    pub(super) fn open(folder: &Path, known: u64) -> BoundsFile {
+    pub(super) fn open(folder: &Path, known: u64) -> JobFileBoundsFile {
         let path = folder.join(NAME);
         let written: Option<Bounds> =
             std::fs::read(&path).ok().map(|text| serde_json::from_slice(&text).unwrap_or_default());
@@ -29,7 +29,7 @@ impl BoundsFile {
             files_to: known,
             ..written.filter(|old| old.files_from > 0).unwrap_or(initial)
         };
-        BoundsFile { path, current: now, written }
+        JobFileBoundsFile { path, current: now, written }
     }
 
     /// Raises the lower bound, so that verification accepts missing job files up to record `index`.

@@ -81,7 +81,7 @@ pub(super) fn remove_day(day: &Path) -> io::Result<()> {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct FileUsage {
+struct JobFileDiskUsage {
     files: usize,
     bytes: u64,
 }
@@ -90,8 +90,8 @@ struct FileUsage {
 pub(super) struct JobFileDir {
     path: PathBuf,
     limits: JobFileLimits,
-    days: BTreeMap<PathBuf, FileUsage>,
-    total: FileUsage,
+    days: BTreeMap<PathBuf, JobFileDiskUsage>,
+    total: JobFileDiskUsage,
 }
 
 impl JobFileDir {
@@ -102,7 +102,7 @@ impl JobFileDir {
             path: path.to_owned(),
             limits,
             days: BTreeMap::new(),
-            total: FileUsage::default(),
+            total: JobFileDiskUsage::default(),
         };
         for day in day_dirs(path)? {
             for entry in fs::read_dir(&day)? {

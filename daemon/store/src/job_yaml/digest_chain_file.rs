@@ -3,7 +3,7 @@
 //!
 //! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
 //! crash in between leaves an extra line, which is truncated at the next start, but never a missing
-//! one. A power loss may drop lines. `ProofFile::missing_after` then returns the record after which
+//! one. A power loss may drop lines. `DigestChainFile::last_record_before_gap` then returns the record after which
 //! both files must be rewritten.
 
 use super::hash_chain_file::{LINE_BYTES_MAX, truncate_above, truncate_torn_line};
@@ -16,14 +16,14 @@ use tiebeam_proto::chain::{Hash, to_text};
 use tiebeam_proto::proof::{self, LINES_NAME, ProofLine};
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct ProofFile {
+pub(super) struct DigestChainFile {
     /// The index and chain link of the newest record that has a line in `proof.jsonl`.
     last: Option<(u64, Hash)>,
 }
 
-impl ProofFile {
+impl DigestChainFile {
     /// Truncates the lines of records above `upto` and finds the last remaining line.
-    pub(super) fn open(days: &[PathBuf], upto: u64) -> io::Result<ProofFile> {
+    pub(super) fn open_and_truncate(days: &[PathBuf], upto: u64) -> io::Result<DigestChainFile> {
         let mut last = None;
         for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
             let file = OpenOptions::new().read(true).write(true).open(&path)?;
@@ -31,7 +31,7 @@ impl ProofFile {
             truncate_above(&file, upto)?;
             last = read_last_link(&file)?.max(last);
         }
-        Ok(ProofFile { last })
+        Ok(DigestChainFile { last })
     }
 
     /// Whether any line has been written to `proof.jsonl`.
@@ -41,7 +41,7 @@ impl ProofFile {
 
     /// The record after which lines are missing, given that `chain.jsonl` is complete up to `upto`
     /// and the second chain starts at record `first`. Returns `None` if no line is missing.
-    pub(super) fn missing_after(&self, upto: u64, first: u64) -> Option<u64> {
+    pub(super) fn last_record_before_gap(&self, upto: u64, first: u64) -> Option<u64> {
         let complete_to = self.last.map_or(0, |(last, _)| last).max(first.saturating_sub(1));
         (first > 0 && complete_to < upto).then_some(complete_to)
     }

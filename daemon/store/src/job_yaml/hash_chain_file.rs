@@ -7,7 +7,7 @@
 //! nothing is rewritten after a mere process exit.
 
 use super::day_directories::{create_private_dir, day_dirs, day_path};
-use super::digest_chain_file::ProofFile;
+use super::digest_chain_file::DigestChainFile;
 use crate::history::{ChainedRecord, IndexFields};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -30,7 +30,7 @@ pub(super) struct ChainFile {
     /// filed under this time.
     ended: i64,
     /// The `proof.jsonl` files of the second chain, in the same directories.
-    pub(super) proofs: ProofFile,
+    pub(super) proofs: DigestChainFile,
 }
 
 impl ChainFile {
@@ -38,7 +38,7 @@ impl ChainFile {
     /// in order. Lines above the watermark `mark`, which defaults to the newest line, are accepted
     /// up to record `newest` if their hashes form a chain that ends in the hash that `in_history`
     /// returns. If there are no lines, all lines must be written again.
-    pub(super) fn open(
+    pub(super) fn open_and_truncate(
         folder: &Path,
         days: &[PathBuf],
         mark: Option<u64>,
@@ -59,14 +59,16 @@ impl ChainFile {
         let confirmed = linked.filter(|(index, this)| in_history(*index).as_ref() == Some(this));
         let upto = confirmed.map_or(mark, |(index, _)| index);
         files.iter().try_for_each(|file| truncate_above(file, upto))?;
-        let proofs = ProofFile::open(days, upto)?;
+        let proofs = DigestChainFile::open_and_truncate(days, upto)?;
         Ok(ChainFile { folder: folder.to_owned(), upto, ended: 0, proofs })
     }
 
     /// Truncates the `chain.jsonl` lines of records that lack a line in `proof.jsonl`, whose chain
     /// starts at record `first`. The lines of both files are then written again.
-    pub(super) fn rewind_to_proof_file(&mut self, first: u64) -> io::Result<()> {
-        let Some(complete_to) = self.proofs.missing_after(self.upto, first) else { return Ok(()) };
+    pub(super) fn truncate_lines_without_proof(&mut self, first: u64) -> io::Result<()> {
+        let Some(complete_to) = self.proofs.last_record_before_gap(self.upto, first) else {
+            return Ok(());
+        };
         let days = day_dirs(&self.folder)?;
         for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
             truncate_above(&OpenOptions::new().read(true).write(true).open(&path)?, complete_to)?;
@@ -142,7 +144,7 @@ pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> 
     let mut found = Vec::new();
     for day in day_dirs(folder)? {
         let path = day.join(LINES_NAME);
-        let span = if path.exists() { record_index_range(&path)? } else { None };
+        let span = if path.exists() { repair_and_read_index_range(&path)? } else { None };
         found.push((day, span));
     }
     let retained = found.iter().filter_map(|(_, span)| span.filter(|(_, last)| *last > cut));
@@ -157,7 +159,7 @@ pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> 
 }
 
 /// The record indexes of a file's first and last line, or `None` if it has no lines.
-fn record_index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
+fn repair_and_read_index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let (last, mut line) = (truncate_torn_line(&file)?, Vec::new());
     BufReader::new(&file).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;

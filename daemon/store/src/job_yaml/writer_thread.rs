@@ -18,7 +18,7 @@
 //! removed from the history only afterwards, because the line of a removed record could not name
 //! its job.
 
-use super::bounds_file::BoundsFile;
+use super::bounds_file::JobFileBoundsFile;
 use super::day_directories::{JobFileDir, JobFileLimits, day_dirs, list_job_files, remove_day};
 use super::hash_chain_file::{ChainFile, expired_days};
 use super::render;
@@ -204,7 +204,7 @@ struct JobFileWorker<'a> {
     options: JobFileWriterOptions,
     metrics: &'a JobFileMetrics,
     folder: JobFileDir,
-    bounds: BoundsFile,
+    bounds: JobFileBoundsFile,
     lines: ChainFile,
     backlog: JobFileBacklog,
     /// The newest record that has been added to the backlog.
@@ -257,17 +257,18 @@ impl<'a> JobFileWorker<'a> {
         options: JobFileWriterOptions,
         metrics: &'a JobFileMetrics,
     ) -> Result<JobFileWorker<'a>, (Box<JobFileWriterOptions>, io::Error)> {
-        let read = |name| options.history.watermark(name).unwrap_or_default();
+        let read = |name| options.history.read_named_watermark(name).unwrap_or_default();
         let (files_mark, lines_mark) = (read(FILES_MARK), read(LINES_MARK));
         let reads_mark = read(READS_MARK);
         let opened = JobFileDir::open(&options.folder, options.limits).and_then(|folder| {
             let days = day_dirs(&options.folder)?;
             let hash_at = |index| {
-                let links = options.history.links(index, index).ok()?;
+                let links = options.history.chained_records(index, index).ok()?;
                 links.into_iter().next().map(|linked| linked.link.this)
             };
             let newest = options.history.newest_index();
-            let lines = ChainFile::open(&options.folder, &days, lines_mark, newest, hash_at)?;
+            let lines =
+                ChainFile::open_and_truncate(&options.folder, &days, lines_mark, newest, hash_at)?;
             Ok((folder, lines, days.is_empty()))
         });
         let (folder, mut lines, empty) = match opened {
@@ -288,7 +289,7 @@ impl<'a> JobFileWorker<'a> {
             options.handle.allow_pruning_to(lines.upto.min(reads_removed_to));
         }
         Ok(JobFileWorker {
-            bounds: BoundsFile::open(&options.folder, known),
+            bounds: JobFileBoundsFile::open(&options.folder, known),
             options,
             metrics,
             folder,
@@ -312,7 +313,7 @@ impl<'a> JobFileWorker<'a> {
             return self.report_failure(&error);
         }
         let newest = self.options.history.contiguous_to(self.lines.upto);
-        if self.is_second_chain_pending(newest) {
+        if self.is_digest_chain_start_unknown(newest) {
             return POLL_INTERVAL;
         }
         if newest > self.known {
@@ -332,12 +333,12 @@ impl<'a> JobFileWorker<'a> {
             .and_then(|()| self.remove_pruned_job_files())
             .and_then(|()| self.write_bounds());
         self.update_lag_metrics();
-        if let Err(error) = done.and_then(|()| self.sync()) {
+        if let Err(error) = done.and_then(|()| self.sync_if_due()) {
             return self.report_failure(&error);
         }
         let idle = self.backlog.ranges.is_empty()
             && self.lines.upto >= newest
-            && self.reads_removed_to >= self.pruned_to();
+            && self.reads_removed_to >= self.read_job_prune_target();
         match (idle, self.options.jobs_waiting.load(Relaxed)) {
             (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
@@ -348,7 +349,7 @@ impl<'a> JobFileWorker<'a> {
     /// Whether the second hash chain has begun but its first record is still unknown, because the
     /// raft log is being replayed. If the node stopped at this point, `chain.jsonl` lines without
     /// `proof.jsonl` lines would look like tampering.
-    fn is_second_chain_pending(&self, newest: u64) -> bool {
+    fn is_digest_chain_start_unknown(&self, newest: u64) -> bool {
         let has_log = |linked: ChainedRecord| {
             let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
             record.is_ok_and(|record| !record["log"].is_null())
@@ -357,7 +358,9 @@ impl<'a> JobFileWorker<'a> {
         history.second_chain_start().0 == 0
             && newest > self.lines.upto
             && (self.lines.proofs.has_lines()
-                || history.links(newest, newest).is_ok_and(|all| all.into_iter().any(has_log)))
+                || history
+                    .chained_records(newest, newest)
+                    .is_ok_and(|all| all.into_iter().any(has_log)))
     }
 
     fn report_failure(&self, error: &io::Error) -> Duration {
@@ -408,7 +411,7 @@ impl<'a> JobFileWorker<'a> {
         self.bounds.raise_lower_bound(first_proven - 1);
         self.bounds.current.files_to = self.backlog.done_through(self.known);
         self.bounds.current.reads_from =
-            self.bounds.current.reads_from.max(self.options.history.read_jobs_hidden_below());
+            self.bounds.current.reads_from.max(self.options.history.read_job_visibility_floor());
         self.bounds.write()
     }
 
@@ -422,7 +425,7 @@ impl<'a> JobFileWorker<'a> {
         let (newest, proof) = (self.known, self.options.history.second_chain_start());
         if !self.is_proof_checked && proof.0 > 0 {
             self.is_proof_checked = true;
-            self.lines.rewind_to_proof_file(proof.0)?;
+            self.lines.truncate_lines_without_proof(proof.0)?;
         }
         if self.lines.upto >= newest {
             return Ok(());
@@ -440,8 +443,8 @@ impl<'a> JobFileWorker<'a> {
     /// record if it is corrupt.
     fn read_links(&self, next: u64, to: u64) -> io::Result<(Vec<ChainedRecord>, u64)> {
         let history = &self.options.history;
-        let (links, to) = match history.links(next, to) {
-            Err(HistoryError::Damaged { .. }) => (history.links(next, next), next),
+        let (links, to) = match history.chained_records(next, to) {
+            Err(HistoryError::Damaged { .. }) => (history.chained_records(next, next), next),
             links => (links, to),
         };
         match links {
@@ -454,13 +457,13 @@ impl<'a> JobFileWorker<'a> {
     }
 
     /// The index up to which the files of read jobs must be removed.
-    fn pruned_to(&self) -> u64 {
-        self.options.history.read_jobs_hidden_below().saturating_sub(1).min(self.known)
+    fn read_job_prune_target(&self) -> u64 {
+        self.options.history.read_job_visibility_floor().saturating_sub(1).min(self.known)
     }
 
     /// Removes the next batch of files of pruned read jobs.
     fn remove_pruned_job_files(&mut self) -> io::Result<()> {
-        let to = self.pruned_to();
+        let to = self.read_job_prune_target();
         if self.reads_removed_to >= to {
             return Ok(());
         }
@@ -562,7 +565,7 @@ impl<'a> JobFileWorker<'a> {
     }
 
     /// Periodically syncs the written files and advances the watermarks.
-    fn sync(&mut self) -> io::Result<()> {
+    fn sync_if_due(&mut self) -> io::Result<()> {
         let quiet = self.options.jobs_waiting.load(Relaxed) == 0;
         let every = if quiet { SYNC_EVERY_QUIET } else { SYNC_EVERY_BUSY };
         if !self.dirty || self.synced_at.elapsed() < every {
@@ -594,7 +597,7 @@ mod tests {
     use super::super::hash_chain_file;
     use super::*;
     use crate::history::fixture::{RecordGenerator, ScratchFolder as Scratch};
-    use crate::history::{self, HistoryThread};
+    use crate::history::{self, RunningHistory};
     use std::os::unix::fs::PermissionsExt;
     use tiebeam::verify::verify_folder;
     use tiebeam_proto::record::ChainLink;
@@ -607,7 +610,7 @@ mod tests {
 
     fn spawn(
         scratch: &Scratch,
-        thread: &HistoryThread,
+        thread: &RunningHistory,
         limits: JobFileLimits,
     ) -> JobFileWriterThread {
         let start = JobFileWriterOptions {
@@ -620,7 +623,7 @@ mod tests {
         JobFileWriterThread::spawn(start).unwrap()
     }
 
-    fn wait_caught_up(projection: &JobFileWriterThread, thread: &HistoryThread) {
+    fn wait_caught_up(projection: &JobFileWriterThread, thread: &RunningHistory) {
         let newest = thread.history.newest_index();
         let metrics = &projection.metrics;
         let behind = || {
@@ -630,12 +633,12 @@ mod tests {
         eventually("the projection catches up", || !behind());
     }
 
-    fn projection_folder(thread: &HistoryThread) -> PathBuf {
+    fn projection_folder(thread: &RunningHistory) -> PathBuf {
         thread.history.folder().parent().unwrap().join("jobs")
     }
 
-    fn open(scratch: &Scratch) -> HistoryThread {
-        HistoryThread::spawn(&history::HistoryOptions::in_data_dir(scratch.path(), None)).unwrap()
+    fn open(scratch: &Scratch) -> RunningHistory {
+        RunningHistory::spawn(&history::HistoryOptions::in_data_dir(scratch.path(), None)).unwrap()
     }
 
     #[test]
@@ -815,7 +818,7 @@ mod tests {
             segment_bytes: 1,
             ..history::HistoryOptions::in_data_dir(scratch.path(), None)
         };
-        let thread = HistoryThread::spawn(&start).unwrap();
+        let thread = RunningHistory::spawn(&start).unwrap();
         maker.next_jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.handle.prune_below(301);
         thread.handle.allow_pruning_to(301);
@@ -837,7 +840,7 @@ mod tests {
             segment_bytes: 1,
             ..history::HistoryOptions::in_data_dir(scratch.path(), None)
         };
-        let thread = HistoryThread::spawn(&start).unwrap();
+        let thread = RunningHistory::spawn(&start).unwrap();
         for group in RecordGenerator::new().next_jobs(300).chunks(50) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
             thread.handle.sync_to(group[49].link.index).unwrap();
@@ -854,7 +857,7 @@ mod tests {
         bytes[100] ^= 1;
         std::fs::write(&path, bytes).unwrap();
 
-        let thread = HistoryThread::spawn(&start).unwrap();
+        let thread = RunningHistory::spawn(&start).unwrap();
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
         thread.handle.hide_read_jobs_below(201);
@@ -877,7 +880,7 @@ mod tests {
 
     /// Creates a history of 50 jobs with their files and lines. Returns it with the jobs directory
     /// and the day's directory.
-    fn project_fifty_jobs(scratch: &Scratch) -> (HistoryThread, PathBuf, PathBuf) {
+    fn project_fifty_jobs(scratch: &Scratch) -> (RunningHistory, PathBuf, PathBuf) {
         let thread = open(scratch);
         let records = RecordGenerator::new().next_jobs(50);
         records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
@@ -903,7 +906,9 @@ mod tests {
             // Lines above the watermark are rejected if the history lacks their records.
             let opened = |newest, this: fn(u64) -> Option<String>| {
                 let days = std::slice::from_ref(&day);
-                hash_chain_file::ChainFile::open(&folder, days, mark, newest, this).unwrap().upto
+                hash_chain_file::ChainFile::open_and_truncate(&folder, days, mark, newest, this)
+                    .unwrap()
+                    .upto
             };
             assert_eq!(opened(mark.unwrap_or(49), |_| None), mark.unwrap_or(49));
             let projection = spawn(&scratch, &thread, limits(1000));
@@ -929,12 +934,14 @@ mod tests {
         let scratch = Scratch::new();
         let (thread, folder, day) = project_fifty_jobs(&scratch);
         let this = |index| {
-            let link = thread.history.links(index, index).unwrap().pop();
+            let link = thread.history.chained_records(index, index).unwrap().pop();
             link.map(|linked| linked.link.this)
         };
         let opened = |newest| {
             let days = std::slice::from_ref(&day);
-            hash_chain_file::ChainFile::open(&folder, days, Some(20), newest, this).unwrap().upto
+            hash_chain_file::ChainFile::open_and_truncate(&folder, days, Some(20), newest, this)
+                .unwrap()
+                .upto
         };
         assert_eq!(opened(50), 50);
         assert_eq!(verify_folder(&folder).unwrap().problem_count, 0);
@@ -973,8 +980,8 @@ mod tests {
             scratches[1].path(),
             tiebeam_proto::chain::Head::EMPTY,
         );
-        let thread = HistoryThread::spawn(&start).unwrap();
-        let archive = |thread: &HistoryThread, range: std::ops::Range<usize>| {
+        let thread = RunningHistory::spawn(&start).unwrap();
+        let archive = |thread: &RunningHistory, range: std::ops::Range<usize>| {
             for record in &records[range] {
                 thread.handle.archive(record.clone()).unwrap();
             }
@@ -991,7 +998,7 @@ mod tests {
         assert_eq!(verified(), (1, 50, 50));
 
         let start = history::HistoryOptions::for_recovery(scratches[1].path(), head(250));
-        let thread = HistoryThread::spawn(&start).unwrap();
+        let thread = RunningHistory::spawn(&start).unwrap();
         let projection = spawn(&scratches[1], &thread, limits(120));
         archive(&thread, 250..300);
         assert_eq!(thread.history.contiguous_to(50), 50);

@@ -7,35 +7,35 @@ use super::super::linearizability::AppliedWrite;
 use super::{CheckResult, require};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
-use tiebeam_core::apply_effects::{ApplyResult, Effect, EventBody};
+use tiebeam_core::apply_effects::{ApplyResult, ClusterEventBody, RaftApplyEffect};
 use tiebeam_core::config_path::path;
 use tiebeam_core::raft_proposal::{Body, Proposal, Submission};
-use tiebeam_core::{Path, State};
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::chain;
 use tiebeam_proto::record::Archived;
-use tiebeam_replica::Entry;
+use tiebeam_replica::RaftLogEntry;
 
 /// The registers, and where they are.
-static REGISTER_PATHS: LazyLock<Vec<(&str, Path)>> = LazyLock::new(|| {
-    let at = |name: &&'static str| Some((*name, Path::parse(name).ok()?));
+static REGISTER_PATHS: LazyLock<Vec<(&str, ConfigPath)>> = LazyLock::new(|| {
+    let at = |name: &&'static str| Some((*name, ConfigPath::parse(name).ok()?));
     REGISTERS.iter().filter_map(at).collect()
 });
 
 /// An entry and what it did.
 pub(in super::super) struct Applied<'a> {
-    pub(in super::super) entry: &'a Entry,
+    pub(in super::super) entry: &'a RaftLogEntry,
     pub(in super::super) proposal: Option<&'a Proposal>,
     pub(in super::super) before: &'a State,
     pub(in super::super) after: &'a State,
     pub(in super::super) answer: &'a ApplyResult,
-    pub(in super::super) effects: &'a [Effect],
+    pub(in super::super) effects: &'a [RaftApplyEffect],
 }
 
 impl Applied<'_> {
     fn archived(&self) -> impl Iterator<Item = &Archived> {
         self.effects.iter().filter_map(|effect| match effect {
-            Effect::Archive(archived, _) => Some(archived),
+            RaftApplyEffect::Archive(archived, _) => Some(archived),
             _ => None,
         })
     }
@@ -128,8 +128,8 @@ fn job_ids_are_unique(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
 /// 5: a job's stages go up, and nothing follows its last one.
 fn stages_never_go_back(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     for effect in applied.effects {
-        let Effect::Event(event) = effect else { continue };
-        let EventBody::Stage { job, stage, .. } = &event.body else { continue };
+        let RaftApplyEffect::Event(event) = effect else { continue };
+        let ClusterEventBody::Stage { job, stage, .. } = &event.body else { continue };
         let known = ledger.stages.insert(job.to_string(), *stage);
         require(known.is_none_or(|known| known < *stage), (5, "stages_never_go_back"), || {
             format!("{job} went from {known:?} to {stage:?}")
@@ -291,7 +291,7 @@ fn rollbacks_bring_no_login_back(applied: &Applied) -> CheckResult {
 }
 
 fn users(state: &State) -> Vec<String> {
-    let at: Path = path(&["users"]);
+    let at: ConfigPath = path(&["users"]);
     let users = state.config.redacted_value(&at);
     let names = users.as_ref().and_then(|users| users.as_object());
     names.into_iter().flatten().map(|(name, _)| name.clone()).collect()

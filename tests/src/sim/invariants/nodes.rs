@@ -7,10 +7,10 @@ use super::super::process::Process;
 use super::{CheckResult, Violation, require};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::live_job::Command;
+use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_node::HaltReason;
+use tiebeam_replica::raft_node::RaftHaltReason;
 
 /// Maximum lag of a learner when its promotion takes effect. Allows for entries appended since the
 /// operator checked.
@@ -33,7 +33,7 @@ pub(in super::super) fn durable_entries_survive(promised: u64, last: u64) -> Che
 }
 
 /// 1: no leader finds that a member has forgotten what it acknowledged, unless its disk was lost.
-pub(in super::super) fn no_log_is_lost(why: &HaltReason, lost: bool) -> CheckResult {
+pub(in super::super) fn no_log_is_lost(why: &RaftHaltReason, lost: bool) -> CheckResult {
     require(lost, (1, "acknowledged_changes_survive"), || format!("a sound node halted: {why:?}"))
 }
 
@@ -91,7 +91,7 @@ pub(in super::super) fn commands_start_once(
     ledger: &mut Ledger,
     name: &CommandId,
     (node, ordered_at): (u32, u64),
-    command: &Command,
+    command: &JobNodeCommand,
 ) -> CheckResult {
     let rule = (8, "commands_start_once");
     let key = (name.0, name.1.clone(), node);

@@ -6,21 +6,22 @@ use super::entries::{Applied, after_entry};
 use super::*;
 use serde_json::json;
 use std::sync::Arc;
-use tiebeam_core::apply_effects::{ApplyResult, Effect, Event, EventBody};
+use tiebeam_core::apply_effects::{ApplyResult, ClusterEventBody, Event, RaftApplyEffect};
 use tiebeam_core::config_path::path;
 use tiebeam_core::fixture::{self, single_node_state};
-use tiebeam_core::live_job::Command;
+use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::{
-    Body, Cancel, Header, Plan, Proposal, RequiredRights, RunOnce, Submission, Write,
+    Body, CancelJobProposal, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader,
+    RequiredRights, SingleEntryJobProposal, Submission,
 };
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, CommandRecord, RequestFacts, Stages};
 use tiebeam_proto::{Stage, time::Time};
-use tiebeam_replica::compaction::DurableRange;
+use tiebeam_replica::compaction::DurableHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::membership::Membership;
-use tiebeam_replica::raft_node::HaltReason;
-use tiebeam_replica::{Entry, EntryKind};
+use tiebeam_replica::raft_node::RaftHaltReason;
+use tiebeam_replica::{EntryKind, RaftLogEntry};
 
 fn submission(state: &State, name: &str) -> Submission {
     let request =
@@ -30,29 +31,29 @@ fn submission(state: &State, name: &str) -> Submission {
 
 /// A job that writes `value` to `app/x`, which is no register.
 fn change(state: &State, name: &str, value: u64) -> Body {
-    let write = Write::Set { path: "app/x".into(), value: json!(value) };
-    let ended = Plan::unsuccessful(state.revision, Outcome::Ok, "");
-    let plan = Plan { error: None, writes: vec![write], ..ended };
+    let write = PlannedStateWrite::Set { path: "app/x".into(), value: json!(value) };
+    let ended = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
+    let plan = JobPlan { error: None, writes: vec![write], ..ended };
     let submission = submission(state, name);
-    Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
+    Body::RunOnce(Box::new(SingleEntryJobProposal { submission, plan, times: Stages::default() }))
 }
 
 /// The result of applying a body, which a test corrupts before the check.
 struct Step {
-    entry: Entry,
+    entry: RaftLogEntry,
     proposal: Proposal,
     before: State,
     after: State,
     answer: ApplyResult,
-    effects: Vec<Effect>,
+    effects: Vec<RaftApplyEffect>,
 }
 
 fn step(before: &State, body: Body) -> Step {
-    let header = Header { wall: Time(7), elapsed_us: 1, proposer: 11 };
+    let header = RaftProposalHeader { wall: Time(7), elapsed_us: 1, proposer: 11 };
     let proposal = Proposal { header, body };
     let mut after = before.clone();
     let (answer, effects) = after.apply(before.applied + 1, 1, Some(&proposal));
-    let entry = Entry {
+    let entry = RaftLogEntry {
         index: after.applied,
         term: 1,
         kind: EntryKind::Normal,
@@ -101,7 +102,7 @@ fn invariant_1_an_acknowledged_change_that_is_gone_is_found() {
     assert_eq!(violation_number(acknowledged_entries_are_there(&ledger, 1)), 1);
     assert_eq!(violation_number(durable_entries_survive(7, 7)), 0);
     assert_eq!(violation_number(durable_entries_survive(7, 6)), 1);
-    let lost = HaltReason::LogLost { acknowledged: 9, last: 3 };
+    let lost = RaftHaltReason::LogLost { acknowledged: 9, last: 3 };
     assert_eq!(
         (
             violation_number(no_log_is_lost(&lost, true)),
@@ -193,7 +194,7 @@ fn invariants_4_5_and_6_a_job_that_comes_twice_is_found() {
     assert_eq!(again, 4);
     let back = corrupt(|next, ledger| {
         ledger.requests.clear();
-        let what = EventBody::Stage {
+        let what = ClusterEventBody::Stage {
             job: Arc::from("11.1"),
             name: Arc::from("config_set"),
             user: Arc::from("admin"),
@@ -201,7 +202,7 @@ fn invariants_4_5_and_6_a_job_that_comes_twice_is_found() {
             outcome: None,
             time: Time(0),
         };
-        next.effects.push(Effect::Event(Event { cursor: (1, 1), body: what }));
+        next.effects.push(RaftApplyEffect::Event(Event { cursor: (1, 1), body: what }));
     });
     assert_eq!(back, 5);
 }
@@ -241,7 +242,7 @@ fn invariant_7_a_job_that_does_not_end_is_found() {
 #[test]
 fn invariant_8_a_second_start_and_one_after_the_fence_are_found() {
     let name = (1, "run".to_owned());
-    let command = |epoch| Command {
+    let command = |epoch| JobNodeCommand {
         key: "run".into(),
         node: 11,
         digest: String::new(),
@@ -282,7 +283,7 @@ fn invariant_8_a_second_start_and_one_after_the_fence_are_found() {
 #[test]
 fn invariants_8_and_10_detect_an_ignored_cancel() {
     let name = (1, "run".to_owned());
-    let command = Command {
+    let command = JobNodeCommand {
         key: "run".into(),
         node: 11,
         digest: String::new(),
@@ -321,7 +322,7 @@ fn invariants_9_and_10_an_old_read_and_a_false_cancel_are_found() {
     let (mut ledger, state) = seeded_ledger();
     assert_eq!(violation_number(reads_see_what_was_committed(&state, 2)), 0);
     assert_eq!(violation_number(reads_see_what_was_committed(&state, 3)), 9);
-    let cancel = Cancel { job: 1, user: "admin".into(), time: Time(0), late: false };
+    let cancel = CancelJobProposal { job: 1, user: "admin".into(), time: Time(0), late: false };
     let mut cancel_step = step(&state, Body::Cancel(cancel));
     assert_eq!(
         violation_number(cancel_step.check(&mut seeded_ledger().0)),
@@ -437,7 +438,7 @@ fn invariants_20_to_22_detect_history_gaps_double_replies_and_restored_logins() 
     let held = |of_2: (u64, u64)| {
         let mut ledger = Ledger::new(single_node_state());
         let all = [(1, (1, 9)), (2, of_2), (3, (1, 8)), (4, (1, 9))];
-        ledger.held = all.map(|(id, (from, to))| (id, DurableRange { from, to })).into();
+        ledger.held = all.map(|(id, (from, to))| (id, DurableHistoryRange { from, to })).into();
         violation_number(what_is_dropped_is_in_histories(&ledger, 1, &voters, 9))
     };
     assert_eq!(held((1, 9)), 0);
@@ -492,9 +493,9 @@ fn invariant_8_detects_an_open_command_on_a_non_member() {
     let mut call = submission(&before, "command_run");
     call.inputs = Some("sealed".into());
     let submitted = step(&before, Body::Submit(Box::new(call))).after;
-    let schedule = tiebeam_core::raft_proposal::Schedule { job: 1, time: Time(1) };
+    let schedule = tiebeam_core::raft_proposal::ScheduleJobProposal { job: 1, time: Time(1) };
     let running = step(&submitted, Body::Schedule(schedule)).after;
-    let intent = tiebeam_core::raft_proposal::Intent {
+    let intent = tiebeam_core::raft_proposal::CommandRunIntent {
         terms: Default::default(),
         job: 1,
         key: "run".into(),

@@ -6,7 +6,7 @@ use tiebeam_core::state_snapshot as state_bytes;
 use tiebeam_replica::compaction::SnapshotPosition;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
-use tiebeam_replica::{Input, WriteBatch};
+use tiebeam_replica::{RaftLogWriteBatch, RaftNodeInput};
 
 impl Process {
     /// Writes all queued work. Returns the newest group written.
@@ -31,7 +31,7 @@ impl Process {
                     Err(halt) => {
                         // Without the snapshot, the group behind it would leave a log without one.
                         self.writing.clear();
-                        self.receive(Input::PersistFailed);
+                        self.receive(RaftNodeInput::PersistFailed);
                         return Err(halt);
                     }
                 },
@@ -45,14 +45,14 @@ impl Process {
 
     /// Reports a written group to the replica. Only then is an installed snapshot passed to apply.
     pub(in super::super) fn persisted(&mut self, group: u64) {
-        self.receive(Input::Persisted { group });
+        self.receive(RaftNodeInput::Persisted { group });
         if self.installed_group.is_some_and(|installed| installed <= group) {
             self.installed_group = None;
             self.applying.extend(self.installed.take());
         }
     }
 
-    fn append(&mut self, group: &WriteBatch) -> Result<(), Halt> {
+    fn append(&mut self, group: &RaftLogWriteBatch) -> Result<(), Halt> {
         let floor = group.reset.map_or(u64::MAX, |mark| mark.index);
         let first = group.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
         self.promised = self.promised.min(first).min(floor);
@@ -60,7 +60,7 @@ impl Process {
             self.check_alive()?;
             self.log_failed = true;
             if self.identity.plant != Some(InjectedBug::IgnoreFailedSync) {
-                self.receive(Input::PersistFailed);
+                self.receive(RaftNodeInput::PersistFailed);
                 return Err(Halt::Exits(format!("the log failed: {error}")));
             }
         } else {

@@ -2,35 +2,35 @@
 
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::{Screen, Tone};
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
 /// Print who set each value, with the job, revision and time
 #[derive(clap::Args, Clone, Debug)]
-pub struct Blame {
+pub struct ConfigBlameCommand {
     /// The path, e.g. users/alice (default: everything)
     #[arg(value_name = "PATH")]
     path: Option<String>,
 }
 
-impl Blame {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl ConfigBlameCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let params = params_without_nulls([("path", json!(self.path.unwrap_or_default()))]);
         let result = run_job(session, "config_blame", params, &StartOptions::default())?;
         session.print(&render_blame_table(
             &result.result_output.unwrap_or_default(),
             &session.screen,
         ))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders a table from a list of `{path, revision, job, user, time}`, or from a map of such
 /// entries by path.
-pub fn render_blame_table(blame: &Value, screen: &Screen) -> String {
+pub fn render_blame_table(blame: &Value, screen: &OutputSettings) -> String {
     let rows: Vec<Vec<_>> = match blame {
         _ if screen.json => return screen.render_value(blame),
         Value::Array(list) => list
@@ -46,13 +46,13 @@ pub fn render_blame_table(blame: &Value, screen: &Screen) -> String {
     screen.render_table(&["path", "revision", "job", "user", &time], &rows)
 }
 
-fn blame_row(path: &str, leaf: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn blame_row(path: &str, leaf: &Value, screen: &OutputSettings) -> Vec<(String, TextColour)> {
     let cell = |key: &str| match &leaf[key] {
         Value::Null => String::new(),
         value => screen.render_inline(value),
     };
     let time = screen.format_time(leaf["time"].as_str().unwrap_or_default());
     [path.to_owned(), cell("revision"), cell("job"), cell("user"), time]
-        .map(|text| (text, Tone::Plain))
+        .map(|text| (text, TextColour::Plain))
         .into()
 }

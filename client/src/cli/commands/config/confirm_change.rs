@@ -5,17 +5,17 @@ use super::{
     conflict_error, params_without_nulls, print_new_revision, recheck_dry_run_diff, run_job, set,
 };
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
-use crate::cli::output::exit_status::Exit;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::prompt;
-use crate::cli::output::screen::Screen;
+use crate::cli::output::screen::OutputSettings;
 use crate::cli::output::screen::print_stderr;
-use crate::cli::session::Session;
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
 /// A change that awaits confirmation.
-pub(super) struct PendingChange<'a> {
+pub(super) struct UnconfirmedConfigChange<'a> {
     /// The job that makes the change.
     pub job: &'a str,
     /// The path that changes.
@@ -31,14 +31,14 @@ pub(super) struct PendingChange<'a> {
     pub base_revision: Option<Value>,
 }
 
-impl PendingChange<'_> {
+impl UnconfirmedConfigChange<'_> {
     /// Shows the diff, asks for confirmation, and applies the change unless the path has changed
     /// meanwhile. `params` builds the job's parameters from the value for `expect_revision`.
     pub(super) fn confirm_and_run(
         self,
-        session: &mut Session,
+        session: &mut CliSession,
         params: impl Fn(Value) -> Value,
-    ) -> Result<Exit, Failure> {
+    ) -> Result<CliExitStatus, CliError> {
         let last_change = last_change_revision(session, self.path)?;
         if self.base_revision.is_some_and(|base| base != last_change) {
             let text = format!("{} was changed while the editor was open", self.path);
@@ -48,12 +48,12 @@ impl PendingChange<'_> {
         let diff = &dry_run_diff(session, self.job, params(Value::Null))?;
         if diff.as_array().is_some_and(Vec::is_empty) {
             session.print_note("nothing to change");
-            return Ok(Exit::Ok);
+            return Ok(CliExitStatus::Ok);
         }
         let expected = expected_revision(diff, self.path, last_change);
         if !self.yes {
             if !confirm_diff(diff, &self.question)? {
-                return Ok(Exit::JobFailed);
+                return Ok(CliExitStatus::JobFailed);
             }
             if expected.is_null() {
                 recheck_dry_run_diff(session, self.job, params(Value::Null), diff)?;
@@ -66,16 +66,16 @@ impl PendingChange<'_> {
 /// Runs a job that has no `expect_revision` parameter. If `question` is set, shows the diff and
 /// asks for confirmation first.
 pub(super) fn confirm_and_apply(
-    session: &mut Session,
+    session: &mut CliSession,
     job: &str,
     params: Value,
     question: Option<&str>,
     reason: Option<String>,
-) -> Result<Exit, Failure> {
+) -> Result<CliExitStatus, CliError> {
     if let Some(question) = question {
         let diff = dry_run_diff(session, job, params.clone())?;
         if !confirm_diff(&diff, question)? {
-            return Ok(Exit::JobFailed);
+            return Ok(CliExitStatus::JobFailed);
         }
         recheck_dry_run_diff(session, job, params.clone(), &diff)?;
     }
@@ -83,34 +83,37 @@ pub(super) fn confirm_and_apply(
 }
 
 /// The diff that a job would make.
-fn dry_run_diff(session: &mut Session, job: &str, params: Value) -> Result<Value, Failure> {
+fn dry_run_diff(session: &mut CliSession, job: &str, params: Value) -> Result<Value, CliError> {
     let dry = StartOptions { dry_run: true, ..StartOptions::default() };
     let plan = run_job(session, job, params, &dry)?.result_plan.unwrap_or_default();
     Ok(plan["diff"].clone())
 }
 
-fn confirm_diff(diff: &Value, question: &str) -> Result<bool, Failure> {
-    print_stderr(&config_diff::render_config_diff(diff, &Screen::for_stderr(false)));
+fn confirm_diff(diff: &Value, question: &str) -> Result<bool, CliError> {
+    print_stderr(&config_diff::render_config_diff(diff, &OutputSettings::for_stderr(false)));
     prompt::ask_confirmation(question)
 }
 
 /// Runs the job and prints what it changed.
 fn apply_change(
-    session: &mut Session,
+    session: &mut CliSession,
     job: &str,
     params: Value,
     reason: Option<String>,
-) -> Result<Exit, Failure> {
+) -> Result<CliExitStatus, CliError> {
     let options = StartOptions { reason, ..StartOptions::default() };
     let result = run_job(session, job, params, &options)?;
     session.print_result(&set::render_change_diff(&result, &session.screen))?;
     print_new_revision(session, &result);
-    Ok(Exit::Ok)
+    Ok(CliExitStatus::Ok)
 }
 
 /// The revision of the last change at or below a path, or null if the log does not reach back that
 /// far. Call it before computing the diff, so that a change in between causes a conflict.
-pub(super) fn last_change_revision(session: &mut Session, path: &str) -> Result<Value, Failure> {
+pub(super) fn last_change_revision(
+    session: &mut CliSession,
+    path: &str,
+) -> Result<Value, CliError> {
     let params = params_without_nulls([("path", json!(path)), ("limit", json!(1))]);
     let log = run_job(session, "config_log", params, &StartOptions::default())?;
     Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())

@@ -1,15 +1,15 @@
 //! `tiebeam config delete`: deletes a path, after a preview.
 
-use super::confirm_change::PendingChange;
+use super::confirm_change::UnconfirmedConfigChange;
 use super::params_without_nulls;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::json;
 
 /// Delete a path below `app`: show the diff, ask, then apply exactly that diff
 #[derive(clap::Args, Clone, Debug)]
-pub struct Delete {
+pub struct ConfigDeleteCommand {
     /// The path to delete, e.g. app/web/port
     #[arg(value_name = "PATH")]
     path: String,
@@ -21,9 +21,9 @@ pub struct Delete {
     yes: bool,
 }
 
-impl Delete {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let change = PendingChange {
+impl ConfigDeleteCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let change = UnconfirmedConfigChange {
             job: "config_delete",
             path: &self.path,
             question: format!("Delete {}?", self.path),

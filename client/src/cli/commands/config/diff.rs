@@ -2,9 +2,9 @@
 
 use super::{params_without_nulls, run_job, set};
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
 /// Print what changed between two revisions (default: the last change)
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 /// `+ path: value`, `- path: value`, `~ path: old → new`; with -j a list of changes.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
-pub struct Diff {
+pub struct ConfigDiffCommand {
     /// The older revision
     #[arg(value_name = "FROM")]
     from: Option<u64>,
@@ -21,8 +21,8 @@ pub struct Diff {
     to: Option<u64>,
 }
 
-impl Diff {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl ConfigDiffCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let from = match self.from {
             Some(from) => json!(from),
             None => previous_revision(session)?,
@@ -30,13 +30,13 @@ impl Diff {
         let params = params_without_nulls([("from", from), ("to", json!(self.to))]);
         let result = run_job(session, "config_diff", params, &StartOptions::default())?;
         session.print(&set::render_change_diff(&result, &session.screen))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// The revision before the newest one. It is read from the log, because revision numbers may have
 /// gaps.
-fn previous_revision(session: &mut Session) -> Result<Value, Failure> {
+fn previous_revision(session: &mut CliSession) -> Result<Value, CliError> {
     let log = run_job(
         session,
         "config_log",
@@ -45,7 +45,7 @@ fn previous_revision(session: &mut Session) -> Result<Value, Failure> {
     )?;
     let revision = log.result_output.map(|log| log[1]["revision"].clone()).unwrap_or_default();
     match revision {
-        Value::Null => Err(Failure::usage("there is one revision: nothing has changed yet")),
+        Value::Null => Err(CliError::usage("there is one revision: nothing has changed yet")),
         revision => Ok(revision),
     }
 }

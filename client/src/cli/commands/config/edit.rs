@@ -1,11 +1,11 @@
 //! `tiebeam config edit`: opens a subtree in an editor, then previews and applies the change.
 
-use super::confirm_change::{PendingChange, last_change_revision};
+use super::confirm_change::{UnconfirmedConfigChange, last_change_revision};
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -19,7 +19,7 @@ use tiebeam_proto::{jobfile, yaml};
 /// afterwards, or you answer no, the file is kept and its path is printed.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
-pub struct Edit {
+pub struct ConfigEditCommand {
     /// The path to edit, e.g. app/web (default: all of `app`)
     #[arg(value_name = "PATH", default_value = "app")]
     path: String,
@@ -28,8 +28,8 @@ pub struct Edit {
     reason: Option<String>,
 }
 
-impl Edit {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl ConfigEditCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let base_revision = Some(last_change_revision(session, &self.path)?);
         let query = params_without_nulls([("path", json!(self.path))]);
         let found = run_job(session, "config_get", query, &StartOptions::default())?;
@@ -39,13 +39,13 @@ impl Edit {
         if after == before {
             remove_temp_file(&file);
             session.print_note("nothing to change");
-            return Ok(Exit::Ok);
+            return Ok(CliExitStatus::Ok);
         }
         let file_hint = format!("your text is kept in {}", file.display());
         let value: Value = yaml::from_str(&after)
-            .map_err(|error| Failure::usage_with_hint(error.to_string(), &file_hint))?;
+            .map_err(|error| CliError::usage_with_hint(error.to_string(), &file_hint))?;
         session.print_warnings(super::ambiguous_number_warnings(&after));
-        let change = PendingChange {
+        let change = UnconfirmedConfigChange {
             job: "config_set",
             path: &self.path,
             question: format!("Put this in place of {}?", self.path),
@@ -62,7 +62,7 @@ impl Edit {
             params
         });
         match result {
-            Ok(Exit::Ok) => remove_temp_file(&file),
+            Ok(CliExitStatus::Ok) => remove_temp_file(&file),
             _ => session.print_note(&file_hint),
         }
         result
@@ -70,19 +70,19 @@ impl Edit {
 }
 
 /// Writes `text` to a new temporary file that only the owner can read.
-fn write_temp_file(text: &str) -> Result<PathBuf, Failure> {
+fn write_temp_file(text: &str) -> Result<PathBuf, CliError> {
     let name = format!("tiebeam-{}.yaml", uuid::Uuid::now_v7().simple());
     let path = std::env::temp_dir().join(name);
     let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     match written {
         Ok(()) => Ok(path),
-        Err(source) => Err(Failure::File { what: "write", path, source }),
+        Err(source) => Err(CliError::File { what: "write", path, source }),
     }
 }
 
 /// Runs the editor, and returns the file's content afterwards.
-fn run_editor(path: &Path) -> Result<String, Failure> {
+fn run_editor(path: &Path) -> Result<String, CliError> {
     let named = ["VISUAL", "EDITOR"].iter().find_map(|name| std::env::var(name).ok());
     let editor = named.filter(|text| !text.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
     // The editor setting may include arguments, as in `code --wait`.
@@ -91,12 +91,12 @@ fn run_editor(path: &Path) -> Result<String, Failure> {
     let status = Command::new(program).args(words).arg(path).status();
     match status {
         Ok(status) if status.success() => {}
-        Ok(status) => return Err(Failure::usage(format!("{program} ended with {status}"))),
+        Ok(status) => return Err(CliError::usage(format!("{program} ended with {status}"))),
         Err(source) => {
-            return Err(Failure::File { what: "run the editor", path: program.into(), source });
+            return Err(CliError::File { what: "run the editor", path: program.into(), source });
         }
     }
-    std::fs::read_to_string(path).map_err(|source| Failure::File {
+    std::fs::read_to_string(path).map_err(|source| CliError::File {
         what: "read",
         path: path.into(),
         source,

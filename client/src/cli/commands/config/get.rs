@@ -2,9 +2,9 @@
 
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::json;
 
 /// Print the configuration or a part of it
@@ -22,11 +22,11 @@ pub struct Get {
 }
 
 impl Get {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let params =
             params_without_nulls([("path", json!(self.path)), ("revision", json!(self.revision))]);
         let result = run_job(session, "config_get", params, &StartOptions::default())?;
         session.print_value(&result.result_output.unwrap_or_default())?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }

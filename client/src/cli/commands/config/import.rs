@@ -1,11 +1,11 @@
 //! `tiebeam config import`: merges a file below `app`, after a preview.
 
-use super::confirm_change::PendingChange;
+use super::confirm_change::UnconfirmedConfigChange;
 use super::params_without_nulls;
-use crate::cli::args::file_placeholders::{CachedFiles, FileSource};
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::args::file_placeholders::{ArgumentFileReader, CachingFileSource};
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tiebeam_proto::yaml::{self, YamlError};
@@ -18,7 +18,7 @@ use tiebeam_proto::yaml::{self, YamlError};
 /// If the configuration changes before you confirm, nothing is applied (`conflict`).
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
-pub struct Import {
+pub struct ConfigImportCommand {
     /// The file
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -33,9 +33,9 @@ pub struct Import {
     yes: bool,
 }
 
-impl Import {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let content = CachedFiles::default().read(&self.file.to_string_lossy())?;
+impl ConfigImportCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let content = CachingFileSource::default().read(&self.file.to_string_lossy())?;
         let (path, value, left_out) =
             parse_import_file(&self.file, &content, self.path.as_deref())?;
         if let Ok(text) = yaml::decode(&content) {
@@ -46,7 +46,7 @@ impl Import {
         }
         // Send `nulls` only when needed, because an older master does not know this parameter.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
-        let change = PendingChange {
+        let change = UnconfirmedConfigChange {
             job: "config_merge",
             path: &path,
             question: format!("Merge this into {path}?"),
@@ -81,24 +81,24 @@ fn parse_import_file(
     file: &Path,
     content: &[u8],
     path: Option<&str>,
-) -> Result<(String, Value, Vec<String>), Failure> {
+) -> Result<(String, Value, Vec<String>), CliError> {
     let name = file.display();
-    let invalid = |error: YamlError| Failure::usage(format!("{name}: {error}"));
+    let invalid = |error: YamlError| CliError::usage(format!("{name}: {error}"));
     let document = yaml::decode(content).and_then(|text| yaml::read(&text)).map_err(invalid)?;
     let document = document.ok_or_else(|| {
-        Failure::usage_with_hint(
+        CliError::usage_with_hint(
             format!("{name} is empty: there is nothing to import"),
             "`tiebeam config rollback` takes a change back",
         )
     })?;
     let Value::Object(mut content) = document.to_value().map_err(invalid)? else {
-        return Err(Failure::usage(format!("{name} holds no mapping (`name: value`)")));
+        return Err(CliError::usage(format!("{name} holds no mapping (`name: value`)")));
     };
     if let Some(path) = path {
         return Ok((path.to_owned(), Value::Object(content), Vec::new()));
     }
     let app = content.remove("app").filter(Value::is_object).ok_or_else(|| {
-        Failure::usage_with_hint(
+        CliError::usage_with_hint(
             format!("{name} has no section `app`"),
             "--path app/NAME merges the whole file there",
         )

@@ -2,15 +2,15 @@
 
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::{Screen, Tone};
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 
 /// Print the revisions, the newest first: time, user, job, reason, what changed
 #[derive(clap::Args, Clone, Debug)]
-pub struct Log {
+pub struct ConfigLogCommand {
     /// Only revisions that changed something at this path
     #[arg(value_name = "PATH")]
     path: Option<String>,
@@ -22,8 +22,8 @@ pub struct Log {
     limit: Option<u64>,
 }
 
-impl Log {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl ConfigLogCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let since = match &self.since {
             Some(text) if text.parse::<u64>().is_err() => {
                 Some(crate::cli::args::time_parsing::parse_time(text)?)
@@ -40,12 +40,12 @@ impl Log {
             &result.result_output.unwrap_or_default(),
             &session.screen,
         ))?;
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// Renders a list of `{revision, time, user, job, reason, summary}` as a table.
-pub fn render_revision_table(log: &Value, screen: &Screen) -> String {
+pub fn render_revision_table(log: &Value, screen: &OutputSettings) -> String {
     let Some(list) = log.as_array().filter(|_| !screen.json) else {
         return screen.render_value(log);
     };
@@ -54,13 +54,13 @@ pub fn render_revision_table(log: &Value, screen: &Screen) -> String {
     screen.render_table(&["revision", &time, "user", "job", "reason", "summary"], &rows)
 }
 
-fn revision_row(entry: &Value, screen: &Screen) -> Vec<(String, Tone)> {
+fn revision_row(entry: &Value, screen: &OutputSettings) -> Vec<(String, TextColour)> {
     let cell = |key: &str| match &entry[key] {
         Value::Null => String::new(),
         value => screen.render_inline(value),
     };
     let time = screen.format_time(entry["time"].as_str().unwrap_or_default());
     [cell("revision"), time, cell("user"), cell("job"), cell("reason"), cell("summary")]
-        .map(|text| (text, Tone::Plain))
+        .map(|text| (text, TextColour::Plain))
         .into()
 }

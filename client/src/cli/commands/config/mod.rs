@@ -13,12 +13,12 @@ pub mod set;
 pub mod undo;
 
 use super::result_printer;
-use super::subcommand_trait::Execute;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::Screen;
+use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::OutputSettings;
 use crate::cli::output::screen::print_stderr;
-use crate::cli::session::Session;
+use crate::cli::session::CliSession;
 use crate::{Error, StartOptions};
 use serde_json::{Map, Value};
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
@@ -29,7 +29,7 @@ use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 /// `app` only: users, nodes and settings have jobs of their own (`tiebeam jobs`).
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "config", verbatim_doc_comment)]
-pub struct Config {
+pub struct ConfigCommand {
     #[command(subcommand)]
     below: ConfigSubcommand,
 }
@@ -37,19 +37,19 @@ pub struct Config {
 #[derive(clap::Subcommand, Clone, Debug)]
 enum ConfigSubcommand {
     Get(get::Get),
-    Set(set::Set),
-    Edit(edit::Edit),
-    Delete(delete::Delete),
-    Diff(diff::Diff),
-    Log(log::Log),
-    Blame(blame::Blame),
-    Rollback(rollback::Rollback),
-    Undo(undo::Undo),
-    Import(import::Import),
+    Set(set::ConfigSetCommand),
+    Edit(edit::ConfigEditCommand),
+    Delete(delete::ConfigDeleteCommand),
+    Diff(diff::ConfigDiffCommand),
+    Log(log::ConfigLogCommand),
+    Blame(blame::ConfigBlameCommand),
+    Rollback(rollback::ConfigRollbackCommand),
+    Undo(undo::ConfigUndoCommand),
+    Import(import::ConfigImportCommand),
 }
 
-impl Execute for Config {
-    fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl RunnableSubcommand for ConfigCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match self.below {
             ConfigSubcommand::Get(command) => command.run(session),
             ConfigSubcommand::Set(command) => command.run(session),
@@ -67,44 +67,47 @@ impl Execute for Config {
 
 /// Runs a job and prints its warnings on standard error. Any outcome other than ok is an error.
 fn run_job(
-    session: &mut Session,
+    session: &mut CliSession,
     job: &str,
     params: Value,
     options: &StartOptions,
-) -> Result<ResultObject, Failure> {
+) -> Result<ResultObject, CliError> {
     let result = session.client()?.run(job, params, options)?;
-    print_stderr(&result_printer::render_warnings_and_error(&result, &Screen::for_stderr(false)));
+    print_stderr(&result_printer::render_warnings_and_error(
+        &result,
+        &OutputSettings::for_stderr(false),
+    ));
     Ok(result)
 }
 
 /// Repeats the dry run just before a change is applied, and fails if the diff differs from the one
 /// shown. A concurrent change between this check and the real call is not detected.
 fn recheck_dry_run_diff(
-    session: &mut Session,
+    session: &mut CliSession,
     job: &str,
     params: Value,
     shown: &Value,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let dry = StartOptions { dry_run: true, ..StartOptions::default() };
     let plan = session.client()?.run(job, params, &dry)?.result_plan.unwrap_or_default();
     check_same_diff(shown, &plan["diff"])
 }
 
-fn check_same_diff(shown: &Value, now: &Value) -> Result<(), Failure> {
-    if without_new_secrets(shown) == without_new_secrets(now) {
+fn check_same_diff(shown: &Value, now: &Value) -> Result<(), CliError> {
+    if without_new_secret_digests(shown) == without_new_secret_digests(now) {
         return Ok(());
     }
     let text = "the configuration has changed since the diff was shown";
     Err(conflict_error(text, "run it again, and look at the new diff"))
 }
 
-fn conflict_error(text: &str, hint: &str) -> Failure {
+fn conflict_error(text: &str, hint: &str) -> CliError {
     let error = RpcError::new(ErrorCode::Conflict, format!("{text}; nothing was done"));
-    Failure::Call(Error::Rpc(error.hint(hint)))
+    CliError::Call(Error::Rpc(error.hint(hint)))
 }
 
 /// Strips the digests of newly written secrets from a diff, because they differ in every dry run.
-fn without_new_secrets(diff: &Value) -> Value {
+fn without_new_secret_digests(diff: &Value) -> Value {
     fn clear(value: &mut Value) {
         if let Value::Object(members) = value {
             members.retain(|name, value| name != "secret" || !value.is_string());
@@ -124,7 +127,7 @@ fn params_without_nulls<const N: usize>(members: [(&str, Value); N]) -> Value {
 }
 
 /// Prints the new revision on standard error.
-fn print_new_revision(session: &Session, result: &ResultObject) {
+fn print_new_revision(session: &CliSession, result: &ResultObject) {
     match result.result_revision {
         Some(revision) => session.print_note(&format!("revision {revision}")),
         None => session.print_note("nothing to change"),
@@ -148,7 +151,7 @@ mod tests {
         assert!(check_same_diff(&shown, &shown).is_ok());
         let now = json!([{"op": "replace", "path": "app/a", "old": 3, "value": 1}]);
         let refused = check_same_diff(&shown, &now).unwrap_err();
-        assert_eq!(refused.exit_status(), Exit::JobFailed);
+        assert_eq!(refused.exit_status(), CliExitStatus::JobFailed);
         assert!(refused.to_string().contains("nothing was done"), "{refused}");
 
         let sealed = |old: &str, new: &str| {

@@ -2,9 +2,9 @@
 
 use super::confirm_change::confirm_and_apply;
 use super::params_without_nulls;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::json;
 
 /// Create a new revision with the content of an old one
@@ -15,7 +15,7 @@ use serde_json::json;
 /// warnings say what was left out.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
-pub struct Rollback {
+pub struct ConfigRollbackCommand {
     /// The revision to restore
     #[arg(value_name = "REVISION")]
     revision: u64,
@@ -30,8 +30,8 @@ pub struct Rollback {
     yes: bool,
 }
 
-impl Rollback {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl ConfigRollbackCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let params =
             params_without_nulls([("revision", json!(self.revision)), ("path", json!(self.path))]);
         let question = (!self.yes).then_some("Roll back?");

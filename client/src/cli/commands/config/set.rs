@@ -2,13 +2,13 @@
 
 use super::{params_without_nulls, print_new_revision, run_job};
 use crate::StartOptions;
-use crate::cli::args::file_placeholders::{self, CachedFiles};
+use crate::cli::args::file_placeholders::{self, CachingFileSource};
 use crate::cli::args::job_params;
-use crate::cli::output::cli_error::Failure;
+use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::output::screen::Screen;
-use crate::cli::session::Session;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::screen::OutputSettings;
+use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use tiebeam_proto::ResultObject;
 
@@ -20,7 +20,7 @@ use tiebeam_proto::ResultObject;
 ///   tiebeam config set app/limits/connections 500 --reason 'ticket 4711'
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
-pub struct Set {
+pub struct ConfigSetCommand {
     /// The path to set, e.g. app/limits/connections
     #[arg(value_name = "PATH")]
     path: String,
@@ -38,12 +38,15 @@ pub struct Set {
     dry_run: bool,
 }
 
-impl Set {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl ConfigSetCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let given = job_params::parse_value("VALUE", &self.value)?;
         session.print_warnings(given.ambiguous_number_warnings(&[]));
         let mut parameters = job_params::Parameters::from([("value".to_owned(), given)]);
-        file_placeholders::expand_file_placeholders(&mut parameters, &mut CachedFiles::default())?;
+        file_placeholders::expand_file_placeholders(
+            &mut parameters,
+            &mut CachingFileSource::default(),
+        )?;
         let value = parameters.remove("value").map(|given| given.into_value("VALUE"));
         let mut params = params_without_nulls([
             ("path", json!(self.path)),
@@ -59,12 +62,12 @@ impl Set {
         if !self.dry_run {
             print_new_revision(session, &result);
         }
-        Ok(Exit::Ok)
+        Ok(CliExitStatus::Ok)
     }
 }
 
 /// The diff of a change, or of its dry run.
-pub fn render_change_diff(result: &ResultObject, screen: &Screen) -> String {
+pub fn render_change_diff(result: &ResultObject, screen: &OutputSettings) -> String {
     let planned = result.result_plan.as_ref().map(|plan| &plan["diff"]);
     let diff = result.result_output.as_ref().or(planned).unwrap_or(&Value::Null);
     match diff {

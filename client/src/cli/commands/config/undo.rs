@@ -2,9 +2,9 @@
 
 use super::confirm_change::confirm_and_apply;
 use super::params_without_nulls;
-use crate::cli::output::cli_error::Failure;
-use crate::cli::output::exit_status::Exit;
-use crate::cli::session::Session;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
 use serde_json::json;
 
 /// Undo one change and keep later changes
@@ -14,7 +14,7 @@ use serde_json::json;
 /// out.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
-pub struct Undo {
+pub struct ConfigUndoCommand {
     /// The job that made the change, 11.982, or its revision, 41
     #[arg(value_name = "JOB|REVISION")]
     change: String,
@@ -26,8 +26,8 @@ pub struct Undo {
     yes: bool,
 }
 
-impl Undo {
-    pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
+impl ConfigUndoCommand {
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let revision = match self.change.parse::<u64>() {
             Ok(revision) => revision,
             Err(_) => fetch_job_revision(session, &self.change)?,
@@ -38,7 +38,7 @@ impl Undo {
     }
 }
 
-fn fetch_job_revision(session: &mut Session, job: &str) -> Result<u64, Failure> {
+fn fetch_job_revision(session: &mut CliSession, job: &str) -> Result<u64, CliError> {
     let revision = session.client()?.result(job)?.result_revision;
-    revision.ok_or_else(|| Failure::usage(format!("job {job} did not change the configuration")))
+    revision.ok_or_else(|| CliError::usage(format!("job {job} did not change the configuration")))
 }

@@ -3,17 +3,17 @@
 
 use super::{RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
-use crate::firmware::bmc_task::{BmcTask, TaskPhase};
+use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::Value;
 
-struct Ami;
+struct AmiVendorProfile;
 
 pub fn detect_ami_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
     let is_ami = resources.is_made_by("Ami") || resources.has_oem_extension("AMIUpdateService");
-    is_ami.then_some(&Ami)
+    is_ami.then_some(&AmiVendorProfile)
 }
 
-impl VendorProfile for Ami {
+impl VendorProfile for AmiVendorProfile {
     fn name(&self) -> &'static str {
         "AMI"
     }
@@ -23,15 +23,15 @@ impl VendorProfile for Ami {
             &service["Oem"]["AMIUpdateService"]["UpdateInformation"]["UpdateStatus"],
         )?;
         let phase = match status.as_str() {
-            "Completed" => TaskPhase::Done,
+            "Completed" => BmcTaskPhase::Done,
             // Preparing, Downloading, VerifyingFirmware, Flashing.
-            word if word.contains("ing") => TaskPhase::Running,
-            _ => TaskPhase::Failed,
+            word if word.contains("ing") => BmcTaskPhase::Running,
+            _ => BmcTaskPhase::Failed,
         };
         // AMI does not document its failure statuses, so an unknown status is only a presumed
         // failure.
         Some(BmcTask {
-            is_unclear: phase == TaskPhase::Failed,
+            is_unclear: phase == BmcTaskPhase::Failed,
             ..BmcTask::from_update_service(service, phase, status)
         })
     }

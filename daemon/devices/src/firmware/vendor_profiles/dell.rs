@@ -1,24 +1,24 @@
 //! The profile for Dell's iDRAC 8, 9 and 10, based on Dell's iDRAC-Redfish-Scripting and Ansible
 //! modules.
 
-use super::{ImageTransfer, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::FirmwareItem;
-use crate::firmware::bmc_task::{BmcTask, TaskPhase};
-use crate::firmware::image::Component;
+use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
+use crate::firmware::image::FirmwareComponentKind;
 use crate::probe_protocol::BmcSystem;
 use serde_json::{Value, json};
 
 const PCI_KEYS: [&str; 4] = ["VendorID", "DeviceID", "SubVendorID", "SubDeviceID"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Idrac {
+enum IdracGeneration {
     V8,
     V9,
     V10,
 }
 
-pub const IDRAC_9: &dyn VendorProfile = &Idrac::V9;
+pub const IDRAC_9: &dyn VendorProfile = &IdracGeneration::V9;
 
 pub fn detect_idrac_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
     if !resources.is_made_by("Dell") && !resources.has_manufacturer_prefix("Dell") {
@@ -27,9 +27,9 @@ pub fn detect_idrac_profile(resources: RedfishResources<'_>) -> Option<&'static 
     // The manager's model begins with the server's generation: "15G Monolithic".
     let model = resources.manager["Model"].as_str().unwrap_or_default();
     Some(match model.split_once('G').and_then(|(number, _)| number.parse::<u8>().ok()) {
-        Some(..=13) => &Idrac::V8,
-        Some(17..) => &Idrac::V10,
-        _ => &Idrac::V9,
+        Some(..=13) => &IdracGeneration::V8,
+        Some(17..) => &IdracGeneration::V10,
+        _ => &IdracGeneration::V9,
     })
 }
 
@@ -38,12 +38,12 @@ fn split_inventory_id(id: &str) -> (&str, &str) {
     id.split_once('-').unwrap_or(("", id))
 }
 
-impl VendorProfile for Idrac {
+impl VendorProfile for IdracGeneration {
     fn name(&self) -> &'static str {
         match self {
-            Idrac::V8 => "Dell iDRAC 8",
-            Idrac::V9 => "Dell iDRAC 9",
-            Idrac::V10 => "Dell iDRAC 10",
+            IdracGeneration::V8 => "Dell iDRAC 8",
+            IdracGeneration::V9 => "Dell iDRAC 9",
+            IdracGeneration::V10 => "Dell iDRAC 10",
         }
     }
 
@@ -88,14 +88,17 @@ impl VendorProfile for Idrac {
     }
 
     fn update_obstacle(&self, protocols: &[String]) -> Option<&'static str> {
-        (*self == Idrac::V8 && !protocols.iter().any(|protocol| protocol == "HTTP")).then_some(
+        (*self == IdracGeneration::V8 && !protocols.iter().any(|protocol| protocol == "HTTP")).then_some(
             "this iDRAC 8 does not fetch images; update it by other means to a version that lists \
              the protocol HTTP",
         )
     }
 
     /// No target is sent, because a Dell package specifies its own targets.
-    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+    fn update_target_parameters(
+        &self,
+        transfer: FirmwareTransferInputs<'_>,
+    ) -> Result<Value, String> {
         Ok(if transfer.is_upload { json!({"Targets": [], "Oem": {}}) } else { json!({}) })
     }
 
@@ -103,8 +106,8 @@ impl VendorProfile for Idrac {
         true
     }
 
-    fn staged_components(&self) -> &'static [Component] {
-        &[Component::Psu]
+    fn staged_components(&self) -> &'static [FirmwareComponentKind] {
+        &[FirmwareComponentKind::Psu]
     }
 
     /// Most failed tasks have the status Warning, so only Dell's `JobState` distinguishes them from
@@ -123,27 +126,29 @@ impl VendorProfile for Idrac {
         let is_waiting = state == "UserIntervention" || resource["TaskState"] == "UserIntervention";
         let is_completed = resource["TaskState"] == "Completed";
         match state {
-            "Failed" | "RebootFailed" | "CompletedWithErrors" => task.set_phase(TaskPhase::Failed),
+            "Failed" | "RebootFailed" | "CompletedWithErrors" => {
+                task.set_phase(BmcTaskPhase::Failed)
+            }
             _ if has(&["sup0545"]) || is_waiting && has(&["virtual", "ac cycle"]) => {
-                task.set_phase(TaskPhase::Staged);
+                task.set_phase(BmcTaskPhase::Staged);
                 task.needs_ac_cycle = true;
             }
-            _ if is_waiting && has(&["reboot", "restart"]) => task.set_phase(TaskPhase::Staged),
+            _ if is_waiting && has(&["reboot", "restart"]) => task.set_phase(BmcTaskPhase::Staged),
             _ if is_waiting => task.is_unclear = true,
             "Completed" if resource["TaskStatus"] != "Critical" && !has(&["fail", "unable"]) => {
-                task.set_phase(TaskPhase::Done);
+                task.set_phase(BmcTaskPhase::Done);
             }
-            "Completed" if task.phase == TaskPhase::Done => {
-                task.set_phase(TaskPhase::Failed);
+            "Completed" if task.phase == BmcTaskPhase::Done => {
+                task.set_phase(BmcTaskPhase::Failed);
                 task.is_unclear = true;
             }
-            "Scheduled" => task.set_phase(TaskPhase::Staged),
+            "Scheduled" => task.set_phase(BmcTaskPhase::Staged),
             // The Redfish task may complete while the corresponding iDRAC job is still running.
             open if !["", "Completed"].contains(&open) && !task.is_unfinished() && is_completed => {
-                task.set_phase(TaskPhase::Running);
+                task.set_phase(BmcTaskPhase::Running);
             }
             _ if task.is_unfinished() && has(&[".pr35", " pr35", "sup0200"]) => {
-                task.set_phase(TaskPhase::Staged)
+                task.set_phase(BmcTaskPhase::Staged)
             }
             _ => {}
         }
@@ -167,7 +172,7 @@ impl VendorProfile for Idrac {
         resources: RedfishResources<'_>,
         force: bool,
     ) -> Option<(String, Value)> {
-        let manager = resources.manager_path().filter(|_| *self != Idrac::V8)?;
+        let manager = resources.manager_path().filter(|_| *self != IdracGeneration::V8)?;
         let action = "Oem/Dell/DellJobService/Actions/DellJobService.DeleteJobQueue";
         let jobs = if force { "JID_CLEARALL_FORCE" } else { "JID_CLEARALL" };
         Some((format!("{}/{action}", manager.trim_end_matches('/')), json!({"JobID": jobs})))

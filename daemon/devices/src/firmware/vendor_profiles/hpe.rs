@@ -1,10 +1,10 @@
 //! The profile for HPE's iLO 5 and later, based on HPE's ilorest and its API reference.
 
-use super::{ImageTransfer, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::device_selector::json_array_strings;
 use crate::firmware::bmc_inventory::FirmwareItem;
-use crate::firmware::bmc_task::{BmcTask, TaskPhase};
+use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::{Value, json};
 
 struct Ilo;
@@ -37,7 +37,10 @@ impl VendorProfile for Ilo {
     }
 
     /// No target is sent, because an HPE package specifies its own targets.
-    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+    fn update_target_parameters(
+        &self,
+        transfer: FirmwareTransferInputs<'_>,
+    ) -> Result<Value, String> {
         Ok(if transfer.is_upload { json!({"Targets": []}) } else { json!({}) })
     }
 
@@ -47,15 +50,15 @@ impl VendorProfile for Ilo {
         let word = state.to_lowercase();
         let phase = match word.as_str() {
             "idle" => return None,
-            "complete" | "completed" => TaskPhase::Done,
+            "complete" | "completed" => BmcTaskPhase::Done,
             // Uploading, Verifying, Writing, Updating, Progressing, BackingUp.
-            word if word.contains("ing") => TaskPhase::Running,
-            _ => TaskPhase::Failed,
+            word if word.contains("ing") => BmcTaskPhase::Running,
+            _ => BmcTaskPhase::Failed,
         };
         let is_unclear =
-            phase == TaskPhase::Failed && !["error", "rejected"].contains(&word.as_str());
+            phase == BmcTaskPhase::Failed && !["error", "rejected"].contains(&word.as_str());
         let message = match sanitized_string(&own["Result"]["MessageId"])
-            .filter(|_| phase == TaskPhase::Failed)
+            .filter(|_| phase == BmcTaskPhase::Failed)
         {
             Some(result) => format!("{state}: {result}"),
             None => state,

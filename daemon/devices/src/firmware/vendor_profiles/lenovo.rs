@@ -1,7 +1,7 @@
 //! The profile for Lenovo's XClarity Controller, based on its REST API guide and
 //! python-redfish-lenovo.
 
-use super::{ImageTransfer, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
 use serde_json::{Value, json};
 
 struct Xcc;
@@ -17,7 +17,10 @@ impl VendorProfile for Xcc {
 
     /// The XCC determines the update target from the image file, and flashes its primary bank by
     /// default.
-    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+    fn update_target_parameters(
+        &self,
+        transfer: FirmwareTransferInputs<'_>,
+    ) -> Result<Value, String> {
         Ok(if transfer.item_path.trim_end_matches('/').ends_with("/BMC-Backup") {
             json!({"Targets": [transfer.item_path]})
         } else if transfer.is_upload {

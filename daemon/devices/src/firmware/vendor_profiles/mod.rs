@@ -16,7 +16,7 @@ mod tests;
 
 use super::bmc_inventory::FirmwareItem;
 use super::bmc_task::BmcTask;
-use super::image::Component;
+use super::image::FirmwareComponentKind;
 use crate::check_result::sanitized_string;
 use crate::probe_protocol::BmcSystem;
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ impl RedfishResources<'_> {
 
 /// The inputs for building the request that transfers an image to a BMC.
 #[derive(Clone, Copy)]
-pub struct ImageTransfer<'a> {
+pub struct FirmwareTransferInputs<'a> {
     /// The BMC's resources.
     pub resources: RedfishResources<'a>,
     /// The Redfish path of the firmware component that the image updates.
@@ -74,7 +74,7 @@ pub struct ImageTransfer<'a> {
     pub is_upload: bool,
 }
 
-impl ImageTransfer<'_> {
+impl FirmwareTransferInputs<'_> {
     fn related_item_path(&self) -> Option<String> {
         sanitized_string(&self.item["RelatedItem"][0]["@odata.id"])
     }
@@ -115,7 +115,10 @@ pub trait VendorProfile: Sync {
     ///
     /// # Errors
     /// The item cannot be specified as a target on this BMC.
-    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+    fn update_target_parameters(
+        &self,
+        transfer: FirmwareTransferInputs<'_>,
+    ) -> Result<Value, String> {
         let is_known = |path: &String| path.contains("/Managers/") || path.ends_with("/Bios");
         let related =
             transfer.related_item_path().filter(|path| transfer.is_upload && is_known(path));
@@ -129,7 +132,7 @@ pub trait VendorProfile: Sync {
 
     /// Components that this BMC flashes only during a host restart, although they need no restart
     /// by default.
-    fn staged_components(&self) -> &'static [Component] {
+    fn staged_components(&self) -> &'static [FirmwareComponentKind] {
         &[]
     }
 
@@ -161,9 +164,9 @@ pub trait VendorProfile: Sync {
 
 /// The fallback profile. It also handles iDRAC and OpenBMC inventory items, because rebranded BMCs
 /// of these kinds are not recognised.
-struct PlainRedfish;
+struct GenericRedfishProfile;
 
-impl VendorProfile for PlainRedfish {
+impl VendorProfile for GenericRedfishProfile {
     fn name(&self) -> &'static str {
         "Redfish"
     }
@@ -193,5 +196,5 @@ pub fn detect_profile(resources: RedfishResources<'_>) -> &'static dyn VendorPro
         cray::detect_cray_profile,
         openbmc::detect_openbmc_profile,
     ];
-    tests.iter().find_map(|test| test(resources)).unwrap_or(&PlainRedfish)
+    tests.iter().find_map(|test| test(resources)).unwrap_or(&GenericRedfishProfile)
 }

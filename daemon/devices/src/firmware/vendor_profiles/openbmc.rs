@@ -1,8 +1,8 @@
 //! The profile for OpenBMC, based on bmcweb's `update_service.hpp`.
 
-use super::{ImageTransfer, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
 use crate::firmware::bmc_inventory::resource_id;
-use crate::firmware::bmc_task::{BmcTask, TaskPhase};
+use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::{Value, json};
 
 struct OpenBmc;
@@ -40,7 +40,10 @@ impl VendorProfile for OpenBmc {
 
     /// All builds accept the manager as the target for a BMC image. Any other target must be an
     /// inventory item.
-    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
+    fn update_target_parameters(
+        &self,
+        transfer: FirmwareTransferInputs<'_>,
+    ) -> Result<Value, String> {
         let manager = transfer.related_item_path().filter(|path| path.contains("/Managers/"));
         let manager = manager.filter(|_| transfer.is_upload);
         Ok(json!({"Targets": [manager.as_deref().unwrap_or(transfer.item_path)]}))
@@ -51,7 +54,7 @@ impl VendorProfile for OpenBmc {
         if resource["TaskState"] == "Stopping"
             && BmcTask::last_message_id(resource).ends_with("TaskPaused")
         {
-            task.set_phase(TaskPhase::Staged);
+            task.set_phase(BmcTaskPhase::Staged);
         }
         Some(task)
     }

@@ -1,7 +1,7 @@
 //! The profile for Supermicro's X12 and later, based on its Redfish guide, bmclib and NVIDIA's
 //! libredfish.
 
-use super::{ImageTransfer, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::{FirmwareItem, resource_id};
 use serde_json::{Value, json};
@@ -28,8 +28,12 @@ impl VendorProfile for Supermicro {
         item.is_fixed |= COPY_PREFIXES.iter().any(|copy| item.id.starts_with(copy));
     }
 
-    fn update_target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
-        let ImageTransfer { resources, item_path, allowed_targets, is_upload, .. } = transfer;
+    fn update_target_parameters(
+        &self,
+        transfer: FirmwareTransferInputs<'_>,
+    ) -> Result<Value, String> {
+        let FirmwareTransferInputs { resources, item_path, allowed_targets, is_upload, .. } =
+            transfer;
         let system = sanitized_string(&resources.system["@odata.id"]);
         let is_listed = !is_upload && allowed_targets.iter().any(|path| path == item_path);
         let target = match resource_id(item_path) {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::firmware::bmc_task::TaskPhase;
+use crate::firmware::bmc_task::BmcTaskPhase;
 
 const ITEMS: &str = "/redfish/v1/UpdateService/FirmwareInventory";
 
@@ -56,7 +56,7 @@ fn update_targets_use_the_vendor_format() {
         let item_path = &format!("{ITEMS}/{id}");
         let parameters = with_profile(&all, |profile, resources| {
             let item = &Value::Null;
-            profile.update_target_parameters(ImageTransfer {
+            profile.update_target_parameters(FirmwareTransferInputs {
                 resources,
                 item_path,
                 item,
@@ -71,13 +71,13 @@ fn update_targets_use_the_vendor_format() {
 #[test]
 fn an_idrac_task_phase_follows_the_dell_job_state() {
     for (state, job_state, message, phase, is_unclear, needs_ac_cycle) in [
-        ("Completed", "Failed", "Wrong system.", TaskPhase::Failed, false, false),
-        ("Completed", "Completed", "Job completed.", TaskPhase::Done, false, false),
-        ("Completed", "Downloading", "", TaskPhase::Running, false, false),
-        ("Starting", "Scheduled", "", TaskPhase::Staged, false, false),
-        ("UserIntervention", "", "Reboot the server.", TaskPhase::Staged, false, false),
-        ("UserIntervention", "", "Do a virtual AC cycle.", TaskPhase::Staged, false, true),
-        ("UserIntervention", "", "Call us.", TaskPhase::Running, true, false),
+        ("Completed", "Failed", "Wrong system.", BmcTaskPhase::Failed, false, false),
+        ("Completed", "Completed", "Job completed.", BmcTaskPhase::Done, false, false),
+        ("Completed", "Downloading", "", BmcTaskPhase::Running, false, false),
+        ("Starting", "Scheduled", "", BmcTaskPhase::Staged, false, false),
+        ("UserIntervention", "", "Reboot the server.", BmcTaskPhase::Staged, false, false),
+        ("UserIntervention", "", "Do a virtual AC cycle.", BmcTaskPhase::Staged, false, true),
+        ("UserIntervention", "", "Call us.", BmcTaskPhase::Running, true, false),
     ] {
         let resource = json!({"TaskState": state, "TaskStatus": "Warning",
                               "Oem": {"Dell": {"JobState": job_state, "Message": message}}});
@@ -92,10 +92,10 @@ fn an_idrac_task_phase_follows_the_dell_job_state() {
 fn an_unknown_ilo_state_counts_as_failed() {
     for (state, expected) in [
         ("Idle", None),
-        ("Writing", Some((TaskPhase::Running, false))),
-        ("Complete", Some((TaskPhase::Done, false))),
-        ("Error", Some((TaskPhase::Failed, false))),
-        ("Broken", Some((TaskPhase::Failed, true))),
+        ("Writing", Some((BmcTaskPhase::Running, false))),
+        ("Complete", Some((BmcTaskPhase::Done, false))),
+        ("Error", Some((BmcTaskPhase::Failed, false))),
+        ("Broken", Some((BmcTaskPhase::Failed, true))),
     ] {
         let all = json!({"service": {"Oem": {"Hpe": {"State": state}}}});
         let task = with_profile(&all, |profile, resources| {

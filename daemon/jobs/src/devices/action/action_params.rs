@@ -1,18 +1,18 @@
 //! The parameters of an action on devices, its locks, and the permits that cover it.
 
 use crate::JobError;
-use crate::devices::access_rights::{self, DeviceRights};
+use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::shared_params;
 use crate::error::check_param_range;
-use crate::node_batches::{self, BatchPolicy};
-use tiebeam_core::device_action::{self, ActTarget, DeviceScope};
-use tiebeam_core::job_declaration::{Declaration, Param, ParamType, Params, Principal};
-use tiebeam_core::path_lock::Lock;
+use crate::node_batches::{self, NodeBatchPolicy};
+use tiebeam_core::device_action::{self, ActionOnDevice, JobDeviceAuthorization};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector;
-use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
@@ -47,22 +47,22 @@ pub(crate) const FORCE: Param = Param::optional(
 );
 
 /// The declaration fields shared by `device_power`, `device_reboot` and `device_run`.
-pub(crate) const DECLARATION: Declaration = Declaration {
+pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
     locks: device_action_locks,
     precheck: |params| DeviceActionParams::parse(params).map(drop),
     state_check: check_devices_support_action,
     supports_dry_run: true,
     deadline_s: Some(DURATION_MAX_S),
     since_level: feature_level::ACTS,
-    ..Declaration::ACT
+    ..JobDeclaration::ACT
 };
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum ActionKind {
+pub(crate) enum DeviceActionKind {
     /// Set the power state.
     SetPower(PowerRequest),
     /// Restart with these escalation steps. `None` selects the steps configured for the device.
-    Restart(Option<Vec<LadderStep>>),
+    Restart(Option<Vec<RebootEscalationStep>>),
     /// Run the program of this name.
     Run(String),
 }
@@ -75,19 +75,19 @@ pub(crate) struct DeviceActionParams {
     /// The action's name as it appears in permits and listings.
     pub verb_name: String,
     /// The parsed action, for the job function.
-    pub verb: ActionKind,
+    pub verb: DeviceActionKind,
     /// Whether `force` is given.
     pub is_forced: bool,
 }
 
-impl ActionKind {
+impl DeviceActionKind {
     /// Parses a value of the `to` parameter of `device_power`.
-    pub fn from_power_name(word: &str) -> Option<ActionKind> {
+    pub fn from_power_name(word: &str) -> Option<DeviceActionKind> {
         match word {
-            "soft_off" => Some(ActionKind::SetPower(PowerRequest::SoftOff)),
-            "reset" => Some(ActionKind::Restart(Some(vec![LadderStep::Reset]))),
-            "cycle" => Some(ActionKind::Restart(Some(vec![LadderStep::Cycle]))),
-            word => PowerRequest::from_name(word).map(ActionKind::SetPower),
+            "soft_off" => Some(DeviceActionKind::SetPower(PowerRequest::SoftOff)),
+            "reset" => Some(DeviceActionKind::Restart(Some(vec![RebootEscalationStep::Reset]))),
+            "cycle" => Some(DeviceActionKind::Restart(Some(vec![RebootEscalationStep::Cycle]))),
+            word => PowerRequest::from_name(word).map(DeviceActionKind::SetPower),
         }
     }
 }
@@ -97,7 +97,7 @@ impl DeviceActionParams {
     /// present, `device_run` if `program` is present, and `device_reboot` otherwise.
     pub fn parse(params: &Params) -> Result<DeviceActionParams, RpcError> {
         if params.contains_key("batch")
-            && BatchPolicy::parse_size(shared_params::str_param(params, "batch"), 1).is_none()
+            && NodeBatchPolicy::parse_size(shared_params::str_param(params, "batch"), 1).is_none()
         {
             return Err(RpcError::invalid(
                 "batch",
@@ -113,19 +113,19 @@ impl DeviceActionParams {
         let program = shared_params::str_param(params, "program");
         let (job, word, verb) = if params.contains_key("to") {
             let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
-            ("device_power", to, ActionKind::from_power_name(to).ok_or_else(wrong)?)
+            ("device_power", to, DeviceActionKind::from_power_name(to).ok_or_else(wrong)?)
         } else if params.contains_key("program") {
-            ("device_run", program, ActionKind::Run(program.to_owned()))
+            ("device_run", program, DeviceActionKind::Run(program.to_owned()))
         } else {
             let names = shared_params::string_list_param(params, "ladder");
             let rungs = device_selector::split_selectors(&names)
-                .map(|name| LadderStep::try_from(name.to_owned()));
+                .map(|name| RebootEscalationStep::try_from(name.to_owned()));
             let rungs =
                 rungs.collect::<Result<_, _>>().map_err(|why| RpcError::invalid("ladder", why))?;
             (
                 "device_reboot",
                 "reboot",
-                ActionKind::Restart(params.contains_key("ladder").then_some(rungs)),
+                DeviceActionKind::Restart(params.contains_key("ladder").then_some(rungs)),
             )
         };
         Ok(DeviceActionParams {
@@ -147,19 +147,19 @@ impl DeviceActionParams {
     /// Whether the action is a restart, which counts towards the device's daily restart limit
     /// (`per_day`).
     pub fn is_restart(&self) -> bool {
-        matches!(self.verb, ActionKind::Restart(_))
+        matches!(self.verb, DeviceActionKind::Restart(_))
     }
 
     /// Whether the device action may take a machine down. Only powering on cannot.
     pub fn is_disruptive(&self) -> bool {
-        self.verb != ActionKind::SetPower(PowerRequest::On)
+        self.verb != DeviceActionKind::SetPower(PowerRequest::On)
     }
 
     /// The escalation steps for restarting a device: the caller's `ladder` if given, otherwise the
     /// device's configured steps.
-    pub fn escalation_steps(&self, device: &Device) -> Vec<LadderStep> {
+    pub fn escalation_steps(&self, device: &Device) -> Vec<RebootEscalationStep> {
         match &self.verb {
-            ActionKind::Restart(Some(rungs)) => rungs.clone(),
+            DeviceActionKind::Restart(Some(rungs)) => rungs.clone(),
             _ => device.entry.escalation_steps(),
         }
     }
@@ -167,7 +167,7 @@ impl DeviceActionParams {
     /// The permits that cover this call on these devices.
     pub(crate) fn covering_permits(
         &self,
-        rights: &DeviceRights<'_>,
+        rights: &CallerDevicePermits<'_>,
         devices: &[Device],
     ) -> Vec<u64> {
         // Permits cover only the escalation steps configured for the device, because a caller's
@@ -193,9 +193,9 @@ pub(super) fn is_single_device(params: &Params) -> bool {
     matches!(items[..], [name] if name != "all" && is_valid_identifier(name, 63))
 }
 
-fn device_action_locks(state: &State, params: &Params) -> Vec<Lock> {
+fn device_action_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
     let one = is_single_device(params).then(|| {
-        let registry = DeviceRegistry::for_device(
+        let registry = DeviceRegistry::from_config_for_device(
             &state.config,
             &shared_params::device_selectors(params).concat(),
         );
@@ -204,7 +204,7 @@ fn device_action_locks(state: &State, params: &Params) -> Vec<Lock> {
     let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
         return Vec::new();
     };
-    let bmc = target.bmc.map(|bmc| Lock::read(format!("bmcs/{}", bmc.address)));
+    let bmc = target.bmc.map(|bmc| JobPathLock::read(format!("bmcs/{}", bmc.address)));
     [device_action::device_action_lock(&target.name)].into_iter().chain(bmc).collect()
 }
 
@@ -215,30 +215,30 @@ pub(crate) fn action_permit_scope(
     state: &State,
     caller: Principal<'_>,
     params: &Params,
-) -> DeviceScope {
+) -> JobDeviceAuthorization {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
     // A child job inherits its parent job's permits, and always targets one device.
-    if !has_permit && !state.is_permit_issuer(caller.user) && !is_single_device(params) {
-        return DeviceScope::default();
+    if !has_permit && !state.may_issue_permits(caller.user) && !is_single_device(params) {
+        return JobDeviceAuthorization::default();
     }
     let registry = DeviceRegistry::from_config(&state.config);
-    let rights = DeviceRights::for_caller(state, caller, &registry);
+    let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let call = DeviceActionParams::parse(params).ok().filter(|call| call.job == job);
     let Some((call, devices)) =
         call.zip(shared_params::selected_devices(&rights.filter_visible(registry), params).ok())
     else {
-        return DeviceScope::default();
+        return JobDeviceAuthorization::default();
     };
     let aim =
         devices.first().filter(|_| is_single_device(params)).map(|Device { entry, target }| {
-            ActTarget {
+            ActionOnDevice {
                 device: target.name.clone(),
                 verb: call.verb_name.clone(),
                 restarts: call.is_restart(),
                 member: entry.node.filter(|_| call.is_disruptive()),
             }
         });
-    DeviceScope { permits: call.covering_permits(&rights, &devices), aim, paid: None }
+    JobDeviceAuthorization { permits: call.covering_permits(&rights, &devices), aim, paid: None }
 }
 
 fn check_devices_support_action(
@@ -264,8 +264,10 @@ fn check_devices_support_action(
         return Err(error.hint(format!("set it by device_set, or add `!{}`", target.name)));
     }
     match &call.verb {
-        ActionKind::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
-        ActionKind::Run(program) => registry.find_action_program("program", program).map(drop),
-        ActionKind::Restart(None) | ActionKind::SetPower(_) => Ok(()),
+        DeviceActionKind::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
+        DeviceActionKind::Run(program) => {
+            registry.find_action_program("program", program).map(drop)
+        }
+        DeviceActionKind::Restart(None) | DeviceActionKind::SetPower(_) => Ok(()),
     }
 }

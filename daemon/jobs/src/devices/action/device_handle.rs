@@ -8,13 +8,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::device_action::{EXPIRED, RequestPolicy};
-use tiebeam_devices::action_request::{DeviceAction, DeviceRequest, NOT_SENT};
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{self, CheckFailure};
+use tiebeam_core::device_action::{DeviceRequestPolicy, EXPIRED};
+use tiebeam_devices::action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{self, DeviceCheckFailure};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::machine_status::{self, MachineStatus};
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
@@ -30,17 +30,18 @@ pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 
 /// The policy for a request to the device itself. The request expires, and counts as an action on
 /// the device.
-pub(crate) const DEVICE_POLICY: RequestPolicy =
-    RequestPolicy { expires: true, counts: true, restores: false };
+pub(crate) const DEVICE_POLICY: DeviceRequestPolicy =
+    DeviceRequestPolicy { expires: true, counts: true, restores: false };
 /// The policy for a request to another system, such as a workload scheduler or a ticket system.
-pub(crate) const EXTERNAL_POLICY: RequestPolicy = RequestPolicy { counts: false, ..DEVICE_POLICY };
+pub(crate) const EXTERNAL_POLICY: DeviceRequestPolicy =
+    DeviceRequestPolicy { counts: false, ..DEVICE_POLICY };
 /// The policy for a request that reverts an earlier step of the job.
-pub(crate) const RESTORE_POLICY: RequestPolicy =
-    RequestPolicy { restores: true, ..EXTERNAL_POLICY };
+pub(crate) const RESTORE_POLICY: DeviceRequestPolicy =
+    DeviceRequestPolicy { restores: true, ..EXTERNAL_POLICY };
 
 /// The extent to which a request reached the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Delivery {
+pub(crate) enum DeviceRequestDelivery {
     /// Certainly nothing was sent.
     NotSent,
     /// The request was carried out completely.
@@ -53,7 +54,7 @@ pub(crate) enum Delivery {
 }
 
 pub(crate) struct DeviceRequestResult {
-    pub sent: Delivery,
+    pub sent: DeviceRequestDelivery,
     /// A one-line summary for messages.
     pub message: String,
     pub output: String,
@@ -62,38 +63,40 @@ pub(crate) struct DeviceRequestResult {
 impl DeviceRequestResult {
     fn from_record(record: CommandRecord) -> DeviceRequestResult {
         let sent = match record.status {
-            _ if !record.is_definite() => Delivery::InDoubt,
-            _ if record.result == EXPIRED => Delivery::Partial,
-            Some(0) => Delivery::Complete,
+            _ if !record.is_definite() => DeviceRequestDelivery::InDoubt,
+            _ if record.result == EXPIRED => DeviceRequestDelivery::Partial,
+            Some(0) => DeviceRequestDelivery::Complete,
             status if status == Some(NOT_SENT.into()) || record.started.is_none() => {
-                Delivery::NotSent
+                DeviceRequestDelivery::NotSent
             }
-            _ => Delivery::Partial,
+            _ => DeviceRequestDelivery::Partial,
         };
         let lines = Vec::from_iter(record.output.lines().chain(record.evidence.as_deref()));
         let message = check_result::sanitize_line(
             &lines[lines.len().saturating_sub(MESSAGE_LINES)..].join("; "),
         );
         let message = match sent {
-            Delivery::NotSent => format!("node {} sent nothing: {message}", record.node),
+            DeviceRequestDelivery::NotSent => {
+                format!("node {} sent nothing: {message}", record.node)
+            }
             _ => message,
         };
         DeviceRequestResult { sent, message, output: record.output }
     }
 
-    fn without_record(sent: Delivery, message: String) -> DeviceRequestResult {
+    fn without_record(sent: DeviceRequestDelivery, message: String) -> DeviceRequestResult {
         DeviceRequestResult { sent, message, output: String::new() }
     }
 }
 
 /// Converts a failed device health check into a job error whose output is the failure's kind.
-pub(crate) fn check_failure_error(failure: &CheckFailure) -> JobError {
+pub(crate) fn failed_check_to_job_error(failure: &DeviceCheckFailure) -> JobError {
     let text = format!("nothing more is sent: {failure}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
 }
 
 /// One device and the job that acts on it.
-pub(crate) struct DeviceHandle<'a> {
+pub(crate) struct DeviceActionContext<'a> {
     /// The context of the running job.
     pub run: &'a Run,
     /// The device registry as of the job's start, so that every replay of the job function issues
@@ -105,7 +108,7 @@ pub(crate) struct DeviceHandle<'a> {
     term: u64,
 }
 
-impl<'a> DeviceHandle<'a> {
+impl<'a> DeviceActionContext<'a> {
     /// Creates a handle for one execution of the job function, bound to the current raft term.
     pub fn new(
         run: &'a Run,
@@ -113,7 +116,7 @@ impl<'a> DeviceHandle<'a> {
         call: &'a DeviceActionParams,
         device: &'a Device,
     ) -> Self {
-        DeviceHandle { run, registry, call, device, term: run.raft_term() }
+        DeviceActionContext { run, registry, call, device, term: run.raft_term() }
     }
 
     /// The device's canonical name in the registry.
@@ -146,7 +149,7 @@ impl<'a> DeviceHandle<'a> {
 
     /// Records the current cluster time under `key`, or returns the time that is already recorded.
     /// A new master therefore continues a wait instead of restarting it.
-    pub async fn memoize_time(&self, key: &str) -> Result<u64, JobError> {
+    pub async fn memoize_cluster_time(&self, key: &str) -> Result<u64, JobError> {
         self.memoize(key, async { Ok(self.now_s()) }).await
     }
 
@@ -165,7 +168,7 @@ impl<'a> DeviceHandle<'a> {
     ) -> Result<T, JobError> {
         let decide = Box::pin(decide);
         self.run
-            .memoize(key, async {
+            .memoize_across_reruns(key, async {
                 let value = decide.await?;
                 self.current_job()?;
                 Ok(value)
@@ -176,8 +179,8 @@ impl<'a> DeviceHandle<'a> {
     /// Probes the device once. Fails if the probe was cut short because the job must stop.
     pub async fn probe_once(
         &self,
-        question: SurveyKind,
-        checks: &[Check],
+        question: ProbeRequestKind,
+        checks: &[DeviceCheck],
     ) -> Result<DeviceReport, JobError> {
         let base =
             DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
@@ -199,11 +202,16 @@ impl<'a> DeviceHandle<'a> {
     /// Probes until some node manages to run the device's `state` check. A probe that no node could
     /// run must not count as an unresponsive machine. Otherwise a healthy machine would get the
     /// hardest escalation step.
-    pub async fn poll_until_reachable(&self, checks: &[Check]) -> Result<DeviceReport, JobError> {
+    pub async fn poll_until_state_check_runs(
+        &self,
+        checks: &[DeviceCheck],
+    ) -> Result<DeviceReport, JobError> {
         let began_s = self.now_s();
         loop {
-            let report = self.probe_once(SurveyKind::Checks, checks).await?;
-            let Some(Err(failure)) = report.cells.get(&Check::State) else { return Ok(report) };
+            let report = self.probe_once(ProbeRequestKind::Checks, checks).await?;
+            let Some(Err(failure)) = report.cells.get(&DeviceCheck::State) else {
+                return Ok(report);
+            };
             match self.now_s() >= began_s + self.device.entry.shutdown_timeout_s() {
                 true if self.current_job()?.has_device_request_intent() => {
                     return Err(JobError::Indeterminate(format!(
@@ -211,7 +219,7 @@ impl<'a> DeviceHandle<'a> {
                         failure.why
                     )));
                 }
-                true => return Err(check_failure_error(failure)),
+                true => return Err(failed_check_to_job_error(failure)),
                 false => self.backoff(began_s).await?,
             }
         }
@@ -220,7 +228,7 @@ impl<'a> DeviceHandle<'a> {
     /// Probes the machine's current status.
     pub async fn probe_status(&self) -> Result<MachineStatus, JobError> {
         Ok(MachineStatus::from_report(
-            &self.probe_once(SurveyKind::Checks, &machine_status::CHECKS).await?,
+            &self.probe_once(ProbeRequestKind::Checks, &machine_status::CHECKS).await?,
         ))
     }
 
@@ -234,7 +242,7 @@ impl<'a> DeviceHandle<'a> {
     }
 
     fn online_proxy_nodes(&self) -> Vec<u32> {
-        probe_requests::online_via_nodes(self.run, &self.device.entry.via_selectors())
+        probe_requests::online_nodes_reaching_device(self.run, &self.device.entry.via_selectors())
             .unwrap_or_default()
     }
 
@@ -252,13 +260,16 @@ impl<'a> DeviceHandle<'a> {
     pub async fn send_at_most_once(
         &self,
         key: &str,
-        (step, policy): (DeviceRequest, RequestPolicy),
+        (step, policy): (DeviceActionRequest, DeviceRequestPolicy),
         choose: impl Future<Output = Result<u32, JobError>>,
     ) -> Result<DeviceRequestResult, JobError> {
         let job = self.current_job()?;
         let unsent = format!("unsent-{key}");
         if let Some(Value::String(message)) = job.recorded.get(&unsent) {
-            return Ok(DeviceRequestResult::without_record(Delivery::NotSent, message.clone()));
+            return Ok(DeviceRequestResult::without_record(
+                DeviceRequestDelivery::NotSent,
+                message.clone(),
+            ));
         }
         let node = match job.command_by_key(key) {
             Some(known) => known.node,
@@ -271,7 +282,7 @@ impl<'a> DeviceHandle<'a> {
         {
             policy
         } else {
-            RequestPolicy::default()
+            DeviceRequestPolicy::default()
         };
         match self
             .run
@@ -284,20 +295,20 @@ impl<'a> DeviceHandle<'a> {
         {
             Ok(record) => Ok(DeviceRequestResult::from_record(record)),
             Err(JobError::Silent(why)) => Ok(DeviceRequestResult::without_record(
-                Delivery::InDoubt,
+                DeviceRequestDelivery::InDoubt,
                 format!("node {node} {why}"),
             )),
             Err(JobError::NotRun(why)) => {
                 let message =
                     self.memoize(&unsent, async { Ok(format!("node {node} {why}")) }).await?;
-                Ok(DeviceRequestResult::without_record(Delivery::NotSent, message))
+                Ok(DeviceRequestResult::without_record(DeviceRequestDelivery::NotSent, message))
             }
             Err(error) => Err(error),
         }
     }
 
-    fn build_command_request(&self, key: &str, mut to: DeviceRequest) -> CommandRequest {
-        if let DeviceRequest::Program { words, .. } = &mut to {
+    fn build_command_request(&self, key: &str, mut to: DeviceActionRequest) -> CommandRequest {
+        if let DeviceActionRequest::Program { words, .. } = &mut to {
             let reason = self.current_job().ok().and_then(|job| job.record.reason.clone());
             words.insert("reason".to_owned(), reason.unwrap_or_default());
             words.insert("user".to_owned(), self.run.caller().to_owned());
@@ -305,7 +316,7 @@ impl<'a> DeviceHandle<'a> {
         let target = self.device.target.clone();
         let logins = self.registry.select_credentials(to.required_credential_names(&target));
         let timeout_s = to.time_limit_s();
-        let act = Some(Box::new(DeviceAction { target, logins, to, grant: None }));
+        let act = Some(Box::new(PreparedDeviceRequest { target, logins, to, grant: None }));
         CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }
     }
 }

@@ -1,14 +1,14 @@
 //! The dry run of a device action. It only probes the devices, and describes the planned steps in
 //! one line for each.
 
-use super::action_params::{ActionKind, DeviceActionParams};
-use super::device_handle::DeviceHandle;
+use super::action_params::{DeviceActionKind, DeviceActionParams};
+use super::device_handle::DeviceActionContext;
 use super::{multi_device, preconditions, quorum_guard};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -21,7 +21,7 @@ pub(super) async fn preview_action(
     let registry = DeviceRegistry::from_config(&run.state().config);
     let (others, last) = multi_device::partition_cluster_nodes_last(run, call, devices);
     let machines =
-        others.iter().chain(&last).map(|one| DeviceHandle::new(run, &registry, call, one));
+        others.iter().chain(&last).map(|one| DeviceActionContext::new(run, &registry, call, one));
     let machines = Vec::from_iter(machines);
     let mut lines = Map::new();
     let mut gone = Vec::new();
@@ -35,7 +35,7 @@ pub(super) async fn preview_action(
             let steps = quorum_guard::check_quorum_survives(machine, &gone).and(steps);
             // A cluster node that is powered off stays offline, so count it as gone in the quorum
             // check of later devices.
-            let stays_away = steps.is_ok() && matches!(call.verb, ActionKind::SetPower(_));
+            let stays_away = steps.is_ok() && matches!(call.verb, DeviceActionKind::SetPower(_));
             gone.extend(quorum_guard::affected_cluster_node(machine).filter(|_| stays_away));
             let line = steps.unwrap_or_else(|error| format!("{}: {error}", error.outcome().name()));
             lines.insert(machine.name().to_owned(), line.into());
@@ -44,8 +44,8 @@ pub(super) async fn preview_action(
     Ok(lines.into())
 }
 
-async fn describe_planned_steps(machine: &DeviceHandle<'_>) -> Result<String, JobError> {
-    let DeviceHandle { run, call, .. } = machine;
+async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<String, JobError> {
+    let DeviceActionContext { run, call, .. } = machine;
     if let Some(why) = run.world().latest_state().device_busy_reason(machine.name()) {
         return Err(JobError::Declined(why));
     }
@@ -54,12 +54,12 @@ async fn describe_planned_steps(machine: &DeviceHandle<'_>) -> Result<String, Jo
     let pending_work =
         system.updating.or(system.starting).filter(|_| call.is_disruptive() && !call.is_forced);
     let act = match &call.verb {
-        ActionKind::SetPower(to) if status.has_power_state(to.resulting_power_state()) => {
+        DeviceActionKind::SetPower(to) if status.has_power_state(to.resulting_power_state()) => {
             format!("nothing: the power is {}", to.resulting_power_state())
         }
-        ActionKind::SetPower(_) => format!("{} by its BMC", call.verb_name),
-        ActionKind::Run(program) => format!("run {program}"),
-        ActionKind::Restart(_) => describe_escalation_steps(machine, &status),
+        DeviceActionKind::SetPower(_) => format!("{} by its BMC", call.verb_name),
+        DeviceActionKind::Run(program) => format!("run {program}"),
+        DeviceActionKind::Restart(_) => describe_escalation_steps(machine, &status),
     };
     let steps = [
         run.bool_param("drain", false).then(|| "drain".to_owned()),
@@ -72,17 +72,18 @@ async fn describe_planned_steps(machine: &DeviceHandle<'_>) -> Result<String, Jo
 }
 
 fn describe_escalation_steps(
-    DeviceHandle { registry, call, device, .. }: &DeviceHandle<'_>,
+    DeviceActionContext { registry, call, device, .. }: &DeviceActionContext<'_>,
     status: &MachineStatus,
 ) -> String {
     let mut then = "";
-    let describe = |rung: LadderStep| match rung.to_device_request(registry, device, status) {
-        Ok(_) => format!(
-            "{}{}",
-            std::mem::replace(&mut then, "then "),
-            rung.describe_for_dry_run(device)
-        ),
-        Err(why) => format!("{rung} left out ({why})"),
-    };
+    let describe =
+        |rung: RebootEscalationStep| match rung.to_device_request(registry, device, status) {
+            Ok(_) => format!(
+                "{}{}",
+                std::mem::replace(&mut then, "then "),
+                rung.describe_for_dry_run(device)
+            ),
+            Err(why) => format!("{rung} left out ({why})"),
+        };
     Vec::from_iter(call.escalation_steps(device).into_iter().map(describe)).join("; ")
 }

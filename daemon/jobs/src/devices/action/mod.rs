@@ -26,8 +26,8 @@ pub(crate) use preconditions::restart_limit_reason;
 use super::{access_rights, shared_params as device_params};
 use crate::{JobError, Run};
 use action_output::ActionOutput;
-use action_params::{ActionKind, DeviceActionParams};
-use device_handle::DeviceHandle;
+use action_params::{DeviceActionKind, DeviceActionParams};
+use device_handle::DeviceActionContext;
 use serde_json::{Value, json};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -52,7 +52,7 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let device = device_params::selected_devices(&registry, run.params())?.pop();
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
     let registry = registry.retain_pdu_neighbors(&device);
-    let machine = DeviceHandle::new(&run, &registry, &call, &device);
+    let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     let mut job_output = ActionOutput::default();
     let ended = run_single_device_action(&machine, &mut job_output).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
@@ -76,16 +76,18 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
 /// Runs the action on one device, from its preconditions to its return into service. `job_output`
 /// collects the result.
 async fn run_single_device_action(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     job_output: &mut ActionOutput,
 ) -> Result<(), JobError> {
     preconditions::admit_action(machine).await?;
     let acted = async {
         slurm_drain::drain_if_requested(machine).await?;
         match &machine.call.verb {
-            ActionKind::SetPower(to) => set_power::set_power(machine, *to, job_output).await,
-            ActionKind::Restart(_) => restart_escalation::restart_device(machine, job_output).await,
-            ActionKind::Run(name) => {
+            DeviceActionKind::SetPower(to) => set_power::set_power(machine, *to, job_output).await,
+            DeviceActionKind::Restart(_) => {
+                restart_escalation::restart_device(machine, job_output).await
+            }
+            DeviceActionKind::Run(name) => {
                 run_program::run_device_program(machine, name, job_output).await
             }
         }

@@ -2,8 +2,8 @@
 //! Devices that are cluster nodes go last.
 
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
-use crate::node_batches::BatchPolicy;
-use crate::world_traits::{ChildJob, ChildOptions};
+use crate::node_batches::NodeBatchPolicy;
+use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -30,14 +30,14 @@ const REPORTED_MAX: usize = 5;
 /// A child job's result. The parent job memoizes it, because the history may prune the child's
 /// record before a new master reads that record.
 #[derive(Serialize, Deserialize)]
-struct ChildResult {
+struct DeviceChildJobResult {
     outcome: Outcome,
     output: Value,
     warnings: Vec<String>,
 }
 
-impl ChildResult {
-    fn from_record(name: &str, record: &JobRecord) -> ChildResult {
+impl DeviceChildJobResult {
+    fn from_record(name: &str, record: &JobRecord) -> DeviceChildJobResult {
         let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
         let mut output = json!({"result": outcome.name(), "job": record.job});
         let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
@@ -49,7 +49,7 @@ impl ChildResult {
                 why.strip_prefix(&format!("{name}: ")).unwrap_or(why)
             ));
         }
-        ChildResult { outcome, output, warnings: record.result.result_warnings.clone() }
+        DeviceChildJobResult { outcome, output, warnings: record.result.result_warnings.clone() }
     }
 }
 
@@ -82,7 +82,7 @@ struct MultiDeviceRun<'a> {
     count: usize,
     failures_max: usize,
     /// The device names and results, in the order in which the child jobs ended.
-    results: Vec<(&'a str, ChildResult)>,
+    results: Vec<(&'a str, DeviceChildJobResult)>,
 }
 
 /// Runs one child job per device. The result of `select_devices` is memoized, because groups and
@@ -99,9 +99,9 @@ pub(crate) async fn run_on_many_devices(
     let order = async {
         Ok(<[_; 2]>::from(partition_cluster_nodes_last(run, call, select_devices()?)).map(names))
     };
-    let [others, members] = run.memoize("order", order).await?;
+    let [others, members] = run.memoize_across_reruns("order", order).await?;
     let count = others.len() + members.len();
-    let BatchPolicy { size, mut failures_max } = BatchPolicy::from_params(run, count);
+    let NodeBatchPolicy { size, mut failures_max } = NodeBatchPolicy::from_params(run, count);
     if run.param("stop_after_failures").is_none()
         && call.is_restart()
         && count > LARGE_RESTART_LIMIT.0
@@ -158,8 +158,9 @@ impl<'a> MultiDeviceRun<'a> {
     }
 
     fn failure_count(&self) -> usize {
-        let has_failed =
-            |end: &ChildResult| matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate);
+        let has_failed = |end: &DeviceChildJobResult| {
+            matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate)
+        };
         self.results.iter().filter(|(_, end)| has_failed(end)).count()
     }
 
@@ -181,7 +182,7 @@ impl<'a> MultiDeviceRun<'a> {
             None if count_of(Outcome::Declined) == self.count => Outcome::Declined,
             None => Outcome::Failed,
         };
-        let line = |(name, end): &&(&str, ChildResult)| {
+        let line = |(name, end): &&(&str, DeviceChildJobResult)| {
             format!("{name}: {}", end.output["error"].as_str().unwrap_or_default())
         };
         let mut lines = Vec::from_iter(bad.iter().take(REPORTED_MAX).map(line));
@@ -209,7 +210,7 @@ async fn run_child_job<'a>(
     run: &Run,
     call: &DeviceActionParams,
     name: &'a str,
-) -> Result<(&'a str, ChildResult), JobError> {
+) -> Result<(&'a str, DeviceChildJobResult), JobError> {
     let mut params = run.params().clone();
     params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
     params.insert("devices".to_owned(), json!([name]));
@@ -218,22 +219,22 @@ async fn run_child_job<'a>(
         params,
         key: name.to_owned(),
         deadline_s: DURATION_MAX_S,
-        child_options: ChildOptions::default(),
+        child_options: ChildJobOptions::default(),
     };
     let term = run.raft_term();
     let world = run.world();
     let end = async {
         world.record_value(&child_started_key(name), Value::Null).await?;
         match world.run_child(child).await {
-            Ok(record) => Ok(ChildResult::from_record(name, &record)),
+            Ok(record) => Ok(DeviceChildJobResult::from_record(name, &record)),
             // The term changed, so record no result. The child job may still be running, and the
             // next master will find it.
             Err(error) if run.raft_term() != term => Err(error),
             Err(error) => {
                 let output = json!({"result": error.outcome().name(), "error": error.to_string()});
-                Ok(ChildResult { outcome: error.outcome(), output, warnings: Vec::new() })
+                Ok(DeviceChildJobResult { outcome: error.outcome(), output, warnings: Vec::new() })
             }
         }
     };
-    Ok((name, run.memoize(&child_result_key(name), end).await?))
+    Ok((name, run.memoize_across_reruns(&child_result_key(name), end).await?))
 }

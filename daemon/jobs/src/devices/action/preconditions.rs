@@ -1,20 +1,20 @@
 //! The preconditions of an action. Some are checked once, and some before each request.
 
-use super::action_params::ActionKind;
-use super::device_handle::{DeviceHandle, check_failure_error};
+use super::action_params::DeviceActionKind;
+use super::device_handle::{DeviceActionContext, failed_check_to_job_error};
 use super::{quorum_guard, slurm_drain};
 use crate::JobError;
-use crate::devices::access_rights::DeviceRights;
+use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::status_advice;
 use futures_util::future::try_join;
 use tiebeam_core::State;
 use tiebeam_core::device_action::{self, ADVICE_KEY};
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::Hold;
+use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::device_state::DeviceState;
-use tiebeam_devices::probe_protocol::{BmcSystem, SurveyKind};
+use tiebeam_devices::probe_protocol::{BmcSystem, ProbeRequestKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state;
 
@@ -44,8 +44,8 @@ pub(crate) fn restart_limit_reason(
 
 /// Checks the preconditions of a device action once per job, and records which advice rule
 /// recommended the action, if any.
-pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    let DeviceHandle { run, registry, call, device, .. } = machine;
+pub(crate) async fn admit_action(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+    let DeviceActionContext { run, registry, call, device, .. } = machine;
     let job = machine.current_job()?;
     let member = device.entry.node.filter(|_| call.is_disruptive());
     if !job.locks.contains(&device_action::device_action_lock(machine.name()))
@@ -65,7 +65,9 @@ pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobEr
 }
 
 /// Checks the preconditions for starting the action. Returns the system as the BMC reported it.
-pub(crate) async fn check_preconditions(machine: &DeviceHandle<'_>) -> Result<BmcSystem, JobError> {
+pub(crate) async fn check_preconditions(
+    machine: &DeviceActionContext<'_>,
+) -> Result<BmcSystem, JobError> {
     let call = machine.call;
     let world = machine.run.world();
     check_device_not_held(machine)?;
@@ -85,12 +87,12 @@ pub(crate) async fn check_preconditions(machine: &DeviceHandle<'_>) -> Result<Bm
 
 /// Declines the job if the device is unregistered or has a hold (reservation) that excludes this
 /// job. Uses the latest configuration, because a hold may have been placed while the job waited.
-pub(crate) fn check_device_not_held(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) fn check_device_not_held(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let is_gone = state.config.get_by_segments(&["devices", machine.name()]).is_none();
     decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
     let job = machine.current_job()?;
-    let hold = Hold::for_device(&state.config, machine.name());
+    let hold = DeviceHold::for_device(&state.config, machine.name());
     let parent = job.record.part_of().map(|(parent, _)| parent);
     decline_if(
         hold.filter(|hold| !hold.allows_action(machine.run.caller(), parent))
@@ -100,29 +102,36 @@ pub(crate) fn check_device_not_held(machine: &DeviceHandle<'_>) -> Result<(), Jo
 
 /// Checks that one of the caller's permits still covers the device, which may have left the
 /// permit's group while the job waited. The state machine enforces all other permit rules.
-pub(crate) fn check_permit_covers_device(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) fn check_permit_covers_device(
+    machine: &DeviceActionContext<'_>,
+) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let caller = machine.run.principal();
-    if state.is_permit_issuer(caller.user) || machine.current_job()?.has_device_request_intent() {
+    if state.may_issue_permits(caller.user) || machine.current_job()?.has_device_request_intent() {
         return Ok(());
     }
-    let rights =
-        DeviceRights::for_caller(&state, caller, &DeviceRegistry::from_config(&state.config));
+    let rights = CallerDevicePermits::for_caller(
+        &state,
+        caller,
+        &DeviceRegistry::from_config(&state.config),
+    );
     let permits = machine.call.covering_permits(&rights, std::slice::from_ref(machine.device));
     decline_if(permits.is_empty().then(|| "no valid permit covers it any more".to_owned()))
 }
 
 /// Declines an action that would interrupt jobs or users on the machine.
-async fn check_not_in_use(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+async fn check_not_in_use(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     decline_if(in_use_reason(machine).await?.map(|why| format!("{why}; see `busy`, `drain`")))
 }
 
 /// The reason that the machine is or may be in use. Returns `None` if it is free or the check does
 /// not apply.
-pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<String>, JobError> {
-    let DeviceHandle { run, registry, call, device, .. } = machine;
+pub(crate) async fn in_use_reason(
+    machine: &DeviceActionContext<'_>,
+) -> Result<Option<String>, JobError> {
+    let DeviceActionContext { run, registry, call, device, .. } = machine;
     let ends_work = match &call.verb {
-        ActionKind::Run(program) => registry.find_action_program("program", program)?.rekeys,
+        DeviceActionKind::Run(program) => registry.find_action_program("program", program)?.rekeys,
         _ => call.is_disruptive(),
     };
     let has_scheduler = device.entry.scheduler.is_some();
@@ -131,21 +140,23 @@ pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<S
     {
         return Ok(None);
     }
-    let report = machine.poll_until_reachable(&[Check::State, Check::Jobs, Check::Users]).await?;
+    let report = machine
+        .poll_until_state_check_runs(&[DeviceCheck::State, DeviceCheck::Jobs, DeviceCheck::Users])
+        .await?;
     if report.state == Some(DeviceState::Off) {
         return Ok(None);
     }
-    let counted = |check: Check| {
-        let count = report.check_value(&check).as_u64().filter(|count| *count > 0)?;
+    let counted = |check: DeviceCheck| {
+        let count = report.value_of_check(&check).as_u64().filter(|count| *count > 0)?;
         Some(format!("it is in use: {check} {count}"))
     };
     let is_up = report.state == Some(DeviceState::Up);
     let without_slurm =
-        |why: &str| match has_scheduler && !report.check_value(&Check::Jobs).is_u64() {
+        |why: &str| match has_scheduler && !report.value_of_check(&DeviceCheck::Jobs).is_u64() {
             true => {
                 Some(format!("it may be in use: its jobs could not be counted over ssh, and {why}"))
             }
-            false => counted(Check::Jobs),
+            false => counted(DeviceCheck::Jobs),
         };
     let jobs_reason = match slurm_drain::query_slurm_status(machine, 0).await {
         // Ignore Slurm's job list for an unresponsive machine, because Slurm keeps listing the jobs
@@ -157,26 +168,27 @@ pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<S
         Ok(slurm_node) => slurm_node.queue_error.and_then(|why| without_slurm(&why)),
         Err(failure) => without_slurm(&failure.why),
     };
-    Ok(jobs_reason.or(counted(Check::Users)))
+    Ok(jobs_reason.or(counted(DeviceCheck::Users)))
 }
 
 /// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
 /// undeclared cluster node.
-async fn verify_machine_identity(machine: &DeviceHandle<'_>) -> Result<BmcSystem, JobError> {
-    let mut report = machine.probe_once(SurveyKind::Machine, &[Check::Bmc]).await?;
+async fn verify_machine_identity(machine: &DeviceActionContext<'_>) -> Result<BmcSystem, JobError> {
+    let mut report = machine.probe_once(ProbeRequestKind::Machine, &[DeviceCheck::Bmc]).await?;
     quorum_guard::check_cluster_node_declared(machine, &report)?;
     let needs_bmc = machine.call.job == "device_power";
-    if let Some(failure) =
-        report.failures().find(|failure| needs_bmc || failure.fault == CheckFailureKind::Changed)
+    if let Some(failure) = report
+        .failures()
+        .find(|failure| needs_bmc || failure.fault == DeviceCheckFailureKind::Changed)
     {
-        return Err(check_failure_error(failure));
+        return Err(failed_check_to_job_error(failure));
     }
     Ok(report.systems.pop().unwrap_or_default())
 }
 
 /// Waits while the BMC writes firmware or the power-on self-test makes progress. A self-test that
 /// has stalled for `up_s` is not awaited, because the restart is meant to fix it.
-pub(crate) async fn wait_until_bmc_idle(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) async fn wait_until_bmc_idle(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let began_s = machine.now_s();
     let mut step = None;
     let mut moved_s = began_s;
@@ -208,7 +220,7 @@ pub(crate) async fn wait_until_bmc_idle(machine: &DeviceHandle<'_>) -> Result<()
 }
 
 /// Checks the preconditions immediately before a request. Returns the node that is to send it.
-pub(crate) async fn check_before_send(machine: &DeviceHandle<'_>) -> Result<u32, JobError> {
+pub(crate) async fn check_before_send(machine: &DeviceActionContext<'_>) -> Result<u32, JobError> {
     wait_until_bmc_idle(machine).await?;
     check_permit_covers_device(machine)?;
     quorum_guard::prepare_node_outage(machine).await?;

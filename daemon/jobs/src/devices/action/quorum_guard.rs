@@ -1,17 +1,17 @@
 //! Protects the quorum when a device is a node of this cluster. Such devices are handled one at a
 //! time.
 
-use super::action_params::ActionKind;
-use super::device_handle::DeviceHandle;
+use super::action_params::DeviceActionKind;
+use super::device_handle::DeviceActionContext;
 use crate::JobError;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::membership::NodeState;
-use tiebeam_core::path_lock::Lock;
+use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::json_array_strings;
-use tiebeam_devices::network_address::Address;
+use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_devices::probe_protocol::DeviceReport;
 
 /// Timeout in seconds for acquiring the `nodes` lock. Most jobs hold it for milliseconds.
@@ -21,7 +21,7 @@ const LOCK_TIMEOUT_S: u64 = 60;
 const STEADY_S: u64 = 5;
 
 /// The cluster node that this action may take down, if any.
-pub(crate) fn affected_cluster_node(machine: &DeviceHandle<'_>) -> Option<u32> {
+pub(crate) fn affected_cluster_node(machine: &DeviceActionContext<'_>) -> Option<u32> {
     let is_member = |node: &u32| machine.run.world().latest_state().members.contains_key(node);
     machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
 }
@@ -29,7 +29,7 @@ pub(crate) fn affected_cluster_node(machine: &DeviceHandle<'_>) -> Option<u32> {
 /// Declines the job if the device appears to be a cluster node but its registry entry's `node`
 /// field does not name that node. Without the field, the action would skip the quorum check.
 pub(crate) fn check_cluster_node_declared(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     report: &DeviceReport,
 ) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
@@ -62,7 +62,8 @@ fn node_identifying_attribute(
     hosts.extend([&target.name, &target.address.host].into_iter().chain(&entry.also).cloned());
     let is_device = |host: &str| hosts.iter().any(|own| own.eq_ignore_ascii_case(host));
     let uuid = report.systems.first().map_or(&target.is, |system| &system.is).uuid.as_deref();
-    let advertised = member["address"].as_str().and_then(|text| Address::parse(text).ok());
+    let advertised =
+        member["address"].as_str().and_then(|text| ValidatedNetworkAddress::parse(text).ok());
     let mut addresses =
         json_array_strings(&machine["addresses"]).chain(advertised.iter().map(|a| &*a.host));
     let signs = [
@@ -76,7 +77,7 @@ fn node_identifying_attribute(
 /// Declines the job if the device is a voter and the other online voters are not a majority of all
 /// voters. The nodes in `gone` count as offline.
 pub(crate) fn check_quorum_survives(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     gone: &[u32],
 ) -> Result<(), JobError> {
     let world = machine.run.world();
@@ -114,7 +115,9 @@ pub(crate) fn check_quorum_survives(
 
 /// Like `check_quorum_survives`, but counts only voters that the master hears from after this call
 /// begins.
-pub(crate) async fn confirm_quorum_survives(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) async fn confirm_quorum_survives(
+    machine: &DeviceActionContext<'_>,
+) -> Result<(), JobError> {
     let world = machine.run.world();
     let since_us = machine.run.clock().cluster_time_us();
     let check = || {
@@ -131,12 +134,12 @@ pub(crate) async fn confirm_quorum_survives(machine: &DeviceHandle<'_>) -> Resul
 
 /// If the action may take down a cluster node, acquires the `nodes` lock and confirms the majority.
 /// Transfers leadership if that node is the master.
-pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     if affected_cluster_node(machine).is_none() {
         return Ok(());
     }
     let world = machine.run.world();
-    let lock = [Lock::write("nodes")];
+    let lock = [JobPathLock::write("nodes")];
     let began_s = machine.now_s();
     while !machine.current_job()?.locks.contains(&lock[0]) {
         // A job from the previous feature level cannot acquire a lock while it runs.
@@ -156,7 +159,9 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<()
 }
 
 /// Transfers leadership if the action may take down the master.
-pub(crate) async fn step_down_if_affected(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) async fn step_down_if_affected(
+    machine: &DeviceActionContext<'_>,
+) -> Result<(), JobError> {
     let world = machine.run.world();
     if affected_cluster_node(machine) == Some(world.cluster().master_and_term().0) {
         world.cluster().transfer_leadership(&[]).await?;
@@ -167,16 +172,16 @@ pub(crate) async fn step_down_if_affected(machine: &DeviceHandle<'_>) -> Result<
 
 /// Waits until the master sees the affected cluster node in its expected state: ready again, or
 /// offline after a power-off. The job holds the `nodes` lock meanwhile.
-pub(crate) async fn wait_for_node_state(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) async fn wait_for_node_state(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let has_acted = machine.current_job()?.has_device_request_intent();
     let Some(node) = affected_cluster_node(machine).filter(|_| has_acted) else { return Ok(()) };
     let world = machine.run.world();
-    let is_off = matches!(machine.call.verb, ActionKind::SetPower(_));
+    let is_off = matches!(machine.call.verb, DeviceActionKind::SetPower(_));
     let is_settled = || match world.cluster().node_state(node) {
         NodeState::Online => !is_off && world.cluster().is_caught_up(node),
         _ => is_off,
     };
-    let began_s = machine.memoize_time("settling").await?;
+    let began_s = machine.memoize_cluster_time("settling").await?;
     let wait = async {
         let mut since_s = machine.now_s();
         while !is_settled() || machine.now_s() < since_s + STEADY_S {

@@ -3,24 +3,24 @@
 
 use super::action_output::ActionOutput;
 use super::device_handle::{
-    DEVICE_POLICY, Delivery, DeviceHandle, EXTERNAL_POLICY, RESTORE_POLICY,
+    DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY, RESTORE_POLICY,
 };
 use super::{preconditions, quorum_guard, set_power};
 use crate::JobError;
 use serde_json::json;
-use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
-use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
+use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::machine_status::{self, MachineStatus};
 use tiebeam_devices::restart_watch::{RestartOutcome, RestartWatch};
 
 /// An escalation step whose request may have reached the machine.
-struct RestartAttempt {
-    rung: LadderStep,
+struct DeviceRestartAttempt {
+    rung: RebootEscalationStep,
     /// The key prefix of this attempt's memoized values and commands.
     key: String,
     before: MachineStatus,
-    step: DeviceRequest,
-    sent: Delivery,
+    step: DeviceActionRequest,
+    sent: DeviceRequestDelivery,
     /// The cluster time, in seconds, of the request's intent entry in the log.
     began_s: u64,
 }
@@ -29,25 +29,25 @@ struct RestartAttempt {
 /// status.
 type WatchResult = (RestartOutcome, MachineStatus, u64);
 
-struct Escalation<'a> {
-    machine: &'a DeviceHandle<'a>,
+struct DeviceRestartEscalation<'a> {
+    machine: &'a DeviceActionContext<'a>,
     job_output: &'a mut ActionOutput,
     /// One message for each escalation step that failed.
     failures: Vec<String>,
     /// The most recently polled status.
     status: MachineStatus,
-    last: Option<RestartAttempt>,
+    last: Option<DeviceRestartAttempt>,
     /// Whether the job has cut the power and no later poll has shown that the power is on.
     is_left_off: bool,
 }
 
 /// Performs `device_reboot`, and `device_power` with reset or cycle.
 pub(super) async fn restart_device(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     job_output: &mut ActionOutput,
 ) -> Result<(), JobError> {
-    let status = machine.memoize("sight", probe_after_bmc_idle(machine)).await?;
-    let mut escalation = Escalation {
+    let status = machine.memoize("sight", prepare_outage_and_probe(machine)).await?;
+    let mut escalation = DeviceRestartEscalation {
         machine,
         job_output,
         failures: Vec::new(),
@@ -65,20 +65,26 @@ pub(super) async fn restart_device(
 
 /// Waits for the BMC and the `nodes` lock, then polls. The poll comes last, because the machine may
 /// come up during those waits.
-async fn probe_after_bmc_idle(machine: &DeviceHandle<'_>) -> Result<MachineStatus, JobError> {
+async fn prepare_outage_and_probe(
+    machine: &DeviceActionContext<'_>,
+) -> Result<MachineStatus, JobError> {
     preconditions::wait_until_bmc_idle(machine).await?;
     if !machine.current_job()?.has_device_request_intent() {
         quorum_guard::prepare_node_outage(machine).await?;
     }
-    Ok(MachineStatus::from_report(&machine.poll_until_reachable(&machine_status::CHECKS).await?))
+    Ok(MachineStatus::from_report(
+        &machine.poll_until_state_check_runs(&machine_status::CHECKS).await?,
+    ))
 }
 
-impl Escalation<'_> {
+impl DeviceRestartEscalation<'_> {
     async fn try_all_steps(&mut self) -> Result<(), JobError> {
         let rungs = self.machine.call.escalation_steps(self.machine.device);
-        for (at, rung) in rungs.iter().enumerate().filter(|(_, rung)| **rung != LadderStep::Tell) {
+        for (at, rung) in
+            rungs.iter().enumerate().filter(|(_, rung)| **rung != RebootEscalationStep::Tell)
+        {
             // Name a program step by its index, because command keys appear in file names and URLs.
-            let key = if matches!(rung, LadderStep::Program(_)) {
+            let key = if matches!(rung, RebootEscalationStep::Program(_)) {
                 format!("program-{at}")
             } else {
                 rung.to_string()
@@ -91,7 +97,7 @@ impl Escalation<'_> {
             }
         }
         let text = format!("no escalation step worked. {}", self.failures.join(". "));
-        if rungs.contains(&LadderStep::Tell) {
+        if rungs.contains(&RebootEscalationStep::Tell) {
             self.run_failure_notifier(&text).await?;
         }
         let is_unreachable = self.status.power.is_err() && !self.status.is_responsive();
@@ -109,7 +115,7 @@ impl Escalation<'_> {
     async fn has_recovered_late(&mut self, key: &str) -> Result<bool, JobError> {
         let Some(last) = &self.last else { return Ok(false) };
         let machine = self.machine;
-        let poll = async { Ok((probe_after_bmc_idle(machine).await?, machine.now_s())) };
+        let poll = async { Ok((prepare_outage_and_probe(machine).await?, machine.now_s())) };
         let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
         let is_back = last.rebuild_restart_watch(machine, at_s).process_poll(&status, 0)
             == Some(RestartOutcome::Up);
@@ -121,7 +127,11 @@ impl Escalation<'_> {
     }
 
     /// Tries one escalation step. Returns true if the machine is up again.
-    async fn try_step(&mut self, rung: &LadderStep, key: String) -> Result<bool, JobError> {
+    async fn try_step(
+        &mut self,
+        rung: &RebootEscalationStep,
+        key: String,
+    ) -> Result<bool, JobError> {
         let machine = self.machine;
         let step = match rung.to_device_request(machine.registry, machine.device, &self.status) {
             Ok(step) => step,
@@ -138,7 +148,7 @@ impl Escalation<'_> {
                 preconditions::check_before_send(machine),
             )
             .await?;
-        if answer.sent == Delivery::NotSent {
+        if answer.sent == DeviceRequestDelivery::NotSent {
             return Ok(self.record_failure(rung, &answer.message));
         }
         let expires_us =
@@ -146,8 +156,8 @@ impl Escalation<'_> {
         let began_s = (expires_us / 1_000_000).saturating_sub(step.time_limit_s());
         let rung = rung.clone();
         let before = self.status.clone();
-        let attempt = RestartAttempt { rung, key, before, step, sent: answer.sent, began_s };
-        let (verdict, status, at_s) = self.watch_attempt(&attempt).await?;
+        let attempt = DeviceRestartAttempt { rung, key, before, step, sent: answer.sent, began_s };
+        let (verdict, status, at_s) = self.watch_and_restore_power(&attempt).await?;
         let entry = &machine.device.entry;
         let why = match (verdict, &status.login) {
             (RestartOutcome::Up, _) => {
@@ -170,22 +180,28 @@ impl Escalation<'_> {
 
     /// Records an escalation step that did not work. Always returns false, for the caller to pass
     /// on.
-    fn record_failure(&mut self, rung: &LadderStep, why: &str) -> bool {
+    fn record_failure(&mut self, rung: &RebootEscalationStep, why: &str) -> bool {
         self.failures.push(format!("{rung}: {why}"));
         false
     }
 
     /// Watches the machine, and restores its power if a power cycle left it off.
-    async fn watch_attempt(&mut self, attempt: &RestartAttempt) -> Result<WatchResult, JobError> {
+    async fn watch_and_restore_power(
+        &mut self,
+        attempt: &DeviceRestartAttempt,
+    ) -> Result<WatchResult, JobError> {
         let machine = self.machine;
         let key = &attempt.key;
-        let DeviceRequest::Cycle { feeds, .. } = &attempt.step else {
+        let DeviceActionRequest::Cycle { feeds, .. } = &attempt.step else {
             return attempt.poll_until_outcome(machine, 1).await;
         };
-        self.is_left_off = attempt.sent != Delivery::Complete;
+        self.is_left_off = attempt.sent != DeviceRequestDelivery::Complete;
         if self.is_left_off && !feeds.is_empty() {
             self.is_left_off = !self
-                .send_power_restore(&format!("{key}-feed"), DeviceRequest::Feed(feeds.clone()))
+                .send_power_restore(
+                    &format!("{key}-feed"),
+                    DeviceActionRequest::Feed(feeds.clone()),
+                )
                 .await?;
         }
         let mut watched = attempt.poll_until_outcome(machine, 1).await;
@@ -198,7 +214,10 @@ impl Escalation<'_> {
             // A stopping job cannot poll any more, so send a power-on request without reading the
             // power state. Power-on does not harm a running machine.
             self.is_left_off = !self
-                .send_power_restore(&format!("{key}-on"), DeviceRequest::Power(PowerRequest::On))
+                .send_power_restore(
+                    &format!("{key}-on"),
+                    DeviceActionRequest::Power(PowerRequest::On),
+                )
                 .await?;
         }
         if watched
@@ -210,56 +229,60 @@ impl Escalation<'_> {
         watched
     }
 
-    async fn send_power_restore(&self, key: &str, step: DeviceRequest) -> Result<bool, JobError> {
+    async fn send_power_restore(
+        &self,
+        key: &str,
+        step: DeviceActionRequest,
+    ) -> Result<bool, JobError> {
         Ok(self
             .machine
             .send_at_most_once(key, (step, RESTORE_POLICY), self.machine.choose_sender_node())
             .await?
             .sent
-            == Delivery::Complete)
+            == DeviceRequestDelivery::Complete)
     }
 
     async fn run_failure_notifier(&mut self, error: &str) -> Result<(), JobError> {
         let machine = self.machine;
-        let Ok(DeviceRequest::Program { program, .. }) =
-            LadderStep::Tell.to_device_request(machine.registry, machine.device, &self.status)
+        let Ok(DeviceActionRequest::Program { program, .. }) = RebootEscalationStep::Tell
+            .to_device_request(machine.registry, machine.device, &self.status)
         else {
             return Ok(());
         };
-        let step = DeviceRequest::Program {
+        let step = DeviceActionRequest::Program {
             program,
             words: [("error".to_owned(), error.to_owned())].into(),
         };
         let master = async { Ok(machine.run.master_node_id()) };
         let answer = machine.send_at_most_once("tell", (step, EXTERNAL_POLICY), master).await?;
         self.record_failure(
-            &LadderStep::Tell,
-            if answer.sent == Delivery::Complete { "done" } else { &answer.message },
+            &RebootEscalationStep::Tell,
+            if answer.sent == DeviceRequestDelivery::Complete { "done" } else { &answer.message },
         );
         Ok(())
     }
 }
 
-impl RestartAttempt {
-    fn down_time_key(&self) -> String {
+impl DeviceRestartAttempt {
+    fn first_seen_down_key(&self) -> String {
         format!("{}-down", self.key)
     }
 
     /// The recorded cluster time, in seconds, at which the machine was first seen down, possibly by
     /// an earlier master.
-    fn recorded_down_time_s(&self, machine: &DeviceHandle<'_>) -> Option<u64> {
-        machine.run.world().recorded_value(&self.down_time_key())?.as_u64()
+    fn recorded_first_seen_down_s(&self, machine: &DeviceActionContext<'_>) -> Option<u64> {
+        machine.run.world().recorded_value(&self.first_seen_down_key())?.as_u64()
     }
 
     fn rebuild_restart_watch<'a>(
         &'a self,
-        machine: &'a DeviceHandle<'_>,
+        machine: &'a DeviceActionContext<'_>,
         since_s: u64,
     ) -> RestartWatch<'a> {
         let mut watch = RestartWatch::new(machine.device, &self.before);
-        watch.has_cut_power = matches!(self.step, DeviceRequest::Cycle { .. });
+        watch.has_cut_power = matches!(self.step, DeviceActionRequest::Cycle { .. });
         watch.down_after_s =
-            self.recorded_down_time_s(machine).map(|down_s| down_s.saturating_sub(since_s));
+            self.recorded_first_seen_down_s(machine).map(|down_s| down_s.saturating_sub(since_s));
         watch
     }
 
@@ -267,25 +290,27 @@ impl RestartAttempt {
     /// immediately, because a new master would otherwise restart it a second time.
     async fn poll_until_outcome(
         &self,
-        machine: &DeviceHandle<'_>,
+        machine: &DeviceActionContext<'_>,
         nth: u32,
     ) -> Result<WatchResult, JobError> {
-        if self.sent == Delivery::Complete && matches!(self.step, DeviceRequest::Cycle { .. }) {
+        if self.sent == DeviceRequestDelivery::Complete
+            && matches!(self.step, DeviceActionRequest::Cycle { .. })
+        {
             // A completed power cycle has already read the power state as off, so record the
             // machine as down.
-            machine.memoize_time(&self.down_time_key()).await?;
+            machine.memoize_cluster_time(&self.first_seen_down_key()).await?;
         }
-        let since_s = machine.memoize_time(&format!("{}-since-{nth}", self.key)).await?;
+        let since_s = machine.memoize_cluster_time(&format!("{}-since-{nth}", self.key)).await?;
         let mut watch = self.rebuild_restart_watch(machine, since_s);
         let is_by_bmc =
-            matches!(&self.step, DeviceRequest::Cycle { feeds, .. } if feeds.is_empty());
-        watch.may_be_off = is_by_bmc && self.sent != Delivery::Complete && nth == 1;
+            matches!(&self.step, DeviceActionRequest::Cycle { feeds, .. } if feeds.is_empty());
+        watch.may_be_off = is_by_bmc && self.sent != DeviceRequestDelivery::Complete && nth == 1;
         let poll = async {
             loop {
                 let status = machine.probe_status().await?;
                 let verdict = watch.process_poll(&status, machine.now_s().saturating_sub(since_s));
                 if watch.down_after_s.is_some() {
-                    machine.memoize_time(&self.down_time_key()).await?;
+                    machine.memoize_cluster_time(&self.first_seen_down_key()).await?;
                 }
                 match verdict {
                     Some(verdict) => return Ok((verdict, status, machine.now_s())),
@@ -296,11 +321,11 @@ impl RestartAttempt {
         machine.memoize(&format!("{}-verdict-{nth}", self.key), poll).await
     }
 
-    fn success_output(&self, machine: &DeviceHandle<'_>, up_s: u64) -> ActionOutput {
+    fn success_output(&self, machine: &DeviceActionContext<'_>, up_s: u64) -> ActionOutput {
         let after = |at_s: u64| at_s.saturating_sub(self.began_s);
         ActionOutput {
             by: Some(json!(self.rung.to_string())),
-            down_after_s: self.recorded_down_time_s(machine).map(after),
+            down_after_s: self.recorded_first_seen_down_s(machine).map(after),
             up_after_s: Some(after(up_s)),
             ..ActionOutput::default()
         }

@@ -1,22 +1,22 @@
 //! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
 use super::action_output::ActionOutput;
-use super::device_handle::{DEVICE_POLICY, Delivery, DeviceHandle};
+use super::device_handle::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery};
 use super::preconditions;
 use crate::JobError;
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
-use tiebeam_core::device_action::RequestPolicy;
-use tiebeam_devices::action_request::DeviceRequest;
-use tiebeam_devices::probe_protocol::SurveyKind;
+use tiebeam_core::device_action::DeviceRequestPolicy;
+use tiebeam_devices::action_request::DeviceActionRequest;
+use tiebeam_devices::probe_protocol::ProbeRequestKind;
 
 /// Number of trailing output bytes in the job's result. The command's record holds more.
 const OUTPUT_BYTES: usize = 2000;
 
 /// Performs `device_run` on one device.
 pub(super) async fn run_device_program(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     name: &str,
     job_output: &mut ActionOutput,
 ) -> Result<(), JobError> {
@@ -29,8 +29,8 @@ pub(super) async fn run_device_program(
     // The request never expires. A program's effects are unknown, so it must not be assumed to have
     // ended.
     let request = (
-        DeviceRequest::Program { program, words: BTreeMap::new() },
-        RequestPolicy { expires: false, ..DEVICE_POLICY },
+        DeviceActionRequest::Program { program, words: BTreeMap::new() },
+        DeviceRequestPolicy { expires: false, ..DEVICE_POLICY },
     );
     let answer = machine
         .send_at_most_once("run", request, preconditions::check_before_send(machine))
@@ -39,15 +39,20 @@ pub(super) async fn run_device_program(
     job_output.by = Some(json!(name));
     job_output.output = Some(answer.output[start..].to_owned());
     match answer.sent {
-        Delivery::Complete if rekeys => repin_host_key(machine, boot).await,
-        Delivery::Complete => Ok(()),
-        Delivery::InDoubt => Err(JobError::Indeterminate(answer.message)),
-        Delivery::NotSent | Delivery::Partial => Err(JobError::Failed(answer.message)),
+        DeviceRequestDelivery::Complete if rekeys => repin_host_key(machine, boot).await,
+        DeviceRequestDelivery::Complete => Ok(()),
+        DeviceRequestDelivery::InDoubt => Err(JobError::Indeterminate(answer.message)),
+        DeviceRequestDelivery::NotSent | DeviceRequestDelivery::Partial => {
+            Err(JobError::Failed(answer.message))
+        }
     }
 }
 
-async fn repin_host_key(machine: &DeviceHandle<'_>, boot: Option<String>) -> Result<(), JobError> {
-    let began_s = machine.memoize_time("rekeying").await?;
+async fn repin_host_key(
+    machine: &DeviceActionContext<'_>,
+    boot: Option<String>,
+) -> Result<(), JobError> {
+    let began_s = machine.memoize_cluster_time("rekeying").await?;
     let key = machine.memoize("host-key", wait_for_new_host_key(machine, boot, began_s)).await?;
     let is_registered = machine
         .run
@@ -68,16 +73,17 @@ async fn repin_host_key(machine: &DeviceHandle<'_>, boot: Option<String>) -> Res
 /// Polls until the device presents an ssh host key other than the pinned key, and returns the new
 /// key. Returns `None` on timeout, or if the machine restarts with its old key.
 async fn wait_for_new_host_key(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     boot: Option<String>,
     began_s: u64,
 ) -> Result<Option<String>, JobError> {
     let mut unpinned_device = machine.device.clone();
     unpinned_device.target.bmc = None;
     let old = unpinned_device.target.pins.ssh.take();
-    let unpinned = DeviceHandle::new(machine.run, machine.registry, machine.call, &unpinned_device);
+    let unpinned =
+        DeviceActionContext::new(machine.run, machine.registry, machine.call, &unpinned_device);
     loop {
-        let key = unpinned.probe_once(SurveyKind::Trust, &[]).await?.pins.ssh;
+        let key = unpinned.probe_once(ProbeRequestKind::Trust, &[]).await?.pins.ssh;
         if key.is_some() && key != old {
             return Ok(key);
         }

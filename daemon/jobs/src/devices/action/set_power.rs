@@ -3,22 +3,23 @@
 
 use super::action_output::ActionOutput;
 use super::device_handle::{
-    DEVICE_POLICY, Delivery, DeviceHandle, RESTORE_POLICY, check_failure_error,
+    DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
+    failed_check_to_job_error,
 };
 use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
-use tiebeam_devices::check_kind::Check;
+use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
+use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::Cell;
-use tiebeam_devices::probe_protocol::SurveyKind;
+use tiebeam_devices::probe_protocol::ProbeRequestKind;
 
 /// Maximum number of requests for one power change, because busy BMCs drop some.
 const REQUESTS_MAX: u32 = 5;
 
 /// Performs `device_power` with on, off or soft_off.
 pub(super) async fn set_power(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     to: PowerRequest,
     job_output: &mut ActionOutput,
 ) -> Result<(), JobError> {
@@ -27,7 +28,7 @@ pub(super) async fn set_power(
     job_output.sent = Some(0);
     let before = async {
         let (master, power) = wait_for_power_state(machine, to, 0).await?;
-        Ok((master, power.map_err(|failure| check_failure_error(&failure))?))
+        Ok((master, power.map_err(|failure| failed_check_to_job_error(&failure))?))
     };
     job_output.power = Some(machine.memoize("before", before).await?.1);
     // A second press of the power button could start a machine that has just gone down.
@@ -41,7 +42,7 @@ pub(super) async fn set_power(
         if job_output.power_state() == to.resulting_power_state() {
             break;
         }
-        let request = (DeviceRequest::Power(to), DEVICE_POLICY);
+        let request = (DeviceActionRequest::Power(to), DEVICE_POLICY);
         let answer = machine
             .send_at_most_once(
                 &format!("power-{nth}"),
@@ -50,7 +51,7 @@ pub(super) async fn set_power(
             )
             .await?;
         last_message = answer.message;
-        if answer.sent == Delivery::NotSent {
+        if answer.sent == DeviceRequestDelivery::NotSent {
             return Err(JobError::Failed(last_message));
         }
         job_output.sent = Some(nth);
@@ -60,7 +61,7 @@ pub(super) async fn set_power(
             .await?;
         let unread = |failure| format!("the power cannot be read after the request: {failure}");
         job_output.power = Some(power.map_err(|failure| JobError::Indeterminate(unread(failure)))?);
-        if answer.sent == Delivery::InDoubt
+        if answer.sent == DeviceRequestDelivery::InDoubt
             && job_output.power_state() != to.resulting_power_state()
         {
             return Err(JobError::Indeterminate(last_message));
@@ -74,13 +75,16 @@ pub(super) async fn set_power(
 
 /// Powers on a machine that an escalation step left off, without checking preconditions. `key`
 /// identifies that step.
-pub(super) async fn restore_power(machine: &DeviceHandle<'_>, key: &str) -> Result<(), JobError> {
+pub(super) async fn restore_power(
+    machine: &DeviceActionContext<'_>,
+    key: &str,
+) -> Result<(), JobError> {
     for nth in 1..=REQUESTS_MAX {
         let key = format!("{key}-on-{nth}");
         machine
             .send_at_most_once(
                 &key,
-                (DeviceRequest::Power(PowerRequest::On), RESTORE_POLICY),
+                (DeviceActionRequest::Power(PowerRequest::On), RESTORE_POLICY),
                 machine.choose_sender_node(),
             )
             .await?;
@@ -99,17 +103,18 @@ pub(super) async fn restore_power(machine: &DeviceHandle<'_>, key: &str) -> Resu
 /// Polls the power state until it equals `to` or `wait_s` has passed. Returns the id of the master
 /// that polled, and the last state.
 async fn wait_for_power_state(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     to: PowerRequest,
     wait_s: u64,
 ) -> Result<(u32, Cell), JobError> {
     let began_s = machine.now_s();
     loop {
-        let mut report = machine.probe_once(SurveyKind::Checks, &[Check::Power]).await?;
-        if *report.check_value(&Check::Power) == to.resulting_power_state()
+        let mut report =
+            machine.probe_once(ProbeRequestKind::Checks, &[DeviceCheck::Power]).await?;
+        if *report.value_of_check(&DeviceCheck::Power) == to.resulting_power_state()
             || machine.now_s() >= began_s + wait_s
         {
-            let power = report.cells.remove(&Check::Power).unwrap_or(Ok(Value::Null));
+            let power = report.cells.remove(&DeviceCheck::Power).unwrap_or(Ok(Value::Null));
             return Ok((machine.run.master_node_id(), power));
         }
         machine.backoff(began_s).await?;

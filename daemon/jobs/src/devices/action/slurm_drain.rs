@@ -2,7 +2,8 @@
 
 use super::action_params::DURATION_MAX_S;
 use super::device_handle::{
-    Delivery, DeviceHandle, DeviceRequestResult, EXTERNAL_POLICY, GAVE_UP_KEY, RESTORE_POLICY,
+    DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult, EXTERNAL_POLICY, GAVE_UP_KEY,
+    RESTORE_POLICY,
 };
 use super::{preconditions, quorum_guard};
 use crate::JobError;
@@ -10,11 +11,11 @@ use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use tiebeam_core::membership::NodeState;
 use tiebeam_devices::action_request::{
-    DRAIN_REASON_PREFIX, DeviceRequest, DrainRequest, NOT_RESPONDING,
+    DRAIN_REASON_PREFIX, DeviceActionRequest, NOT_RESPONDING, SlurmDrainRequest,
 };
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, ProbeRequestKind};
 use tiebeam_devices::slurm_node_state;
 use tiebeam_proto::Outcome;
 
@@ -61,16 +62,16 @@ impl SlurmNode {
 
 /// Queries Slurm for the device's status. A cached result may be up to `max_age_s` seconds old.
 pub(crate) async fn query_slurm_status(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     max_age_s: u64,
-) -> Result<SlurmNode, CheckFailure> {
+) -> Result<SlurmNode, DeviceCheckFailure> {
     let entry = &machine.device.entry;
     let target = &machine.device.target;
-    entry
-        .scheduler
-        .ok_or_else(|| CheckFailureKind::Skipped.into_failure("the device has no scheduler"))?;
+    entry.scheduler.ok_or_else(|| {
+        DeviceCheckFailureKind::Skipped.into_failure("the device has no scheduler")
+    })?;
     let survey = DeviceSurvey {
-        question: SurveyKind::Slurm,
+        question: ProbeRequestKind::Slurm,
         timeout_s: POLL_TIMEOUT_S,
         max_age_s,
         counts_jobs: true,
@@ -80,11 +81,13 @@ pub(crate) async fn query_slurm_status(
     let (member, nodes) =
         probe_requests::send_probe_returning_node(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
-    let (node, found) =
-        found.ok_or_else(|| CheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
-    let state = found.check_value(&Check::Slurm).as_str().unwrap_or_default().to_owned();
-    let reason =
-        found.check_value(&Check::Reason).as_str().filter(|reason| *reason != NOT_RESPONDING);
+    let (node, found) = found
+        .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
+    let state = found.value_of_check(&DeviceCheck::Slurm).as_str().unwrap_or_default().to_owned();
+    let reason = found
+        .value_of_check(&DeviceCheck::Reason)
+        .as_str()
+        .filter(|reason| *reason != NOT_RESPONDING);
     let reason = reason.filter(|_| !slurm_node_state::is_in_service(&state));
     Ok(SlurmNode {
         member,
@@ -93,7 +96,7 @@ pub(crate) async fn query_slurm_status(
         foreign_reason: reason
             .filter(|text| slurm_node_state::parse_drain_job_id(text).is_none())
             .map(str::to_owned),
-        jobs: found.check_value(&Check::Jobs).as_u64().unwrap_or(0),
+        jobs: found.value_of_check(&DeviceCheck::Jobs).as_u64().unwrap_or(0),
         queue_error: found.failures().next().map(|failure| failure.why.clone()),
         state,
     })
@@ -102,9 +105,9 @@ pub(crate) async fn query_slurm_status(
 /// Sends a drain, undrain or resume request to Slurm. Retries until it is confirmed or the attempts
 /// are used up.
 pub(crate) async fn send_drain_request(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     key: &str,
-    change: DrainRequest,
+    change: SlurmDrainRequest,
 ) -> Result<DeviceRequestResult, JobError> {
     let first = async {
         query_slurm_status(machine, CACHE_AGE_S)
@@ -112,12 +115,13 @@ pub(crate) async fn send_drain_request(
             .map_err(|failure| JobError::Failed(failure.why))
     };
     let SlurmNode { member, node, .. } = machine.memoize("seat", first).await?;
-    let step = DeviceRequest::Slurm {
+    let step = DeviceActionRequest::Slurm {
         change,
         node,
         reason: format!("{DRAIN_REASON_PREFIX}{}", machine.current_job()?.record.job),
     };
-    let policy = if change == DrainRequest::Undrain { RESTORE_POLICY } else { EXTERNAL_POLICY };
+    let policy =
+        if change == SlurmDrainRequest::Undrain { RESTORE_POLICY } else { EXTERNAL_POLICY };
     let world = machine.run.world();
     let mut attempt = 1;
     loop {
@@ -131,7 +135,7 @@ pub(crate) async fn send_drain_request(
         let answer = machine
             .send_at_most_once(&format!("{key}-{attempt}"), (step.clone(), policy), actor)
             .await?;
-        if answer.sent == Delivery::Complete || attempt == ATTEMPTS_MAX {
+        if answer.sent == DeviceRequestDelivery::Complete || attempt == ATTEMPTS_MAX {
             return Ok(answer);
         }
         attempt += 1;
@@ -140,7 +144,7 @@ pub(crate) async fn send_drain_request(
 
 /// If the `drain` parameter is set, drains the machine in Slurm and waits for its running jobs to
 /// end.
-pub(crate) async fn drain_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     if !machine.run.bool_param("drain", false) {
         return Ok(());
     }
@@ -154,8 +158,8 @@ pub(crate) async fn drain_if_requested(machine: &DeviceHandle<'_>) -> Result<(),
         Ok(machine.now_s())
     };
     let began_s = machine.memoize("draining", begin).await?;
-    match send_drain_request(machine, "drain", DrainRequest::Drain).await? {
-        DeviceRequestResult { sent: Delivery::Complete, .. } => {
+    match send_drain_request(machine, "drain", SlurmDrainRequest::Drain).await? {
+        DeviceRequestResult { sent: DeviceRequestDelivery::Complete, .. } => {
             machine
                 .memoize(
                     "drained",
@@ -173,7 +177,7 @@ pub(crate) async fn drain_if_requested(machine: &DeviceHandle<'_>) -> Result<(),
 
 /// Waits until a drained machine has no Slurm jobs. Stops early if `check` fails.
 pub(crate) async fn wait_until_drained(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     began_s: u64,
     check: &(dyn Fn() -> Result<(), JobError> + Sync),
 ) -> Result<(), JobError> {
@@ -206,7 +210,7 @@ pub(crate) async fn wait_until_drained(
 /// Reverts the Slurm drain that this job set, if the job fails with `error` before its first
 /// request to the device.
 pub(crate) async fn revert_drain(
-    machine: &DeviceHandle<'_>,
+    machine: &DeviceActionContext<'_>,
     error: &JobError,
 ) -> Result<(), JobError> {
     let job = machine.current_job()?;
@@ -219,15 +223,15 @@ pub(crate) async fn revert_drain(
     // Record the failure before undraining. Otherwise a replay of the job function on a new master
     // could act on a machine that accepts Slurm jobs again.
     machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
-    let answer = send_drain_request(machine, "undrain", DrainRequest::Undrain).await?;
-    if answer.sent != Delivery::Complete {
+    let answer = send_drain_request(machine, "undrain", SlurmDrainRequest::Undrain).await?;
+    if answer.sent != DeviceRequestDelivery::Complete {
         machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.message));
     }
     Ok(())
 }
 
 /// If the `resume` parameter is set, resumes the machine in Slurm once it is up again.
-pub(crate) async fn resume_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+pub(crate) async fn resume_if_requested(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     if machine.run.bool_param("resume", false) {
         resume_in_slurm(machine).await?;
     }
@@ -236,10 +240,10 @@ pub(crate) async fn resume_if_requested(machine: &DeviceHandle<'_>) -> Result<()
 
 /// Clears the drain that this cluster set. Warns and returns false if another drain reason keeps
 /// the machine drained.
-pub(crate) async fn resume_in_slurm(machine: &DeviceHandle<'_>) -> Result<bool, JobError> {
+pub(crate) async fn resume_in_slurm(machine: &DeviceActionContext<'_>) -> Result<bool, JobError> {
     let DeviceRequestResult { sent, message: said, .. } =
-        send_drain_request(machine, "resume", DrainRequest::Resume).await?;
-    if sent != Delivery::Complete {
+        send_drain_request(machine, "resume", SlurmDrainRequest::Resume).await?;
+    if sent != DeviceRequestDelivery::Complete {
         return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
     }
     let still_drained = said.starts_with(tiebeam_devices::action_request::REASON_KEPT);

@@ -7,8 +7,8 @@ use super::operation::FlashOperation;
 use super::restart;
 use crate::JobError;
 use crate::devices::action::quorum_guard;
-use tiebeam_devices::action_request::{DeviceRequest, PowerRequest};
-use tiebeam_devices::firmware::bmc_task::TaskPhase;
+use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
+use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::flash_outcome::{
     AGREEING_POLLS, RunningVersion, STALE_VERSION_POLLS,
 };
@@ -20,7 +20,7 @@ type VersionReading = Option<(RunningVersion, Option<String>)>;
 pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, JobError> {
     let mut found = operation.machine.memoize("runs", poll_stable_version(operation, true)).await?;
     if found.is_none() {
-        restart::send_with_retry(operation, "revive", DeviceRequest::Power(PowerRequest::On))
+        restart::send_with_retry(operation, "revive", DeviceActionRequest::Power(PowerRequest::On))
             .await?;
         found = operation
             .machine
@@ -131,7 +131,7 @@ async fn poll_stable_version(
             .find(|task| Some(&task.path) == operation.task.as_ref())
             .cloned()
             .or(own_task);
-        let is_writing = tasks.iter().any(|task| task.phase == TaskPhase::Running);
+        let is_writing = tasks.iter().any(|task| task.phase == BmcTaskPhase::Running);
         // Some BMCs keep the machine off while they write.
         if !polled.has_power_state("off") || is_writing {
             powered = operation.start_poll_timer();

@@ -14,31 +14,33 @@ pub use preflight::poll_full_inventory;
 
 use super::lookups;
 use super::update_options::{self, ACT_PARAMS};
-use crate::devices::action::device_handle::{Delivery, DeviceHandle, GAVE_UP_KEY, RESTORE_POLICY};
-use crate::firmware::target_result::RowResult;
+use crate::devices::action::device_handle::{
+    DeviceActionContext, DeviceRequestDelivery, GAVE_UP_KEY, RESTORE_POLICY,
+};
+use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use operation::FlashOperation;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_devices::action_request::{DeviceRequest, UpdateRequest};
-use tiebeam_devices::firmware::image::Restart;
+use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, DeviceActionRequest};
+use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
 /// The output of `firmware_flash`.
 #[derive(Default, Serialize)]
 struct FlashOutput {
-    result: RowResult,
+    result: FirmwareTargetOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
     to: String,
     /// Absent if the job ended before its first attempt.
     #[serde(flatten)]
-    write: Option<WriteAttempts>,
+    write: Option<FirmwareWriteAttempts>,
 }
 
 #[derive(Serialize)]
-struct WriteAttempts {
+struct FirmwareWriteAttempts {
     task: Option<String>,
     attempts: Vec<String>,
 }
@@ -47,28 +49,29 @@ struct WriteAttempts {
 pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
     let (mut registry, device) = update_options::resolve_device(&run.state(), run.params())?;
     let image = lookups::find_image(&run.state(), run.params())?;
-    if image.required_restart() == Restart::Outlet {
+    if image.required_restart() == FirmwareRestartKind::Outlet {
         registry = DeviceRegistry::from_config(&run.state().config).retain_pdu_neighbors(&device);
     }
-    let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
+    let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
     let mut output = FlashOutput { to: image.version.clone(), ..FlashOutput::default() };
     let ended = async {
-        let ends_s =
-            machine.memoize_time("began").await? + update_options::flash_limit_s(run.params());
+        let ends_s = machine.memoize_cluster_time("began").await?
+            + update_options::flash_limit_s(run.params());
         let before =
             machine.memoize("before", preflight::run_preflight_checks(&machine, &image)).await?;
         output.from = Some(before.item.version.clone());
         if image.matches_version(&before.item.version) && !run.bool_param("same", false) {
-            return Ok(RowResult::Already);
+            return Ok(FirmwareTargetOutcome::Already);
         }
         let mut operation = FlashOperation::new(&machine, &image, before, ends_s);
         let ended = match Box::pin(write_restart_and_confirm(&mut operation)).await {
             Ok(version) => Ok(version),
             Err(error) => Err(abort_flash(&operation, error).await?),
         };
-        output.write = Some(WriteAttempts { task: operation.task, attempts: operation.attempts });
+        output.write =
+            Some(FirmwareWriteAttempts { task: operation.task, attempts: operation.attempts });
         output.to = ended?;
-        Ok(RowResult::Updated)
+        Ok(FirmwareTargetOutcome::Updated)
     };
     let error: JobError = match ended.await {
         Ok(result) => return Ok(json!(FlashOutput { result, ..output })),
@@ -76,11 +79,15 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
     };
     let (outcome, result) =
         match (error.outcome(), machine.current_job()?.has_device_request_intent()) {
-            (Outcome::Indeterminate, true) => (Outcome::Indeterminate, RowResult::Unknown),
-            (_, true) => (Outcome::Failed, RowResult::Failed),
-            (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => (stop, RowResult::NotRun),
-            (Outcome::Conflict, _) => (Outcome::Conflict, RowResult::Declined),
-            _ => (Outcome::Declined, RowResult::Declined),
+            (Outcome::Indeterminate, true) => {
+                (Outcome::Indeterminate, FirmwareTargetOutcome::Unknown)
+            }
+            (_, true) => (Outcome::Failed, FirmwareTargetOutcome::Failed),
+            (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => {
+                (stop, FirmwareTargetOutcome::NotRun)
+            }
+            (Outcome::Conflict, _) => (Outcome::Conflict, FirmwareTargetOutcome::Declined),
+            _ => (Outcome::Declined, FirmwareTargetOutcome::Declined),
         };
     let output = json!(FlashOutput { result, ..output });
     Err(JobError::Partly { outcome, text: error.to_string(), output })
@@ -123,11 +130,11 @@ async fn abort_flash(
     if let Some(task) =
         operation.task.clone().filter(|_| operation.is_staged || is_stopped && !operation.was_down)
     {
-        let step = DeviceRequest::Update(UpdateRequest::Withdraw { task });
+        let step = DeviceActionRequest::Update(BmcFirmwareUpdateRequest::Withdraw { task });
         let answer = machine
             .send_at_most_once("withdraw", (step, RESTORE_POLICY), machine.choose_sender_node())
             .await?;
-        if answer.sent == Delivery::Complete {
+        if answer.sent == DeviceRequestDelivery::Complete {
             let text = format!("{why}; the task that waited in the BMC is deleted");
             return Ok(if (operation.may_be_off || operation.may_go_down) && !is_definite {
                 JobError::Indeterminate(text)

@@ -3,22 +3,22 @@
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::poll_timer::PollTimer;
 use super::super::update_options::flash_limit_s;
-use super::preflight::Preflight;
+use super::preflight::DeviceStateBeforeFlash;
 use crate::JobError;
-use crate::devices::action::device_handle::{DeviceHandle, DeviceRequestResult};
+use crate::devices::action::device_handle::{DeviceActionContext, DeviceRequestResult};
 use crate::devices::action::{preconditions, quorum_guard};
-use crate::world_traits::{ChildJob, ChildOptions};
+use crate::world_traits::{ChildJob, ChildJobOptions};
 use serde_json::json;
 use tiebeam_devices::action_request::UpdateResponse;
-use tiebeam_devices::check_kind::Check;
-use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_kind::DeviceCheck;
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::firmware::bmc_inventory::PollDepth;
+use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{
     RunningVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
 };
-use tiebeam_devices::firmware::image::{Component, Image};
-use tiebeam_devices::probe_protocol::SurveyKind;
+use tiebeam_devices::firmware::image::{FirmwareComponentKind, FirmwareImageMetadata};
+use tiebeam_devices::probe_protocol::ProbeRequestKind;
 
 /// The key under which the job records the BMC's new pin.
 const REPIN_KEY: &str = "repin";
@@ -29,10 +29,10 @@ const DENIAL_PAUSE_POLLS: u64 = 2;
 /// memoized values.
 pub struct FlashOperation<'a> {
     /// The device that is being updated.
-    pub machine: &'a DeviceHandle<'a>,
-    pub image: &'a Image,
+    pub machine: &'a DeviceActionContext<'a>,
+    pub image: &'a FirmwareImageMetadata,
     /// The machine's state before the update.
-    pub before: Preflight,
+    pub before: DeviceStateBeforeFlash,
     /// The path of the task that the BMC returned for the update request. This task is certain to
     /// belong to this update.
     pub task: Option<String>,
@@ -64,9 +64,9 @@ pub fn parse_update_response(answer: &DeviceRequestResult) -> UpdateResponse {
 impl<'a> FlashOperation<'a> {
     /// Creates the state of an update that must finish by `deadline_s`, in cluster time.
     pub fn new(
-        machine: &'a DeviceHandle<'a>,
-        image: &'a Image,
-        before: Preflight,
+        machine: &'a DeviceActionContext<'a>,
+        image: &'a FirmwareImageMetadata,
+        before: DeviceStateBeforeFlash,
         deadline_s: u64,
     ) -> Self {
         let may_write = false;
@@ -110,7 +110,7 @@ impl<'a> FlashOperation<'a> {
         if now_s
             > run.world().latest_state().clock_us / 1_000_000 + flash_limit_s(run.params()) / 16
         {
-            self.machine.memoize_time(&format!("alive-{now_s}")).await?;
+            self.machine.memoize_cluster_time(&format!("alive-{now_s}")).await?;
         }
         wait.report_and_sleep(
             percent,
@@ -147,7 +147,7 @@ impl<'a> FlashOperation<'a> {
     }
 
     fn bmc_may_restart(&self) -> bool {
-        self.image.component == Component::Bmc && self.may_write
+        self.image.component == FirmwareComponentKind::Bmc && self.may_write
     }
 
     /// Whether the caller asked the BMC to apply the image immediately (`when: now`).
@@ -166,16 +166,16 @@ impl<'a> FlashOperation<'a> {
 
     /// Polls the BMC, and retries until it responds.
     pub async fn poll_bmc(&self) -> Result<FirmwareStatus, JobError> {
-        let DeviceHandle { run, registry, call, device, .. } = self.machine;
+        let DeviceActionContext { run, registry, call, device, .. } = self.machine;
         let wait = self.start_poll_timer();
         let mut denied = None;
         loop {
             let pinned =
                 self.device_with_pin(self.accepted_bmc_pin().or(device.target.pins.bmc.clone()));
-            let machine = DeviceHandle::new(run, registry, call, &pinned);
+            let machine = DeviceActionContext::new(run, registry, call, &pinned);
             let mut failure = match inventory::poll_firmware_status(
                 &machine,
-                PollDepth::Watch(self.task.clone()),
+                FirmwarePollDepth::Watch(self.task.clone()),
             )
             .await?
             {
@@ -185,7 +185,7 @@ impl<'a> FlashOperation<'a> {
                 }
                 Err(failure) => failure,
             };
-            if failure.fault == CheckFailureKind::Changed && self.may_accept_new_key() {
+            if failure.fault == DeviceCheckFailureKind::Changed && self.may_accept_new_key() {
                 let Some(next) = self.accept_new_bmc_key().await? else { continue };
                 failure = next;
             }
@@ -214,12 +214,12 @@ impl<'a> FlashOperation<'a> {
 
     /// Accepts the BMC's new TLS key if the BMC still reports the same UUID and serial number.
     /// Otherwise returns the failure.
-    async fn accept_new_bmc_key(&self) -> Result<Option<CheckFailure>, JobError> {
-        let DeviceHandle { run, registry, call, device, .. } = self.machine;
+    async fn accept_new_bmc_key(&self) -> Result<Option<DeviceCheckFailure>, JobError> {
+        let DeviceActionContext { run, registry, call, device, .. } = self.machine;
         let mut unpinned = self.device_with_pin(None);
         unpinned.target.ssh = None;
-        let found = DeviceHandle::new(run, registry, call, &unpinned)
-            .probe_once(SurveyKind::Trust, &[Check::Bmc])
+        let found = DeviceActionContext::new(run, registry, call, &unpinned)
+            .probe_once(ProbeRequestKind::Trust, &[DeviceCheck::Bmc])
             .await?;
         let identity = &device.entry.is;
         let is_same = found
@@ -227,7 +227,8 @@ impl<'a> FlashOperation<'a> {
             .iter()
             .any(|one| (&one.is.uuid, &one.is.serial) == (&identity.uuid, &identity.serial));
         let mismatch = (!is_same).then(|| {
-            CheckFailureKind::Changed.into_failure("another machine answers; see device_trust")
+            DeviceCheckFailureKind::Changed
+                .into_failure("another machine answers; see device_trust")
         });
         match found.failures().next().cloned().or(mismatch) {
             None => {
@@ -247,7 +248,7 @@ impl<'a> FlashOperation<'a> {
         let child = ChildJob::for_config_write(
             "device_repin",
             params,
-            &ChildOptions { charged_permit: paid, ..ChildOptions::default() },
+            &ChildJobOptions { charged_permit: paid, ..ChildJobOptions::default() },
         );
         let stored =
             self.machine.memoize("repinned", self.machine.run.run_required_child(child)).await;

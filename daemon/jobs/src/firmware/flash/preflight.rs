@@ -4,21 +4,23 @@ use super::super::inventory::{self, FirmwareStatus};
 use super::super::poll_timer::PollTimer;
 use super::super::{preconditions, update_options};
 use crate::JobError;
-use crate::devices::action::device_handle::DeviceHandle;
+use crate::devices::action::device_handle::DeviceActionContext;
 use crate::devices::action::preconditions::{self as acts, decline_if};
 use crate::devices::action::quorum_guard;
 use serde::{Deserialize, Serialize};
-use tiebeam_devices::escalation_step::LadderStep;
-use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, PollDepth};
+use tiebeam_devices::escalation_step::RebootEscalationStep;
+use tiebeam_devices::firmware::bmc_inventory::{FirmwareItem, FirmwarePollDepth};
 use tiebeam_devices::firmware::flash_outcome::STALE_VERSION_POLLS;
-use tiebeam_devices::firmware::image::{Image, Restart, images_from_config};
-use tiebeam_devices::firmware::image_selection::{ImageSelector, SelectionOptions};
+use tiebeam_devices::firmware::image::{
+    FirmwareImageMetadata, FirmwareRestartKind, images_from_config,
+};
+use tiebeam_devices::firmware::image_selection::{FirmwareSelectionOptions, ImageSelector};
 use tiebeam_devices::machine_status::MachineStatus;
-use tiebeam_devices::probe_protocol::SurveyKind;
+use tiebeam_devices::probe_protocol::ProbeRequestKind;
 
 /// The machine's state before the update. It is persisted, so the fields must stay compatible.
 #[derive(Serialize, Deserialize)]
-pub struct Preflight {
+pub struct DeviceStateBeforeFlash {
     pub seen: FirmwareStatus,
     /// The inventory item of the firmware target to update.
     pub item: FirmwareItem,
@@ -27,13 +29,16 @@ pub struct Preflight {
 }
 
 /// Reads the full inventory. An unresponsive BMC is retried for a limited time.
-pub async fn poll_full_inventory(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, JobError> {
+pub async fn poll_full_inventory(
+    machine: &DeviceActionContext<'_>,
+) -> Result<FirmwareStatus, JobError> {
     let mut failure_timer = None;
     loop {
-        let failure = match inventory::poll_firmware_status(machine, PollDepth::Full).await? {
-            Ok(polled) => return Ok(polled),
-            Err(failure) => failure,
-        };
+        let failure =
+            match inventory::poll_firmware_status(machine, FirmwarePollDepth::Full).await? {
+                Ok(polled) => return Ok(polled),
+                Err(failure) => failure,
+            };
         // The timeout starts at the first failed poll, so that a single slow poll cannot exhaust
         // the timeout.
         let wait = *failure_timer.get_or_insert_with(|| PollTimer::new(machine));
@@ -46,9 +51,9 @@ pub async fn poll_full_inventory(machine: &DeviceHandle<'_>) -> Result<FirmwareS
 
 /// Polls the machine, and declines the job unless the image is already running or may be written.
 pub async fn run_preflight_checks(
-    machine: &DeviceHandle<'_>,
-    image: &Image,
-) -> Result<Preflight, JobError> {
+    machine: &DeviceActionContext<'_>,
+    image: &FirmwareImageMetadata,
+) -> Result<DeviceStateBeforeFlash, JobError> {
     let run = machine.run;
     let unheld =
         || "the device is not on hold; run device_hold first, or use firmware_update".to_owned();
@@ -58,7 +63,7 @@ pub async fn run_preflight_checks(
     let item = find_firmware_target(&seen, run.str_param("target").unwrap_or_default())
         .map_err(JobError::Declined)?
         .clone();
-    let before = Preflight { seen, item, sight: machine.probe_status().await? };
+    let before = DeviceStateBeforeFlash { seen, item, sight: machine.probe_status().await? };
     let request = update_options::image_selection_options(run.params());
     let running = &before.item.version;
     if image.matches_version(running) && !request.same {
@@ -69,7 +74,8 @@ pub async fn run_preflight_checks(
     }
     let images = images_from_config(&run.state().config);
     let choice = ImageSelector { images: &images, system: &before.seen.system, item: &before.item };
-    let request = SelectionOptions { to: run.str_param("image").map(str::to_owned), ..request };
+    let request =
+        FirmwareSelectionOptions { to: run.str_param("image").map(str::to_owned), ..request };
     decline_if(
         preconditions::bmc_refusal_reason(&before.seen, run.params())
             .or(choice.select_image(&request).err())
@@ -106,13 +112,13 @@ fn find_firmware_target<'a>(
 
 /// Declines the job before the write if the restart that activates the image would be declined.
 async fn check_restart_allowed(
-    machine: &DeviceHandle<'_>,
-    image: &Image,
-    before: &Preflight,
+    machine: &DeviceActionContext<'_>,
+    image: &FirmwareImageMetadata,
+    before: &DeviceStateBeforeFlash,
 ) -> Result<(), JobError> {
-    if image.required_restart() == Restart::Outlet {
+    if image.required_restart() == FirmwareRestartKind::Outlet {
         decline_if(
-            LadderStep::Outlet
+            RebootEscalationStep::Outlet
                 .to_device_request(machine.registry, machine.device, &before.sight)
                 .err(),
         )?;
@@ -123,7 +129,7 @@ async fn check_restart_allowed(
     }
     quorum_guard::check_cluster_node_declared(
         machine,
-        &machine.probe_once(SurveyKind::Machine, &[]).await?,
+        &machine.probe_once(ProbeRequestKind::Machine, &[]).await?,
     )?;
     machine.wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok()).await;
     quorum_guard::check_quorum_survives(machine, &[])?;

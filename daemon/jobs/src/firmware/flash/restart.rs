@@ -7,15 +7,17 @@ use super::operation::{FlashOperation, parse_update_response};
 use super::write_image;
 use crate::JobError;
 use crate::devices::action::device_handle::{
-    DEVICE_POLICY, Delivery, DeviceHandle, DeviceRequestResult,
+    DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, DeviceRequestResult,
 };
 use crate::devices::action::{preconditions as acts, quorum_guard};
-use tiebeam_devices::action_request::{DeviceRequest, PowerRequest, UpdateRequest};
-use tiebeam_devices::escalation_step::LadderStep;
-use tiebeam_devices::firmware::bmc_inventory::PollDepth;
-use tiebeam_devices::firmware::bmc_task::{BmcTask, TaskPhase};
+use tiebeam_devices::action_request::{
+    BmcFirmwareUpdateRequest, DeviceActionRequest, PowerRequest,
+};
+use tiebeam_devices::escalation_step::RebootEscalationStep;
+use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
+use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, RunningVersion};
-use tiebeam_devices::firmware::image::Restart;
+use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_proto::Outcome;
 
@@ -42,7 +44,7 @@ pub async fn restart_if_needed(operation: &mut FlashOperation<'_>) -> Result<(),
 async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     let kind = operation.image.required_restart();
-    if kind == Restart::None && operation.is_staged {
+    if kind == FirmwareRestartKind::None && operation.is_staged {
         return Err(JobError::failed(
             "the BMC asks for a restart, and the image says `restart: none`",
         ));
@@ -50,7 +52,7 @@ async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
     if operation.image.restart_if_staged && !operation.is_staged {
         return Ok(());
     }
-    if kind == Restart::Host
+    if kind == FirmwareRestartKind::Host
         && operation.applies_immediately()
         && operation.before.seen.firmware.restarts_host_itself
     {
@@ -64,11 +66,14 @@ async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
         operation.is_staged = false;
         return Ok(());
     };
-    if kind == Restart::Bmc {
-        let answer =
-            send_with_retry(operation, "restart", DeviceRequest::Update(UpdateRequest::RestartBmc))
-                .await?;
-        if answer.sent == Delivery::NotSent
+    if kind == FirmwareRestartKind::Bmc {
+        let answer = send_with_retry(
+            operation,
+            "restart",
+            DeviceActionRequest::Update(BmcFirmwareUpdateRequest::RestartBmc),
+        )
+        .await?;
+        if answer.sent == DeviceRequestDelivery::NotSent
             || parse_update_response(&answer).is_accepted() == Some(false)
         {
             return Err(restart_refused_error(
@@ -79,12 +84,12 @@ async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
         operation.is_staged = false;
         return Ok(());
     }
-    let is_off = status.has_power_state("off") && kind != Restart::Outlet
+    let is_off = status.has_power_state("off") && kind != FirmwareRestartKind::Outlet
         || shut_down_or_reboot(operation, &status).await?;
     (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, status.boot);
     operation.may_go_down = false;
     if is_off {
-        send_with_retry(operation, "on", DeviceRequest::Power(PowerRequest::On)).await?;
+        send_with_retry(operation, "on", DeviceActionRequest::Power(PowerRequest::On)).await?;
         operation.may_be_off = false;
     }
     Ok(())
@@ -102,7 +107,7 @@ async fn await_auto_restart(operation: &mut FlashOperation<'_>) -> Result<(), Jo
             .firmware
             .tasks
             .iter()
-            .any(|task| task.phase == TaskPhase::Staged)
+            .any(|task| task.phase == BmcTaskPhase::Staged)
         {
             if wait.has_lasted_s(machine.device.entry.boot_timeout_s()) {
                 return Ok(false);
@@ -136,7 +141,7 @@ async fn wait_until_restart_ready(
     while !wait.has_lasted_s(image.wait_s) {
         operation.sleep_until_next_poll(wait, 60, "waits before the restart (wait_s)").await?;
     }
-    while image.required_restart() != Restart::None {
+    while image.required_restart() != FirmwareRestartKind::None {
         let polled = operation.poll_bmc().await?;
         check_task_failure(operation, &polled)?;
         let is_starting = polled.system.starting.is_some()
@@ -144,9 +149,10 @@ async fn wait_until_restart_ready(
             && !wait.has_lasted_s(operation.machine.device.entry.boot_timeout_s());
         let is_new = matches!(operation.running_version(&polled), Some(RunningVersion::New(_)))
             && polled.firmware.busy_reason().is_none();
-        let state = if polled.firmware.tasks.iter().any(|task| task.phase == TaskPhase::Running) {
+        let state = if polled.firmware.tasks.iter().any(|task| task.phase == BmcTaskPhase::Running)
+        {
             "its BMC writes"
-        } else if image.required_restart() == Restart::Bmc {
+        } else if image.required_restart() == FirmwareRestartKind::Bmc {
             match () {
                 () if is_new && image.restart.is_none()
                     || operation.accepted_bmc_pin().is_some() =>
@@ -160,8 +166,9 @@ async fn wait_until_restart_ready(
             let status = operation.machine.probe_status().await?;
             let has_restarted =
                 before.boot.as_ref().zip(status.boot.as_ref()).is_some_and(|(a, b)| a != b);
-            let is_done = has_restarted && image.required_restart() == Restart::Host
-                || before.has_power_state("off") && image.required_restart() != Restart::Outlet;
+            let is_done = has_restarted && image.required_restart() == FirmwareRestartKind::Host
+                || before.has_power_state("off")
+                    && image.required_restart() != FirmwareRestartKind::Outlet;
             match () {
                 () if is_new && is_done => break,
                 () if status.has_power_state("off") => return Ok(Some(status)),
@@ -192,7 +199,7 @@ fn check_task_failure(
         false => Some(&task.path) == operation.task.as_ref(),
     };
     let mut own = polled.firmware.tasks.iter().filter(is_own);
-    match own.find(|task| task.phase == TaskPhase::Failed) {
+    match own.find(|task| task.phase == BmcTaskPhase::Failed) {
         Some(_) if matches!(operation.running_version(polled), Some(RunningVersion::New(_))) => {
             Ok(())
         }
@@ -203,8 +210,8 @@ fn check_task_failure(
 }
 
 /// Checks the machine's health again, because it may have degraded while the image was written.
-async fn recheck_health(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    let seen = inventory::poll_firmware_status(machine, PollDepth::Full).await?.ok();
+async fn recheck_health(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+    let seen = inventory::poll_firmware_status(machine, FirmwarePollDepth::Full).await?.ok();
     acts::decline_if(
         seen.and_then(|seen| preconditions::health_refusal_reason(&seen, machine.run.params())),
     )?;
@@ -216,10 +223,12 @@ async fn recheck_health(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
 pub async fn send_with_retry(
     operation: &FlashOperation<'_>,
     key: &str,
-    step: DeviceRequest,
+    step: DeviceActionRequest,
 ) -> Result<DeviceRequestResult, JobError> {
-    let takes_down =
-        !matches!(step, DeviceRequest::Update(_) | DeviceRequest::Power(PowerRequest::On));
+    let takes_down = !matches!(
+        step,
+        DeviceActionRequest::Update(_) | DeviceActionRequest::Power(PowerRequest::On)
+    );
     let mut nth = 1;
     loop {
         let sender = async {
@@ -232,7 +241,7 @@ pub async fn send_with_retry(
             .machine
             .send_at_most_once(&format!("{key}-{nth}"), (step.clone(), DEVICE_POLICY), sender)
             .await?;
-        if answer.sent != Delivery::NotSent
+        if answer.sent != DeviceRequestDelivery::NotSent
             || answer.output.starts_with("refused: the BMC")
             || nth == TRIES
         {
@@ -249,39 +258,41 @@ async fn shut_down_or_reboot(
     status: &MachineStatus,
 ) -> Result<bool, JobError> {
     let machine = operation.machine;
-    let request_for = |rung: LadderStep| {
+    let request_for = |rung: RebootEscalationStep| {
         rung.to_device_request(machine.registry, machine.device, status).map_err(JobError::Failed)
     };
     let mut step = match operation.image.required_restart() {
-        Restart::Outlet => request_for(LadderStep::Outlet)?,
-        Restart::Host if status.boot.is_some() => DeviceRequest::Ssh,
-        _ => DeviceRequest::Power(PowerRequest::SoftOff),
+        FirmwareRestartKind::Outlet => request_for(RebootEscalationStep::Outlet)?,
+        FirmwareRestartKind::Host if status.boot.is_some() => DeviceActionRequest::Ssh,
+        _ => DeviceActionRequest::Power(PowerRequest::SoftOff),
     };
     let mut answer = send_with_retry(operation, "restart", step.clone()).await?;
-    if answer.sent == Delivery::NotSent && answer.message.contains("offers only") {
-        step = request_for(LadderStep::Cycle)?;
+    if answer.sent == DeviceRequestDelivery::NotSent && answer.message.contains("offers only") {
+        step = request_for(RebootEscalationStep::Cycle)?;
         answer = send_with_retry(operation, "cycle", step.clone()).await?;
     }
     match &step {
-        _ if answer.sent == Delivery::NotSent || answer.output.contains("never read off") => {
+        _ if answer.sent == DeviceRequestDelivery::NotSent
+            || answer.output.contains("never read off") =>
+        {
             Err(restart_refused_error("the restart is refused", &answer.message))
         }
-        DeviceRequest::Cycle { feeds, .. }
-            if answer.sent != Delivery::Complete && !feeds.is_empty() =>
+        DeviceActionRequest::Cycle { feeds, .. }
+            if answer.sent != DeviceRequestDelivery::Complete && !feeds.is_empty() =>
         {
-            send_with_retry(operation, "feed", DeviceRequest::Feed(feeds.clone())).await?;
+            send_with_retry(operation, "feed", DeviceActionRequest::Feed(feeds.clone())).await?;
             Ok(false)
         }
-        DeviceRequest::Cycle { .. } => Ok(false),
+        DeviceActionRequest::Cycle { .. } => Ok(false),
         _ => {
-            let boot = status.boot.as_ref().filter(|_| step == DeviceRequest::Ssh);
+            let boot = status.boot.as_ref().filter(|_| step == DeviceActionRequest::Ssh);
             (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
             let mut is_down = machine.memoize("down", wait_until_down(operation, boot)).await?;
             // A system that is still booting ignores the shutdown request. Without an ssh login,
             // the job cannot tell whether the system was booting.
             let may_be_missed = !is_down
                 && !status.is_up()
-                && answer.sent == Delivery::Complete
+                && answer.sent == DeviceRequestDelivery::Complete
                 && !has_client_error(&answer);
             if may_be_missed && machine.memoize("at-rest", is_bmc_idle(operation)).await? {
                 answer = send_with_retry(operation, "restart-again", step.clone()).await?;
@@ -306,7 +317,7 @@ async fn shut_down_or_reboot(
 /// writing its flash.
 async fn is_bmc_idle(operation: &FlashOperation<'_>) -> Result<bool, JobError> {
     let polled = operation.poll_bmc().await?;
-    Ok(polled.firmware.tasks.iter().all(|task| task.phase != TaskPhase::Running))
+    Ok(polled.firmware.tasks.iter().all(|task| task.phase != BmcTaskPhase::Running))
 }
 
 /// Whether the BMC rejected a power request with a 4xx status. The output has the form `sent KIND:
@@ -345,10 +356,13 @@ pub async fn restore_power_state(operation: &FlashOperation<'_>) -> Result<(), J
     let machine = operation.machine;
     match operation.before.seen.has_power_state("off") {
         true if operation.was_down => {
-            let answer =
-                send_with_retry(operation, "off", DeviceRequest::Power(PowerRequest::SoftOff))
-                    .await?;
-            let is_off = answer.sent != Delivery::NotSent
+            let answer = send_with_retry(
+                operation,
+                "off",
+                DeviceActionRequest::Power(PowerRequest::SoftOff),
+            )
+            .await?;
+            let is_off = answer.sent != DeviceRequestDelivery::NotSent
                 && machine.memoize("off", wait_until_down(operation, None)).await?;
             if !is_off {
                 return Err(JobError::Failed(format!("it is left on ({})", answer.message)));

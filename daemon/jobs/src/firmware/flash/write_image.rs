@@ -6,19 +6,21 @@ use super::super::image_replicas;
 use super::super::poll_timer::PollTimer;
 use super::operation::{FlashOperation, parse_update_response};
 use crate::JobError;
-use crate::devices::action::device_handle::{DEVICE_POLICY, Delivery};
+use crate::devices::action::device_handle::{DEVICE_POLICY, DeviceRequestDelivery};
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tiebeam_devices::action_request::{DeviceRequest, ImageUpload, UpdateRequest, UpdateResponse};
-use tiebeam_devices::firmware::bmc_task::{BmcTask, TaskPhase};
-use tiebeam_devices::firmware::flash_outcome::{
-    AGREEING_POLLS, AfterAttempt, FETCH_POLLS, RunningVersion, UNRESPONSIVE_POLLS, WriteOutcome,
-    upload_transfer_state,
+use tiebeam_devices::action_request::{
+    BmcFirmwareUpdateRequest, DeviceActionRequest, ImageUpload, UpdateResponse,
 };
-use tiebeam_devices::firmware::image::Restart;
+use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
+use tiebeam_devices::firmware::flash_outcome::{
+    AGREEING_POLLS, FETCH_POLLS, FirmwareWriteOutcome, RunningVersion, StepAfterImageTransfer,
+    UNRESPONSIVE_POLLS, upload_transfer_state,
+};
+use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::firmware::image_store_protocol::{
-    ImageOffer, ImageRequest, TransferAttempt, TransferState,
+    FirmwareImageStoreRequest, ImageOffer, ImageServedExtent, ImageTransferId,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
@@ -32,11 +34,11 @@ const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
 
 /// The outcome of a write attempt, with the BMC's tasks at that time. This value is persisted.
 #[derive(Serialize, Deserialize)]
-struct WatchedWrite(WriteOutcome, Vec<BmcTask>);
+struct FirmwareWriteWithTasks(FirmwareWriteOutcome, Vec<BmcTask>);
 
 /// A write attempt whose request has been sent.
-struct SentAttempt {
-    attempt: TransferAttempt,
+struct SentFirmwareWrite {
+    attempt: ImageTransferId,
     /// The node and address from which the BMC downloads the image. `None` if the image is
     /// uploaded.
     offer: Option<ImageOffer>,
@@ -56,7 +58,7 @@ pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
         if nth > ATTEMPTS_MAX + unavailable.min(UNAVAILABLE_MAX) {
             break;
         }
-        let attempt = TransferAttempt { job: machine.current_job()?.sequence, nth };
+        let attempt = ImageTransferId { job: machine.current_job()?.sequence, nth };
         let at_once = operation.applies_immediately();
         let (update, offer) = build_update_request(operation, attempt, retry_after_s).await?;
         // A BMC that applies an image at once restarts the machine by itself.
@@ -64,15 +66,15 @@ pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
         let answer = machine
             .send_at_most_once(
                 &format!("send-{nth}"),
-                (DeviceRequest::Update(update), DEVICE_POLICY),
+                (DeviceActionRequest::Update(update), DEVICE_POLICY),
                 sender,
             )
             .await?;
-        if answer.sent == Delivery::NotSent {
+        if answer.sent == DeviceRequestDelivery::NotSent {
             operation.attempts.push(answer.message);
             continue;
         }
-        let sending = SentAttempt {
+        let sending = SentFirmwareWrite {
             attempt,
             offer,
             response: parse_update_response(&answer),
@@ -81,18 +83,20 @@ pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
         (operation.task, operation.may_write) = (sending.response.task.clone(), true);
         unavailable += u32::from(sending.response.status == Some(503));
         retry_after_s = sending.response.retry_after_s.unwrap_or(0).min(RETRY_AFTER_MAX_S);
-        let (WatchedWrite(written, tasks), next) = sending.await_outcome(operation).await?;
-        let (WriteOutcome::Refused(why) | WriteOutcome::NotTaken(why) | WriteOutcome::Failed(why)) =
-            written
+        let (FirmwareWriteWithTasks(written, tasks), next) =
+            sending.await_outcome(operation).await?;
+        let (FirmwareWriteOutcome::Refused(why)
+        | FirmwareWriteOutcome::NotTaken(why)
+        | FirmwareWriteOutcome::Failed(why)) = written
         else {
             check_can_activate(operation, &tasks)?;
-            operation.is_staged = tasks.iter().any(|task| task.phase == TaskPhase::Staged);
+            operation.is_staged = tasks.iter().any(|task| task.phase == BmcTaskPhase::Staged);
             return Ok(());
         };
         operation.may_write = false;
         operation.attempts.push(why);
         known.extend(tasks);
-        if next == AfterAttempt::GiveUp {
+        if next == StepAfterImageTransfer::GiveUp {
             break;
         }
     }
@@ -102,9 +106,9 @@ pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
 /// Fails if the image needs an AC power cycle, which an ordinary restart does not provide.
 fn check_can_activate(operation: &FlashOperation<'_>, tasks: &[BmcTask]) -> Result<(), JobError> {
     let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
-    match own
-        .filter(|task| task.needs_ac_cycle && operation.image.required_restart() != Restart::Outlet)
-    {
+    match own.filter(|task| {
+        task.needs_ac_cycle && operation.image.required_restart() != FirmwareRestartKind::Outlet
+    }) {
         Some(task) => Err(JobError::Indeterminate(format!(
             "the image is in the BMC, and runs only after a virtual AC cycle or a cut at the \
              outlets; the BMC says: {}",
@@ -124,9 +128,9 @@ pub fn unclear_task_error(task: &BmcTask) -> JobError {
 /// download location.
 async fn build_update_request(
     operation: &FlashOperation<'_>,
-    attempt: TransferAttempt,
+    attempt: ImageTransferId,
     retry_after_s: u64,
-) -> Result<(UpdateRequest, Option<ImageOffer>), JobError> {
+) -> Result<(BmcFirmwareUpdateRequest, Option<ImageOffer>), JobError> {
     let at_once = operation.applies_immediately();
     let ready = prepare_attempt(operation, attempt, retry_after_s);
     let machine = operation.machine;
@@ -140,18 +144,21 @@ async fn build_update_request(
             .world()
             .report_progress(5, &format!("{name} {target}: a node uploads the image"));
         let upload = ImageUpload { file: operation.image.file.clone(), item, at_once, copy: None };
-        return Ok((UpdateRequest::Upload(upload), None));
+        return Ok((BmcFirmwareUpdateRequest::Upload(upload), None));
     }
     let offer = async { create_download_offer(operation, attempt, ready.await?).await };
-    let offer = machine.memoize(&attempt.offer_key(), offer).await?;
-    Ok((UpdateRequest::Fetch { url: attempt.download_url(&offer), item, at_once }, Some(offer)))
+    let offer = machine.memoize(&attempt.image_offer_key(), offer).await?;
+    Ok((
+        BmcFirmwareUpdateRequest::Fetch { url: attempt.download_url(&offer), item, at_once },
+        Some(offer),
+    ))
 }
 
 /// Waits until the BMC is ready for another attempt and the file is replicated. Returns the nodes
 /// that can serve the file to BMCs.
 async fn prepare_attempt(
     operation: &FlashOperation<'_>,
-    attempt: TransferAttempt,
+    attempt: ImageTransferId,
     retry_after_s: u64,
 ) -> Result<Vec<u32>, JobError> {
     let wait = operation.start_poll_timer();
@@ -170,7 +177,7 @@ async fn prepare_attempt(
 /// Chooses the node that serves the file for an attempt. The choice rotates by job and by attempt.
 async fn create_download_offer(
     operation: &FlashOperation<'_>,
-    attempt: TransferAttempt,
+    attempt: ImageTransferId,
     mut servers: Vec<u32>,
 ) -> Result<ImageOffer, JobError> {
     let run = operation.machine.run;
@@ -180,7 +187,7 @@ async fn create_download_offer(
     let turn = (attempt.job + u64::from(attempt.nth)) as usize % servers.len().max(1);
     servers.rotate_left(turn);
     if device.entry.via.is_some() {
-        let near = probe_requests::online_via_nodes(run, &device.entry.via_selectors())
+        let near = probe_requests::online_nodes_reaching_device(run, &device.entry.via_selectors())
             .unwrap_or_default();
         servers.sort_by_key(|node| !near.contains(node));
     }
@@ -190,13 +197,15 @@ async fn create_download_offer(
         match image_replicas::send_image_store_request(
             run,
             node,
-            ImageRequest::Locate(bmc.address.clone()),
+            FirmwareImageStoreRequest::Locate(bmc.address.clone()),
         )
         .await
         {
             Ok(address) => {
-                let code =
-                    format!("{:.24}", run.secrets().derive("image", &attempt.offer_key()).hash);
+                let code = format!(
+                    "{:.24}",
+                    run.secrets().derive("image", &attempt.image_offer_key()).hash
+                );
                 return Ok(ImageOffer { node, address, code, file: file.clone() });
             }
             Err(error) => why = format!("node {node} cannot serve it: {error}"),
@@ -205,40 +214,44 @@ async fn create_download_offer(
     operation.machine.ensure_not_stopped().and(Err(JobError::Declined(why)))
 }
 
-impl SentAttempt {
+impl SentFirmwareWrite {
     /// Polls the BMC until the write attempt has an outcome. If the attempt seems to have written
     /// nothing, revokes its download URL.
     async fn await_outcome(
         &self,
         operation: &FlashOperation<'_>,
-    ) -> Result<(WatchedWrite, AfterAttempt), JobError> {
+    ) -> Result<(FirmwareWriteWithTasks, StepAfterImageTransfer), JobError> {
         let machine = operation.machine;
         let nth = self.attempt.nth;
         let message = format!("the BMC answers {}", self.response.said);
         let mut watched =
             match self.response.status.filter(|_| self.response.is_accepted() == Some(false)) {
                 Some(status) if BUSY_STATUSES.contains(&status) => {
-                    WatchedWrite(WriteOutcome::NotTaken(message), Vec::new())
+                    FirmwareWriteWithTasks(FirmwareWriteOutcome::NotTaken(message), Vec::new())
                 }
-                Some(_) => WatchedWrite(WriteOutcome::Refused(message), Vec::new()),
+                Some(_) => {
+                    FirmwareWriteWithTasks(FirmwareWriteOutcome::Refused(message), Vec::new())
+                }
                 None => {
                     machine
                         .memoize(&format!("written-{nth}"), self.watch_bmc_write(operation, true))
                         .await?
                 }
             };
-        if watched.0 == WriteOutcome::Yes {
-            return Ok((watched, AfterAttempt::Watch));
+        if watched.0 == FirmwareWriteOutcome::Yes {
+            return Ok((watched, StepAfterImageTransfer::Watch));
         }
         let served =
             machine.memoize(&format!("given-{nth}"), self.close_transfer(operation)).await?;
         // Some BMCs fetch and check the file during the request. A 4xx is final even then, but a
         // 5xx is not.
-        if matches!((&watched.0, self.response.status), (WriteOutcome::Refused(_), Some(400..500)))
-        {
-            return Ok((watched, AfterAttempt::GiveUp));
+        if matches!(
+            (&watched.0, self.response.status),
+            (FirmwareWriteOutcome::Refused(_), Some(400..500))
+        ) {
+            return Ok((watched, StepAfterImageTransfer::GiveUp));
         }
-        if watched.0.next_step(served) == AfterAttempt::Watch {
+        if watched.0.next_step(served) == StepAfterImageTransfer::Watch {
             if self.response.is_accepted() == Some(false) {
                 let message = &self.response.said;
                 machine
@@ -258,7 +271,7 @@ impl SentAttempt {
     async fn close_transfer(
         &self,
         operation: &FlashOperation<'_>,
-    ) -> Result<Option<TransferState>, JobError> {
+    ) -> Result<Option<ImageServedExtent>, JobError> {
         let Some(ImageOffer { node, .. }) = self.offer else {
             return Ok(Some(upload_transfer_state(self.response.status)));
         };
@@ -269,7 +282,7 @@ impl SentAttempt {
             match image_replicas::send_image_store_request(
                 run,
                 node,
-                ImageRequest::Close(self.attempt),
+                FirmwareImageStoreRequest::Close(self.attempt),
             )
             .await
             {
@@ -291,14 +304,14 @@ impl SentAttempt {
     fn find_bmc_task<'a>(&self, tasks: &'a [BmcTask], known: &[BmcTask]) -> Option<&'a BmcTask> {
         let named = tasks.iter().find(|task| Some(&task.path) == self.response.task.as_ref());
         let new = tasks.iter().filter(|task| !known.contains(task));
-        named.or(new.min_by_key(|task| task.phase == TaskPhase::Failed))
+        named.or(new.min_by_key(|task| task.phase == BmcTaskPhase::Failed))
     }
 
     async fn watch_bmc_write(
         &self,
         operation: &FlashOperation<'_>,
         is_open: bool,
-    ) -> Result<WatchedWrite, JobError> {
+    ) -> Result<FirmwareWriteWithTasks, JobError> {
         let wait = operation.start_poll_timer();
         let mut quiet = operation.start_poll_timer();
         let mut known = self.earlier_tasks.clone();
@@ -306,7 +319,7 @@ impl SentAttempt {
             let polled = operation.poll_bmc().await?;
             let tasks = &polled.firmware.tasks;
             if let Some(task) =
-                tasks.iter().find(|t| t.phase == TaskPhase::Running && !t.is_unclear)
+                tasks.iter().find(|t| t.phase == BmcTaskPhase::Running && !t.is_unclear)
             {
                 // Treat the next state of this task as new, even if it showed the same state
                 // before.
@@ -319,7 +332,7 @@ impl SentAttempt {
             }
             let own_task = self.find_bmc_task(tasks, &known);
             let runs = operation.running_version(&polled);
-            if let Some(task) = own_task.filter(|task| task.phase == TaskPhase::Failed)
+            if let Some(task) = own_task.filter(|task| task.phase == BmcTaskPhase::Failed)
                 && let Some(RunningVersion::Other(what)) = runs
             {
                 // The flash may be half written, and the machine might not survive a restart.
@@ -331,7 +344,7 @@ impl SentAttempt {
             let unchanged =
                 [RunningVersion::Old, RunningVersion::New(operation.before.item.version.clone())];
             let written = if runs.is_some_and(|runs| !unchanged.contains(&runs)) {
-                Some(WriteOutcome::Yes)
+                Some(FirmwareWriteOutcome::Yes)
             } else if let Some(task) = own_task.filter(|task| task.is_unclear) {
                 return Err(unclear_task_error(task));
             } else {
@@ -340,9 +353,9 @@ impl SentAttempt {
                 let written = self.decide_outcome(own_task, served, quiet);
                 // The update service reports a new failure with the same message as an old one.
                 let failure =
-                    tasks.iter().find(|t| t.is_service_state && t.phase == TaskPhase::Failed);
+                    tasks.iter().find(|t| t.is_service_state && t.phase == BmcTaskPhase::Failed);
                 if own_task.is_none()
-                    && matches!(written, Some(WriteOutcome::Yes))
+                    && matches!(written, Some(FirmwareWriteOutcome::Yes))
                     && let Some(failure) = failure
                 {
                     return Err(unclear_task_error(failure));
@@ -354,7 +367,7 @@ impl SentAttempt {
                     return operation
                         .machine
                         .ensure_not_stopped()
-                        .map(|()| WatchedWrite(written, tasks.clone()));
+                        .map(|()| FirmwareWriteWithTasks(written, tasks.clone()));
                 }
                 None => {
                     operation
@@ -369,12 +382,12 @@ impl SentAttempt {
     async fn query_download_progress(
         &self,
         operation: &FlashOperation<'_>,
-    ) -> Option<TransferState> {
+    ) -> Option<ImageServedExtent> {
         let node = self.offer.as_ref()?.node;
         image_replicas::send_image_store_request(
             operation.machine.run,
             node,
-            ImageRequest::Count(self.attempt),
+            FirmwareImageStoreRequest::Count(self.attempt),
         )
         .await
         .ok()
@@ -385,27 +398,28 @@ impl SentAttempt {
     fn decide_outcome(
         &self,
         own_task: Option<&BmcTask>,
-        served: Option<TransferState>,
+        served: Option<ImageServedExtent>,
         quiet: PollTimer<'_>,
-    ) -> Option<WriteOutcome> {
-        let patience =
-            if served == Some(TransferState::Nothing) { FETCH_POLLS } else { UNRESPONSIVE_POLLS };
+    ) -> Option<FirmwareWriteOutcome> {
+        let patience = if served == Some(ImageServedExtent::Nothing) {
+            FETCH_POLLS
+        } else {
+            UNRESPONSIVE_POLLS
+        };
         Some(match (own_task, served) {
-            (Some(task), _) if task.phase == TaskPhase::Failed => WriteOutcome::Failed(format!(
-                "the BMC says: {}{}",
-                task.said,
-                self.transfer_error_suffix(served)
-            )),
-            (Some(_), Some(TransferState::Whole) | None) => WriteOutcome::Yes,
+            (Some(task), _) if task.phase == BmcTaskPhase::Failed => FirmwareWriteOutcome::Failed(
+                format!("the BMC says: {}{}", task.said, self.transfer_error_suffix(served)),
+            ),
+            (Some(_), Some(ImageServedExtent::Whole) | None) => FirmwareWriteOutcome::Yes,
             // A BMC may use range requests to download only its own part of a multi-model file.
-            (Some(task), Some(TransferState::Part)) if task.phase == TaskPhase::Done => {
-                WriteOutcome::Yes
+            (Some(task), Some(ImageServedExtent::Part)) if task.phase == BmcTaskPhase::Done => {
+                FirmwareWriteOutcome::Yes
             }
             _ if !quiet.has_lasted_polls(patience) => return None,
-            (None, Some(TransferState::Whole) | None) => WriteOutcome::Yes,
+            (None, Some(ImageServedExtent::Whole) | None) => FirmwareWriteOutcome::Yes,
             // Some BMCs download the image only during the restart.
-            (Some(task), _) if task.is_unfinished() => WriteOutcome::Yes,
-            _ => WriteOutcome::NotTaken(format!(
+            (Some(task), _) if task.is_unfinished() => FirmwareWriteOutcome::Yes,
+            _ => FirmwareWriteOutcome::NotTaken(format!(
                 "{}{}",
                 self.response.said,
                 self.transfer_error_suffix(served)
@@ -413,12 +427,12 @@ impl SentAttempt {
         })
     }
 
-    fn transfer_error_suffix(&self, served: Option<TransferState>) -> String {
+    fn transfer_error_suffix(&self, served: Option<ImageServedExtent>) -> String {
         match (served, &self.offer) {
-            (Some(TransferState::Nothing), Some(ImageOffer { address, .. })) => {
+            (Some(ImageServedExtent::Nothing), Some(ImageOffer { address, .. })) => {
                 format!("; nothing was ever asked for at {address}")
             }
-            (Some(TransferState::Part), _) => "; the fetch broke off".to_owned(),
+            (Some(ImageServedExtent::Part), _) => "; the fetch broke off".to_owned(),
             _ => String::new(),
         }
     }

@@ -3,10 +3,10 @@
 
 use super::*;
 use crate::cluster::peer::connection_state::is_same_key;
-use crate::program::damaged_mode::DamagedService;
+use crate::program::damaged_mode::DamagedNodeService;
 use tiebeam_proto::report;
-use tiebeamd_front::Front;
-use tiebeamd_front::tls_config::{ClientCertMode, TlsState};
+use tiebeamd_front::ApiServer;
+use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The greeting that opens a stream in the current protocol version.
@@ -87,11 +87,11 @@ async fn peers_connect_on_the_client_port_and_survive_its_drain() {
     let chain =
         crate::local::certificate::chain_from_pem(&one.certificate, "cert").expect("a chain");
     let key = crate::local::certificate::parse_private_key(&one.key).expect("a key");
-    let tls = TlsState::new(chain, key, &[], ClientCertMode::None).expect("a pair");
+    let tls = ClientListenerTlsConfig::new(chain, key, &[], ClientCertMode::None).expect("a pair");
     let listener = TcpListener::bind(one.address).await.expect("the port");
     let one = RunningPeer::without_listener(&site, one, &known);
-    let service = DamagedService { node_id: 1, damage: "nothing".to_owned() };
-    let front = Front::new(Arc::new(service)).expect("a front");
+    let service = DamagedNodeService { node_id: 1, damage: "nothing".to_owned() };
+    let front = ApiServer::new(Arc::new(service)).expect("a front");
     front.set_peer_acceptor(one.peers.acceptor());
     front.serve_tls(listener, Arc::new(tls));
     let two = RunningPeer::start(&site, two, &known).await;

@@ -122,7 +122,7 @@ impl PeerDirectory for FakePeerDirectory {
         CLUSTER.to_owned()
     }
 
-    fn members(&self) -> Vec<PeerAddress> {
+    fn other_members(&self) -> Vec<PeerAddress> {
         self.members.lock().expect("a lock").clone()
     }
 }
@@ -145,7 +145,7 @@ impl RecordingPeerService {
     }
 }
 
-impl PeerService for RecordingPeerService {
+impl PeerMessageHandler for RecordingPeerService {
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes) {
         self.frames.lock().expect("a lock").push((from, kind, frame));
     }
@@ -226,7 +226,7 @@ impl RunningPeer {
     }
 
     pub fn peer_ids(&self) -> Vec<u64> {
-        self.member_directory.members().iter().map(|member| member.raft_id).collect()
+        self.member_directory.other_members().iter().map(|member| member.raft_id).collect()
     }
 
     pub fn set_members(&self, members: Vec<PeerAddress>) {
@@ -240,7 +240,7 @@ impl RunningPeer {
 }
 
 /// Passes each incoming ClientHello to the acceptor, as `Front` does.
-async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>) {
+async fn accept(listener: TcpListener, acceptor: Arc<PeerConnectionAcceptor>) {
     while let Ok((stream, address)) = listener.accept().await {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await;
         if let Ok(hello) = hello {

@@ -14,12 +14,12 @@ fn head_at(records: &[Archived], index: usize) -> Head {
 }
 
 /// Spawns the history thread of a node that recovers from a snapshot taken at `head`.
-fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> HistoryThread {
+fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> RunningHistory {
     let start = HistoryOptions {
         segment_bytes: 60_000,
         ..HistoryOptions::for_recovery(folder.path(), head)
     };
-    HistoryThread::spawn(&start).unwrap()
+    RunningHistory::spawn(&start).unwrap()
 }
 
 fn read_batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
@@ -27,7 +27,7 @@ fn read_batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
 }
 
 /// Backfills all gaps in batches of `step` records.
-fn fill_all(thread: &HistoryThread, source: &History, step: u64) {
+fn fill_all(thread: &RunningHistory, source: &History, step: u64) {
     while let Some((from, to)) = thread.handle.next_missing_range().unwrap() {
         let from = from.max((to + 1).saturating_sub(step));
         let filled = thread.handle.backfill(&read_batch(source, (from, to))).unwrap();
@@ -35,7 +35,7 @@ fn fill_all(thread: &HistoryThread, source: &History, step: u64) {
     }
 }
 
-fn assert_complete(thread: &HistoryThread, records: &[Archived]) {
+fn assert_complete(thread: &RunningHistory, records: &[Archived]) {
     let history = &thread.history;
     assert!(history.gaps(1).is_empty(), "{:?}", history.gaps(1));
     assert_eq!((history.contiguous_from(), history.missing_record_count()), (1, 0));
@@ -164,7 +164,7 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
         BackfillOutcome::NotWanted
     );
     // Backfilled records are served like any others. Skipping to an existing head is a no-op.
-    assert_eq!(read_batch(&thread.history, (380, 405)).first(), 380);
+    assert_eq!(read_batch(&thread.history, (380, 405)).first_index(), 380);
     thread.handle.skip_to(head_at(&records, 500)).unwrap();
     assert!(thread.handle.skip_to(Head { index: 500, hash: [7; 32] }).is_err());
     thread.stop().unwrap();

@@ -26,7 +26,9 @@ fn assert_reads_hidden(history: &History, records: &[Archived], below: u64) {
     assert_eq!(search_all(history, &alice), newest_first(&odd));
     let (mut links, mut from) = (Vec::new(), 1);
     while from <= records.len() as u64 {
-        links.extend(history.links(from, u64::MAX).unwrap().into_iter().map(|linked| linked.link));
+        links.extend(
+            history.chained_records(from, u64::MAX).unwrap().into_iter().map(|linked| linked.link),
+        );
         from = links.last().map_or(u64::MAX, |link| link.index + 1);
     }
     assert!(links.iter().eq(records.iter().map(|record| &record.link)));
@@ -49,12 +51,12 @@ fn search_all(history: &History, filter: &HistoryFilter) -> Vec<u64> {
 }
 
 /// Counts the sealed segments that lie entirely below `index`.
-fn count_segments_below(thread: &HistoryThread, index: u64) -> u64 {
+fn count_segments_below(thread: &RunningHistory, index: u64) -> u64 {
     let segments = thread.history.shared.segment_set.segments();
     segments.iter().filter(|s| s.sealed_index().is_some() && s.last_index() < index).count() as u64
 }
 
-fn prune(thread: &HistoryThread, index: u64) {
+fn prune(thread: &RunningHistory, index: u64) {
     thread.handle.prune_below(index);
     thread.handle.allow_pruning_to(800);
     let segments = || thread.history.shared.segment_set.segments();
@@ -67,7 +69,7 @@ fn prune(thread: &HistoryThread, index: u64) {
 
 fn assert_verifies(history: &History, reads_below: u64) -> HistoryVerifyReport {
     let mut report = history.verify(Default::default()).unwrap();
-    report.require_range(1, 800);
+    report.add_gaps_at_range_ends(1, 800);
     report.check_pruning(Path::new("history"), reads_below);
     assert_eq!((report.problem_count, &report.gaps[..]), (0, &[][..]), "{report:?}");
     assert_eq!((report.records + report.pruned, report.to), (800, 800));
@@ -232,15 +234,16 @@ fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
     thread.handle.set_second_chain_start(101, begin);
     let digests = records[100..].iter().map(|record| proof::digest(&record.canonical));
     let head = digests.fold(begin, |link, digest| proof::link(&link, &digest));
-    let proven = SecondChainBounds { first: 101, begin, last: 800, head };
+    let proven = HistoryDigestChainBounds { first: 101, begin, last: 800, head };
     wait_until_sealed(&thread);
-    let before = thread.history.second_chain_link_before(601).unwrap();
+    let before = thread.history.digest_chain_link_before(601).unwrap();
     prune(&thread, 601);
     let report = thread.history.verify(proven).unwrap();
     assert_eq!((report.problem_count, report.computed_from), (0, 101), "{report:?}");
     assert!(report.pruned > 200);
-    assert!(before.is_some() && thread.history.second_chain_link_before(601).unwrap() == before);
-    let other = thread.history.verify(SecondChainBounds { head: [7; 32], ..proven }).unwrap();
+    assert!(before.is_some() && thread.history.digest_chain_link_before(601).unwrap() == before);
+    let other =
+        thread.history.verify(HistoryDigestChainBounds { head: [7; 32], ..proven }).unwrap();
     assert!(other.problems[0].what.contains("record 800 has another link"), "{other:?}");
     // A batch for a peer includes the digests too.
     let batch =

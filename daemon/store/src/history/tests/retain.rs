@@ -46,7 +46,7 @@ fn assert_hidden_below(history: &History, records: &[Archived], floor: u64) {
     assert_eq!(found, (floor..=800).rev().collect::<Vec<_>>());
 }
 
-fn wait_for_drop(thread: &HistoryThread) {
+fn wait_for_drop(thread: &RunningHistory) {
     eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
 }
 
@@ -64,7 +64,7 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
     let left = segment_files(&folder, "seg");
     assert!(left.len() < before && left.len() >= segment_files(&folder, "idx").len());
     let mut report = thread.history.verify(Default::default()).unwrap();
-    report.require_range(floor, 800);
+    report.add_gaps_at_range_ends(floor, 800);
     assert_eq!((report.from, report.to, report.problem_count), (floor, 800, 0));
     assert!(report.gaps.is_empty());
 

@@ -11,7 +11,7 @@ fn history_speed() {
     let count: usize = std::env::var("COUNT").ok().and_then(|n| n.parse().ok()).unwrap_or(600_000);
     let folder = ScratchFolder::new();
     let mut maker = RecordGenerator::new();
-    let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     let memory = || {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default().to_owned()
@@ -55,7 +55,7 @@ fn history_speed() {
     println!("a page of {}: {:?}", page.records.len(), begun.elapsed());
     thread.stop().unwrap();
     let begun = std::time::Instant::now();
-    let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
+    let thread = RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     println!("opened in {:?}, {}", begun.elapsed(), memory());
     thread.stop().unwrap();
     if std::env::var("KEEP").is_ok() {
@@ -73,7 +73,7 @@ fn history_opened() {
     };
     let begun = std::time::Instant::now();
     let thread =
-        HistoryThread::spawn(&HistoryOptions::in_data_dir(Path::new(&history_dir), None)).unwrap();
+        RunningHistory::spawn(&HistoryOptions::in_data_dir(Path::new(&history_dir), None)).unwrap();
     println!("opened in {:?} {:?}", begun.elapsed(), thread.opened);
     for _ in 0..3 {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();

@@ -5,30 +5,35 @@ use super::*;
 impl HistoryWriter {
     /// Joins a finished background task and starts the next one. Sealing a full segment takes
     /// priority over pruning a sealed one.
-    pub(super) fn poll_segment_task(&mut self) {
+    pub(super) fn join_and_start_segment_task(&mut self) {
         if let Some(sealing) = self.sealing.take_if(|sealing| sealing.is_finished()) {
             self.finish_segment_task(sealing.join());
         }
         if self.sealing.is_some() {
             return;
         }
-        let is_next =
-            |segment: &Arc<Segment>| !self.tried.contains(&(SegmentTask::Seal, segment.first));
+        let is_next = |segment: &Arc<HistorySegment>| {
+            !self.tried.contains(&(HistorySegmentTask::Seal, segment.first))
+        };
         let unsealed = self.segments.segments_to_seal().into_iter().find(is_next);
         let below = self.shared.reads.removable_below();
         let prunable = if unsealed.is_none() { self.next_prunable(below) } else { None };
-        let work = if unsealed.is_some() { SegmentTask::Seal } else { SegmentTask::Prune(below) };
+        let work = if unsealed.is_some() {
+            HistorySegmentTask::Seal
+        } else {
+            HistorySegmentTask::Prune(below)
+        };
         let Some(segment) = unsealed.or(prunable) else {
             return;
         };
         let (shared, stop) = (Arc::clone(&self.shared), Arc::clone(&self.stop_sealing));
-        let digests_from = shared.reads.second_chain_start().0;
+        let digests_from = shared.reads.digest_chain_start().0;
         let attempt = (work, segment.first);
         let thread = std::thread::Builder::new().name("history-seal".to_owned());
         let started = thread.spawn(move || {
             let result = match work {
-                SegmentTask::Seal => hot_indexer::seal_cancellable(&segment, &stop),
-                SegmentTask::Prune(_) => read_job_pruning::prune_segment(
+                HistorySegmentTask::Seal => hot_indexer::seal_cancellable(&segment, &stop),
+                HistorySegmentTask::Prune(_) => read_job_pruning::prune_segment(
                     &shared.segment_set,
                     &segment,
                     digests_from,
@@ -36,7 +41,7 @@ impl HistoryWriter {
                 ),
             };
             // Ignore the error, because the writer may already have stopped.
-            let _ = shared.queue.push_command(WriterCommand::Wake);
+            let _ = shared.queue.push_command(HistoryWriterCommand::Wake);
             (work, result)
         });
         self.sealing = started.ok();
@@ -45,22 +50,24 @@ impl HistoryWriter {
 
     pub(super) fn finish_segment_task(
         &mut self,
-        ended: std::thread::Result<(SegmentTask, Result<(), HistoryError>)>,
+        ended: std::thread::Result<(HistorySegmentTask, Result<(), HistoryError>)>,
     ) {
         let metrics = &self.shared.metrics;
         if matches!(ended, Ok((_, Ok(())))) {
             self.tried.pop();
         }
         match ended {
-            Ok((SegmentTask::Seal, Ok(()))) => {
+            Ok((HistorySegmentTask::Seal, Ok(()))) => {
                 metrics.sealed.fetch_add(1, Relaxed);
                 self.prune_checked = (0, 0);
             }
-            Ok((SegmentTask::Prune(_), Ok(()))) => drop(metrics.pruned.fetch_add(1, Relaxed)),
-            Ok((SegmentTask::Seal, Err(error))) => {
+            Ok((HistorySegmentTask::Prune(_), Ok(()))) => {
+                drop(metrics.pruned.fetch_add(1, Relaxed))
+            }
+            Ok((HistorySegmentTask::Seal, Err(error))) => {
                 tracing::error!(reason = %chain(&error), "a segment cannot be sealed");
             }
-            Ok((SegmentTask::Prune(_), Err(error))) => {
+            Ok((HistorySegmentTask::Prune(_), Err(error))) => {
                 tracing::warn!(reason = %chain(&error), "a segment keeps its reads for now");
             }
             Err(_) => tracing::error!("the thread that seals and prunes panicked"),
@@ -69,13 +76,13 @@ impl HistoryWriter {
 
     /// The oldest sealed segment that ends before index `below`, holds records of read jobs, and
     /// has no failed pruning attempt.
-    pub(super) fn next_prunable(&mut self, below: u64) -> Option<Arc<Segment>> {
+    pub(super) fn next_prunable(&mut self, below: u64) -> Option<Arc<HistorySegment>> {
         let segments = self.shared.visible_segments();
         if below <= self.prune_checked.0 && segments.len() == self.prune_checked.1 {
             return None;
         }
-        let is_next = |segment: &&Arc<Segment>| {
-            let attempt = (SegmentTask::Prune(below), segment.first);
+        let is_next = |segment: &&Arc<HistorySegment>| {
+            let attempt = (HistorySegmentTask::Prune(below), segment.first);
             !self.tried.contains(&attempt) && read_job_pruning::needs_pruning(segment, below)
         };
         let found = segments.iter().find(is_next).cloned();

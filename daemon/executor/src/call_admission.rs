@@ -5,16 +5,18 @@
 //! idempotency. The caller of this module supplies everything that is secret or random: the nonce,
 //! the salted hashes of secrets, and the encrypted parameters.
 
-use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_core::deferred_jobs::{self, StartCondition};
+use tiebeam_core::deferred_jobs::{self, JobStartWindow};
 use tiebeam_core::idempotency_keys::RequestIdLookup;
-use tiebeam_core::job_call_validation::{self, Kwargs};
-use tiebeam_core::job_declaration::{Declaration, ExecutionMode, Params, Secrecy};
-use tiebeam_core::path_lock::{Lock, LockSet};
-use tiebeam_core::raft_proposal::{Plan, RequestKey, RequiredRights, RunOnce, Submission};
+use tiebeam_core::job_call_validation::{self, JobCallOptions};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Params, Secrecy};
+use tiebeam_core::path_lock::{JobPathLock, LockSet};
+use tiebeam_core::raft_proposal::{
+    IdempotencyKeyAndDigest, JobPlan, RequiredRights, SingleEntryJobProposal, Submission,
+};
 use tiebeam_core::{State, general_settings};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
@@ -32,10 +34,10 @@ pub enum AdmissionError {
 #[derive(Clone)]
 pub struct AdmittedCall<F = NoFaults> {
     /// The job's declaration.
-    pub declaration: &'static Declaration,
+    pub declaration: &'static JobDeclaration,
     /// The validated parameters.
     pub params: Params,
-    pub kwargs: Kwargs,
+    pub kwargs: JobCallOptions,
     pub user: String,
     pub request: Arc<RequestFacts>,
     /// The seed for the salts of the hashes that replace secrets in the job's record.
@@ -43,7 +45,7 @@ pub struct AdmittedCall<F = NoFaults> {
     /// The time of admission.
     pub submitted: Time,
     pub needs: Arc<RequiredRights>,
-    pub locks: Arc<[Lock]>,
+    pub locks: Arc<[JobPathLock]>,
     /// The digest of the call, to detect a reused request id.
     call_digest: String,
     faults: F,
@@ -52,7 +54,7 @@ pub struct AdmittedCall<F = NoFaults> {
 /// The calling user, and the request metadata, nonce and time that the daemon supplies for a job
 /// call.
 #[derive(Clone, Debug)]
-pub struct CallContext {
+pub struct JobCallContext {
     pub user: String,
     pub request: Arc<RequestFacts>,
     /// A nonce that no other call has.
@@ -78,11 +80,11 @@ pub struct RedactedParams {
 /// [`AdmissionError`].
 pub fn admit_job_call<F: FaultInjector>(
     state: &State,
-    declaration: &'static Declaration,
-    caller: CallContext,
-    kwargs: Kwargs,
+    declaration: &'static JobDeclaration,
+    caller: JobCallContext,
+    kwargs: JobCallOptions,
     (needs, digest, faults): (
-        impl FnOnce(&Declaration, &Params) -> RequiredRights,
+        impl FnOnce(&JobDeclaration, &Params) -> RequiredRights,
         impl FnOnce(&Value) -> String,
         F,
     ),
@@ -94,7 +96,7 @@ pub fn admit_job_call<F: FaultInjector>(
     let params = job_call_validation::check_params(declaration, &kwargs.params)
         .map_err(AdmissionError::Malformed)?;
     let needs = needs(declaration, &params);
-    let CallContext { user, request, nonce, submitted } = caller;
+    let JobCallContext { user, request, nonce, submitted } = caller;
     state.authorize(&user, &needs).map_err(|denied| AdmissionError::Denied(denied.to_string()))?;
     let request = match &kwargs.request_id {
         None => request,
@@ -105,7 +107,7 @@ pub fn admit_job_call<F: FaultInjector>(
     let (needs, locks) = (Arc::new(needs), locks.into());
     let call_digest = match kwargs.request_id {
         None => String::new(),
-        Some(_) if faults.should_skip_step(SkippableStep::DigestCall) => String::new(),
+        Some(_) if faults.should_skip_step(FaultInjectionStep::DigestCall) => String::new(),
         Some(_) => {
             let call = [json!(declaration.name), json!(params), json!(kwargs.dry_run)];
             digest(&call.into_iter().chain(kwargs.not_before.map(|time| json!(time))).collect())
@@ -128,12 +130,12 @@ pub fn admit_job_call<F: FaultInjector>(
 
 impl<F: FaultInjector> AdmittedCall<F> {
     /// The idempotency key, with the digest of the job's name and parameters.
-    pub fn idempotency_key(&self) -> Option<RequestKey> {
+    pub fn idempotency_key(&self) -> Option<IdempotencyKeyAndDigest> {
         let key = self.kwargs.request_id.clone()?;
-        if self.faults.should_skip_step(SkippableStep::SendRequestId) {
+        if self.faults.should_skip_step(FaultInjectionStep::SendRequestId) {
             return None;
         }
-        Some(RequestKey { key, digest: self.call_digest.clone() })
+        Some(IdempotencyKeyAndDigest { key, digest: self.call_digest.clone() })
     }
 
     /// The id of the job that an earlier identical call started.
@@ -191,7 +193,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
             name: Arc::from(declaration.name),
             kind: declaration.kind,
             user: Arc::from(self.user.as_str()),
-            credential_revision: state.credential_revision(&self.user).unwrap_or(0),
+            credential_revision: state.user_entry_revision(&self.user).unwrap_or(0),
             reason: self.kwargs.reason.clone(),
             mode: if self.kwargs.dry_run { Mode::DryRun } else { Mode::Immediate },
             parameters: Arc::new(redacted.parameters),
@@ -209,18 +211,18 @@ impl<F: FaultInjector> AdmittedCall<F> {
         }
     }
 
-    fn start_condition(&self, state: &State, deadline_s: u64) -> Option<StartCondition> {
+    fn start_condition(&self, state: &State, deadline_s: u64) -> Option<JobStartWindow> {
         let (not_before, is_patient) = (self.kwargs.not_before, self.declaration.is_patient);
         let within_s = self.kwargs.start_within_s.unwrap_or(deferred_jobs::START_WINDOW_S);
         let within_us =
             not_before.map_or(deferred_jobs::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
         let lasts_us = deadline_s.saturating_mul(1_000_000);
-        (not_before.is_some() || is_patient).then_some(StartCondition {
+        (not_before.is_some() || is_patient).then_some(JobStartWindow {
             not_before,
             within_us,
             lasts_us,
             is_patient,
-            credential_revision: not_before.and(state.credential_revision(&self.user)),
+            credential_revision: not_before.and(state.user_entry_revision(&self.user)),
         })
     }
 
@@ -229,10 +231,10 @@ impl<F: FaultInjector> AdmittedCall<F> {
     pub fn build_single_entry_job(
         &self,
         submission: Submission,
-        mut plan: Plan,
+        mut plan: JobPlan,
         (scheduled, finished): (Time, Time),
-    ) -> RunOnce {
-        if self.faults.should_skip_step(SkippableStep::SendReads) {
+    ) -> SingleEntryJobProposal {
+        if self.faults.should_skip_step(FaultInjectionStep::SendReads) {
             plan.reads.clear();
         }
         let times = Stages {
@@ -242,7 +244,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
             finished: Some(finished),
             committed: None,
         };
-        RunOnce { submission, plan, times }
+        SingleEntryJobProposal { submission, plan, times }
     }
 
     /// Reserves the job's locks if the job can run in a single log entry, and returns whether it
@@ -251,7 +253,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     pub fn try_reserve_single_entry(
         &self,
         state: &State,
-        inflight_locks: &mut InflightLocks,
+        inflight_locks: &mut ProposedJobLocks,
     ) -> bool {
         self.declaration.execution == ExecutionMode::Once
             && self.kwargs.not_before.is_none()
@@ -262,13 +264,13 @@ impl<F: FaultInjector> AdmittedCall<F> {
 /// The locks of single-entry jobs that are proposed but not yet applied. The replicated state
 /// tracks only the locks of running and waiting jobs.
 #[derive(Clone, Debug, Default)]
-pub struct InflightLocks {
+pub struct ProposedJobLocks {
     locks: LockSet,
 }
 
-impl InflightLocks {
+impl ProposedJobLocks {
     /// Reserves `locks`, unless they conflict with a held, awaited or in-flight lock.
-    pub fn reserve(&mut self, state: &State, locks: &[Lock]) -> bool {
+    pub fn reserve(&mut self, state: &State, locks: &[JobPathLock]) -> bool {
         if state.has_lock_conflict(locks) || self.locks.conflicts_with_any(locks) {
             return false;
         }
@@ -277,7 +279,7 @@ impl InflightLocks {
     }
 
     /// Releases reserved locks.
-    pub fn release(&mut self, locks: &[Lock]) {
+    pub fn release(&mut self, locks: &[JobPathLock]) {
         self.locks.release(locks);
     }
 }
@@ -315,7 +317,7 @@ pub fn to_submit_outcome(answer: ApplyResult) -> SubmitOutcome {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RetryDecision {
+pub enum JobConflictRetryDecision {
     /// Run the job function again, against the newest replicated state.
     Replan,
     /// Discard the job function's result and queue the job for its locks. Either another job took
@@ -330,22 +332,26 @@ pub struct PlanAttempts(u32);
 impl PlanAttempts {
     /// Returns a result with the outcome `conflict` if the job has used up its retries; `None` if
     /// the job function may run.
-    pub fn replans_exhausted_result(&self, revision: u64) -> Option<Plan> {
+    pub fn replans_exhausted_result(&self, revision: u64) -> Option<JobPlan> {
         (self.0 >= REPLANS_MAX).then(|| {
             let why =
                 format!("what the job looked at changed {REPLANS_MAX} times while it was planned");
-            Plan::unsuccessful(revision, Outcome::Conflict, why)
+            JobPlan::unsuccessful(revision, Outcome::Conflict, why)
         })
     }
 
     /// Decides how to retry a job whose result conflicted with a concurrent change. `newest` is the
     /// current replicated state.
-    pub fn decide_retry_after_conflict(&mut self, newest: &State, locks: &[Lock]) -> RetryDecision {
+    pub fn decide_retry_after_conflict(
+        &mut self,
+        newest: &State,
+        locks: &[JobPathLock],
+    ) -> JobConflictRetryDecision {
         if self.0 >= REPLANS_MAX || newest.has_lock_conflict(locks) {
-            return RetryDecision::Queue;
+            return JobConflictRetryDecision::Queue;
         }
         self.0 += 1;
-        RetryDecision::Replan
+        JobConflictRetryDecision::Replan
     }
 }
 
@@ -355,8 +361,9 @@ mod tests {
 
     #[test]
     fn inflight_locks_conflict_until_released() {
-        let (state, mut inflight_locks) = (State::default(), InflightLocks::default());
-        let (one, other) = ([Lock::write("a")], [Lock::read("a"), Lock::write("b")]);
+        let (state, mut inflight_locks) = (State::default(), ProposedJobLocks::default());
+        let (one, other) =
+            ([JobPathLock::write("a")], [JobPathLock::read("a"), JobPathLock::write("b")]);
         assert!(inflight_locks.reserve(&state, &one));
         assert!(!inflight_locks.reserve(&state, &other));
         inflight_locks.release(&one);
@@ -368,11 +375,17 @@ mod tests {
         let (state, mut attempts) = (State::default(), PlanAttempts::default());
         for _ in 0..REPLANS_MAX {
             assert!(attempts.replans_exhausted_result(1).is_none());
-            assert_eq!(attempts.decide_retry_after_conflict(&state, &[]), RetryDecision::Replan);
+            assert_eq!(
+                attempts.decide_retry_after_conflict(&state, &[]),
+                JobConflictRetryDecision::Replan
+            );
         }
         let plan = attempts.replans_exhausted_result(1).unwrap();
         assert_eq!(plan.outcome, Outcome::Conflict);
-        assert_eq!(attempts.decide_retry_after_conflict(&state, &[]), RetryDecision::Queue);
+        assert_eq!(
+            attempts.decide_retry_after_conflict(&state, &[]),
+            JobConflictRetryDecision::Queue
+        );
     }
 
     #[test]
