@@ -1,7 +1,7 @@
 //! Connects to a node: TCP to whichever of its IP addresses accepts first, then TLS.
 //!
-//! The connect timeout does not cover the DNS lookup. `ClientHttpTransport` passes the connector to hyper,
-//! which pools the connections.
+//! The connect timeout does not cover the DNS lookup. `ClientHttpTransport` passes the connector to
+//! hyper, which pools the connections.
 
 use crate::dns_resolver::FallbackResolver;
 use crate::error::Source;

@@ -340,6 +340,9 @@ impl TestNode {
     pub fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(i32::try_from(self.pid()).expect("a process id is positive"));
         kill(pid, signal).expect("a child that was not waited for can be signalled");
+        if signal == Signal::SIGSTOP {
+            wait_until_stopped(pid);
+        }
     }
 
     /// Sends SIGTERM and returns the exit status.
@@ -575,4 +578,17 @@ pub fn allocate_address_and_dir() -> (SocketAddr, PathBuf) {
 #[track_caller]
 pub fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// Waits until SIGSTOP has reached every thread. On a busy machine, threads go on running long
+/// after `kill` has returned. A thread in uninterruptible sleep stops before it runs again.
+fn wait_until_stopped(pid: Pid) {
+    let is_running = |thread: std::fs::DirEntry| {
+        let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+        status.contains("State:\tR") || status.contains("State:\tS")
+    };
+    tiebeam_testkit::eventually("every thread has stopped", || {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+        !threads.into_iter().flatten().flatten().any(is_running)
+    });
 }

@@ -3,8 +3,8 @@
 //! Each command has its own file, with its arguments (a clap derive, whose doc comments are the
 //! manual), its calls to the cluster, and the rendering of the responses. Rendering is a separate
 //! function, so that it can be tested against golden files without a network. All standard output
-//! goes through [`OutputSettings`], which escapes control characters on a terminal. [`commands::COMMANDS`]
-//! is the only list of commands.
+//! goes through [`OutputSettings`], which escapes control characters on a terminal.
+//! [`commands::COMMANDS`] is the only list of commands.
 
 // The doc comments of commands are help text, so their brackets are not links.
 #![allow(rustdoc::broken_intra_doc_links)]

@@ -1,8 +1,8 @@
 //! Permits, which authorize specific actions on specific devices.
 //!
-//! Admission finds the permits that cover a call and stores them in the call's [`JobDeviceAuthorization`]. A
-//! permit's coverage never changes. Apply checks that one of those permits is still valid and
-//! counts the use, so two masters cannot consume the same use twice.
+//! Admission finds the permits that cover a call and stores them in the call's
+//! [`JobDeviceAuthorization`]. A permit's coverage never changes. Apply checks that one of those
+//! permits is still valid and counts the use, so two masters cannot consume the same use twice.
 
 use crate::credential_expiry::ClusterAndWallTime;
 use crate::device_action::JobDeviceAuthorization;

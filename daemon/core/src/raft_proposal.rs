@@ -287,7 +287,7 @@ pub struct CommandRunIntent {
     pub spec: String,
     /// The command's time limit, in microseconds of cluster time.
     pub deadline_us: u64,
-    /// The time at which the intent was proposed.
+    /// The time at which the master proposed to run the command.
     pub time: Time,
     #[serde(default, skip_serializing_if = "DeviceRequestPolicy::is_default")]
     pub terms: DeviceRequestPolicy,

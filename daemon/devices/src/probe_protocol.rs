@@ -65,8 +65,8 @@ pub struct DeviceSurvey {
     pub timeout_s: u64,
     /// The maximum age in seconds of a cached result that may be returned.
     pub max_age_s: u64,
-    /// Whether [`ProbeRequestKind::Slurm`] also counts each node's Slurm jobs, as the result of the check
-    /// `jobs`.
+    /// Whether [`ProbeRequestKind::Slurm`] also counts each node's Slurm jobs, as the result of the
+    /// check `jobs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_jobs: bool,
 }
@@ -198,8 +198,8 @@ pub struct BmcSystem {
     /// that no firmware update is running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
-    /// The vendor's model number, in hex. Only [`ProbeRequestKind::Firmware`] sets `system_id`, `alias`
-    /// and `models_share_ids`.
+    /// The vendor's model number, in hex. Only [`ProbeRequestKind::Firmware`] sets `system_id`,
+    /// `alias` and `models_share_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system_id: Option<String>,
     /// Alternative names of maker and model, as used in image metadata.

@@ -118,8 +118,9 @@ pub enum AgentAction {
     /// Query the command's state. The result is [`CommandAgentActionResult::State`] or
     /// [`CommandAgentActionResult::Failed`].
     Query,
-    /// Write the journal, then start the command. The result is [`CommandAgentActionResult::Started`],
-    /// [`CommandAgentActionResult::StartFailed`] or [`CommandAgentActionResult::Sealed`].
+    /// Write the journal, then start the command. The result is
+    /// [`CommandAgentActionResult::Started`], [`CommandAgentActionResult::StartFailed`] or
+    /// [`CommandAgentActionResult::Sealed`].
     Start,
     /// Wait for the command to end. The result is [`CommandAgentActionResult::Ended`] or
     /// [`CommandAgentActionResult::Failed`].
@@ -129,7 +130,8 @@ pub enum AgentAction {
     Fence(String),
     /// Ask the command to terminate. The result is [`CommandAgentActionResult::Done`].
     Stop,
-    /// Report the command's result to the cluster. The result is [`CommandAgentActionResult::Reported`].
+    /// Report the command's result to the cluster. The result is
+    /// [`CommandAgentActionResult::Reported`].
     Report(Box<CommandEnded>),
     /// Sleep for this many microseconds. The result is [`CommandAgentActionResult::Done`].
     Sleep(u64),

@@ -1,8 +1,9 @@
 //! The state machine that drives one job function on the master, from its start through
 //! cancellation to its result in the log.
 //!
-//! The caller runs the job function, and [`JobFunctionDriver`] makes all decisions about it. A failure
-//! caused by a failover is not the job's outcome, because the next master runs the function again.
+//! The caller runs the job function, and [`JobFunctionDriver`] makes all decisions about it. A
+//! failure caused by a failover is not the job's outcome, because the next master runs the function
+//! again.
 
 use crate::Leadership;
 use crate::command_agent::REPORT_RETRY_US;
@@ -166,8 +167,8 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         self.stop.is_some()
     }
 
-    /// The latest time at which to call [`JobFunctionDriver::check_stop_requested`]. Once the job is
-    /// stopping, this is the time at which to abandon the job function. In microseconds on the
+    /// The latest time at which to call [`JobFunctionDriver::check_stop_requested`]. Once the job
+    /// is stopping, this is the time at which to abandon the job function. In microseconds on the
     /// monotonic clock.
     pub fn next_deadline_us(&self) -> u64 {
         match &self.stop {

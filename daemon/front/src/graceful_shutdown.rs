@@ -44,8 +44,8 @@ impl ServerShutdownSignals {
         self.close.child_token()
     }
 
-    /// Spawns a listener task, which must exit when its [`ServerShutdownSignals::listener_token`] is cancelled. The
-    /// returned token is cancelled when the task has ended.
+    /// Spawns a listener task, which must exit when its [`ServerShutdownSignals::listener_token`]
+    /// is cancelled. The returned token is cancelled when the task has ended.
     pub fn spawn_stoppable_listener<F>(&self, work: F) -> CancellationToken
     where
         F: Future<Output = ()> + Send + 'static,
@@ -59,8 +59,8 @@ impl ServerShutdownSignals {
         ended
     }
 
-    /// Spawns a connection task, which must exit some time after [`ServerShutdownSignals::stop_token`] is
-    /// cancelled.
+    /// Spawns a connection task, which must exit some time after
+    /// [`ServerShutdownSignals::stop_token`] is cancelled.
     pub fn spawn_connection<F>(&self, work: F)
     where
         F: Future<Output = ()> + Send + 'static,

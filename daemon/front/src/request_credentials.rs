@@ -2,8 +2,8 @@
 //! socket's peer.
 //!
 //! Nothing is verified here; [`super::service::Service::login`] does that. A header that cannot be
-//! parsed counts as wrong credentials rather than missing ones. [`basic_challenge_response`] tells a refused
-//! client how to log in.
+//! parsed counts as wrong credentials rather than missing ones. [`basic_challenge_response`] tells
+//! a refused client how to log in.
 
 use super::http_connection::HttpClientOrigin;
 use super::http_response::{self, HttpResponse};

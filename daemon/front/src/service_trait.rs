@@ -2,8 +2,8 @@
 //! replicated state out of this crate.
 //!
 //! The front handles connections, requests and protocols. It knows nothing of State, jobs or
-//! passwords, and reaches them only through [`DaemonApiService`]. The daemon implements the trait once, and
-//! tests use a small double. This module holds only declarations.
+//! passwords, and reaches them only through [`DaemonApiService`]. The daemon implements the trait
+//! once, and tests use a small double. This module holds only declarations.
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -69,8 +69,8 @@ pub struct AuthenticatedCaller {
     pub credential_revision: u64,
 }
 
-/// The contents of a client certificate whose chain is verified. [`DaemonApiService::login`] maps it to a
-/// user, and a node's certificate maps to none.
+/// The contents of a client certificate whose chain is verified. [`DaemonApiService::login`] maps
+/// it to a user, and a node's certificate maps to none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientCertificate {
     /// The subject, as in `CN=alice, O=example`.
@@ -215,16 +215,16 @@ pub type Events = BoxStream<'static, Value>;
 /// The daemon's interface to the front.
 ///
 /// Futures may be dropped at any await point when the client disconnects. The implementation must
-/// therefore propose or spawn any work that must not be lost. A panic in [`DaemonApiService::call`] is
-/// logged and answered with -32603, and the connection stays open.
+/// therefore propose or spawn any work that must not be lost. A panic in [`DaemonApiService::call`]
+/// is logged and answered with -32603, and the connection stays open.
 pub trait DaemonApiService: Send + Sync + 'static {
     /// This node's id. History records use it in the peer address `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The node that answers calls on replicated state. Called once per request; must not block.
     fn routing(&self) -> CallDestination;
-    /// Whether [`DaemonApiService::call`] forwards calls of class [`RpcMethodPlacement::Master`] to the master
-    /// (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if this
-    /// returns false.
+    /// Whether [`DaemonApiService::call`] forwards calls of class [`RpcMethodPlacement::Master`] to
+    /// the master (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if
+    /// this returns false.
     fn forwards_to_master(&self) -> bool {
         false
     }

@@ -1,10 +1,10 @@
 //! The API server's TLS configuration: server certificate, client certificates and ALPN. It can be
 //! replaced at run time.
 //!
-//! [`ClientListenerTlsConfig`] holds one complete rustls configuration behind an atomic pointer. Each handshake
-//! uses the current one. A replacement therefore never affects open connections, and it invalidates
-//! the session tickets of the old configuration. This module reads neither files nor State. The
-//! daemon passes in certificates, keys and the mode.
+//! [`ClientListenerTlsConfig`] holds one complete rustls configuration behind an atomic pointer.
+//! Each handshake uses the current one. A replacement therefore never affects open connections, and
+//! it invalidates the session tickets of the old configuration. This module reads neither files nor
+//! State. The daemon passes in certificates, keys and the mode.
 
 use super::service_trait::ClientCertificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -88,8 +88,8 @@ impl ClientListenerTlsConfig {
     ///
     /// # Errors
     ///
-    /// Returns [`ServerTlsConfigError`] if the arguments are invalid. The previous configuration then stays in
-    /// use.
+    /// Returns [`ServerTlsConfigError`] if the arguments are invalid. The previous configuration
+    /// then stays in use.
     pub fn replace_config(
         &self,
         chain: Vec<CertificateDer<'static>>,

@@ -112,8 +112,8 @@ impl ExecPolicy {
     /// Checks a command against the policy, and resolves its program and user.
     ///
     /// # Errors
-    /// [`CommandHostError::NotAllowed`] with the setting that forbids it; [`CommandHostError::BadSpec`] if
-    /// there is no such program or user.
+    /// [`CommandHostError::NotAllowed`] with the setting that forbids it;
+    /// [`CommandHostError::BadSpec`] if there is no such program or user.
     pub(crate) fn authorize_command(
         &self,
         spec: &CommandSpec,

@@ -5,7 +5,8 @@
 //!
 //! # The parts
 //!
-//! * [`Node`] decides: it owns raft, takes [`RaftNodeInput`]s and gives [`RaftNodeOutput`]s. No I/O at all.
+//! * [`Node`] decides: it owns raft, takes [`RaftNodeInput`]s and gives [`RaftNodeOutput`]s. No I/O
+//! at all.
 //! * [`log::Log`] persists: one write and one sync per group, over a [`env::Disk`].
 //! * [`snapshot`] and [`recovery`] turn files into what a node starts with.
 //! * `test_driver` runs all of it on one thread, for this crate's tests.
@@ -79,8 +80,9 @@
 //! Submit proposals only while [`RaftNode::accepts_proposals`] is true. Proposals that arrive in
 //! between form the next round.
 //!
-//! Send [`RaftNodeInput::SendCommit`] promptly for each member in [`RaftNode::peers_lacking_commit`]. Otherwise
-//! they learn of a commit only with the next entries or heartbeat.
+//! Send [`RaftNodeInput::SendCommit`] promptly for each member in
+//! [`RaftNode::peers_lacking_commit`]. Otherwise they learn of a commit only with the next entries
+//! or heartbeat.
 //!
 //! Exit the process if a node or a log panics, because its memory may contradict its log.
 

@@ -5,10 +5,10 @@
 //! existing index replaces the log from that index on. The daemon's log-writer thread owns a
 //! [`RaftLogWriter`], and `tiebeamd check` calls [`verify`].
 //!
-//! **Guarantees.** A `must_sync` batch for which [`RaftLogWriter::append`] returned `Ok` is never lost or
-//! changed. The first failed write or sync poisons the log until the process exits, because the
-//! state of the dirty pages is unknown even if a second sync succeeds. Corruption below the durable
-//! watermark is reported, and the log is then not opened for writing.
+//! **Guarantees.** A `must_sync` batch for which [`RaftLogWriter::append`] returned `Ok` is never
+//! lost or changed. The first failed write or sync poisons the log until the process exits, because
+//! the state of the dirty pages is unknown even if a second sync succeeds. Corruption below the
+//! durable watermark is reported, and the log is then not opened for writing.
 //!
 //! **Known limit.** Bit rot in the last batch, combined with a power cut before the next sync,
 //! looks like a torn tail. The reason is that a batch's watermark only becomes durable with the

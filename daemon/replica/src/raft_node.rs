@@ -1,9 +1,9 @@
 //! The raft node: one owner of tikv's `RawNode`, driven by [`RaftNode::step`], with no I/O at all.
 //!
-//! The daemon's raft thread owns a [`RaftNode`]. It drains its queue into [`RaftNode::receive_input`] and
-//! then calls [`RaftNode::ready`] once, so that all queued inputs share one batch (group commit). The
-//! simulation does the same with its event queue. Code in this module must not block, read a clock
-//! or touch a file, and no other code may access the `RawNode`.
+//! The daemon's raft thread owns a [`RaftNode`]. It drains its queue into
+//! [`RaftNode::receive_input`] and then calls [`RaftNode::ready`] once, so that all queued inputs
+//! share one batch (group commit). The simulation does the same with its event queue. Code in this
+//! module must not block, read a clock or touch a file, and no other code may access the `RawNode`.
 //!
 //! **Order of work.** [`RaftNode::ready`] follows the asynchronous flow in the `raft` crate's
 //! documentation. Entries go to the in-memory tail and to the log writer. The leader's messages are
@@ -12,7 +12,8 @@
 //!
 //! **Panics.** `raft` panics in about 25 places when its invariants break, and this module asserts
 //! its own. Either is fatal: the process exits, and recovery runs at the next start. No input from
-//! a peer or a client can trigger these panics, because [`RaftNode::receive_input`] filters messages.
+//! a peer or a client can trigger these panics, because [`RaftNode::receive_input`] filters
+//! messages.
 
 mod apply_gate;
 mod campaign;

@@ -1,9 +1,9 @@
 //! Drives one node on one thread, without a network or a real disk, for tests.
 //!
-//! [`RaftTestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state machine that implements
-//! [`TestStateMachine`]. It does the work of the daemon's three threads sequentially, in the same
-//! order and with the same crash points. It supports only a single voter. The cluster simulation
-//! has a network and drives its nodes itself.
+//! [`RaftTestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state machine that
+//! implements [`TestStateMachine`]. It does the work of the daemon's three threads sequentially, in
+//! the same order and with the same crash points. It supports only a single voter. The cluster
+//! simulation has a network and drives its nodes itself.
 
 use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};

@@ -1,9 +1,9 @@
 //! Authentication by password, bearer token, client certificate or unix socket.
 //!
 //! This module identifies the caller, bounds the cost of doing so, and delays failed attempts.
-//! Authorization happens elsewhere. Users are read through [`UserAccountLookup`] and never copied. An unknown
-//! user, a disabled user and a user without a password all take the same path as a wrong password,
-//! with the same cost and the same response.
+//! Authorization happens elsewhere. Users are read through [`UserAccountLookup`] and never copied.
+//! An unknown user, a disabled user and a user without a password all take the same path as a wrong
+//! password, with the same cost and the same response.
 //!
 //! The code is on the request path, so it returns errors and never panics. A node that is not the
 //! master redirects the caller without calling this module.

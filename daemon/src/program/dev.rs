@@ -401,7 +401,7 @@ impl DevCluster {
             return;
         }
         println!("console: {url}/console/   (the browser will not know the certificate)");
-        println!("try this in a second terminal:");
+        println!("paste this into a second terminal:");
         executable_folder()
             .iter()
             .for_each(|own| println!("  export PATH=\"$PATH:{}\"", own.display()));
@@ -410,6 +410,9 @@ impl DevCluster {
         println!(" TIEBEAM_PASSWORD_FILE={password}");
         if let Some(chat) = self.mock_chat_url() {
             println!("  export {}={chat}", demo::CHAT_VARIABLE);
+        }
+        println!("then try:");
+        if self.chat_url().is_some() {
             println!("  tiebeam devices");
         }
         println!("  tiebeam console");

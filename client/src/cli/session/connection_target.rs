@@ -2,8 +2,8 @@
 //! `TIEBEAM_*` variables, the client file (`client.yaml`), and the local socket.
 //!
 //! Defines this order and the format of the client file. Resolution is pure, and takes its inputs
-//! from [`ConnectionEnvironment`]. The login in the file is bound to the file's addresses and CA, and is
-//! never sent to another cluster.
+//! from [`ConnectionEnvironment`]. The login in the file is bound to the file's addresses and CA,
+//! and is never sent to another cluster.
 
 use crate::cli::args::global_options::GlobalCliOptions;
 use crate::cli::output::cli_error::CliError;

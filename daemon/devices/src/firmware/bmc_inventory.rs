@@ -23,10 +23,11 @@ pub struct BmcFirmwareInventory {
     /// `FirmwarePollDepth::Full` poll sets this field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_upload: bool,
-    /// A hardware fault that the BMC reports. Only a `FirmwarePollDepth::Full` poll sets this field.
+    /// A hardware fault that the BMC reports. Only a `FirmwarePollDepth::Full` poll sets this
+    /// field.
     pub defect: Option<String>,
-    /// The number of seconds by which the BMC's clock is ahead. Only a `FirmwarePollDepth::Full` poll sets
-    /// it.
+    /// The number of seconds by which the BMC's clock is ahead. Only a `FirmwarePollDepth::Full`
+    /// poll sets it.
     pub clock_ahead_s: i64,
     /// A warning about a resource that could not be read, although the versions were read.
     #[serde(skip_serializing_if = "Option::is_none")]

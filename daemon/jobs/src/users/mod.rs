@@ -133,7 +133,8 @@ pub(crate) fn public_user_entry(state: &State, name: &str, mut entry: Value) -> 
 
 /// The error for a caller other than root who tries to change root.
 const ROOT_GUARD_ERROR: &str = "only root itself may change the user root";
-/// The jobs that call [`forbid_others_changing_root`]. `right_check` uses this list to predict their refusal.
+/// The jobs that call [`forbid_others_changing_root`]. `right_check` uses this list to predict
+/// their refusal.
 const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
 
 /// Declines the job if another user tries to change root. Otherwise any administrator (group
@@ -145,7 +146,8 @@ pub(crate) fn forbid_others_changing_root(run: &Run, user: &str) -> Result<(), J
     Ok(())
 }
 
-/// Returns the error that [`forbid_others_changing_root`] would give for a job with these parameters, if any.
+/// Returns the error that [`forbid_others_changing_root`] would give for a job with these
+/// parameters, if any.
 pub(crate) fn root_guard_error(
     state: &State,
     caller: &str,

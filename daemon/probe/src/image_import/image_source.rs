@@ -192,7 +192,9 @@ fn resolve_within_directory(folder: &Path, name: &str) -> Result<PathBuf, String
     let climbs = Path::new(name).components().any(|part| part == Component::ParentDir);
     let path =
         folder.join(name).canonicalize().ok().filter(|path| !climbs && path.starts_with(folder));
-    path.ok_or_else(|| format!("there is no {name} below images.folder ({})", folder.display()))
+    path.ok_or_else(|| {
+        format!("there is no {name} below images.folder ({}): copy it there", folder.display())
+    })
 }
 
 fn s3_bucket(volume: &RemoteVolume) -> Option<Bucket> {

@@ -212,7 +212,8 @@ impl RecordEncoder<'_> {
     }
 }
 
-/// Payload of a `RaftLogRecordKind::Link` record, which ties a segment to the end of the previous segment.
+/// Payload of a `RaftLogRecordKind::Link` record, which ties a segment to the end of the previous
+/// segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RaftSegmentLink {
     /// The end offset of the previous segment, and the checksum of its last record.

@@ -1,7 +1,7 @@
 //! The inputs and outputs of a raft node.
 //!
-//! The caller (driver) turns external events into [`RaftNodeInput`]s, and carries out the [`RaftNodeOutput`]s in
-//! order.
+//! The caller (driver) turns external events into [`RaftNodeInput`]s, and carries out the
+//! [`RaftNodeOutput`]s in order.
 
 use crate::log_types::{LogPosition, RaftLogEntry, RaftLogWriteBatch};
 use crate::membership::{Membership, RaftMemberChange, RaftMemberChangeError};
@@ -36,8 +36,8 @@ pub enum RaftNodeInput {
         /// The application's data about the member, which is applied together with the change.
         context: Bytes,
     },
-    /// Ask for an index that makes a read linearizable. Answered by [`RaftNodeOutput::ReadReady`] or
-    /// [`RaftNodeOutput::ReadFailed`], or refused.
+    /// Ask for an index that makes a read linearizable. Answered by [`RaftNodeOutput::ReadReady`]
+    /// or [`RaftNodeOutput::ReadFailed`], or refused.
     Read {
         /// An id that the caller chooses, to match the response to this request.
         ticket: u64,
@@ -155,9 +155,9 @@ pub enum RaftNodeOutput {
         membership: Membership,
     },
     /// The leader sent a snapshot. Fetch the chunks listed in `manifest`, make them durable, and
-    /// restore the state from them. Then pass the following [`RaftNodeOutput::Persist`] with the number
-    /// `group` to the log writer, and send [`RaftNodeInput::Applied`]. On failure, do none of this and
-    /// restart the node.
+    /// restore the state from them. Then pass the following [`RaftNodeOutput::Persist`] with the
+    /// number `group` to the log writer, and send [`RaftNodeInput::Applied`]. On failure, do none
+    /// of this and restart the node.
     InstallSnapshot {
         /// Number of the batch that replaces the log with the snapshot.
         group: u64,
@@ -266,8 +266,8 @@ impl OutgoingRaftMessage {
         self.message.get_entries().len()
     }
 
-    /// Encodes the message for [`RaftNodeInput::Message`]. Call this on the sending thread, to keep the
-    /// work off the raft thread.
+    /// Encodes the message for [`RaftNodeInput::Message`]. Call this on the sending thread, to keep
+    /// the work off the raft thread.
     pub fn encode(&self) -> Vec<u8> {
         self.message.write_to_bytes().expect("a message of a proto3 type without required fields")
     }

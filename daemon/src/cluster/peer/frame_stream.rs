@@ -189,7 +189,8 @@ where
     Ok(())
 }
 
-/// Reads a member's frames and passes them to the `PeerMessageHandler` in order, until the stream ends.
+/// Reads a member's frames and passes them to the `PeerMessageHandler` in order, until the stream
+/// ends.
 pub async fn frame_read_loop<S>(shared: &PeersInner, link: &PeerLink, mut stream: S) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,

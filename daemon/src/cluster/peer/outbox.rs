@@ -116,7 +116,8 @@ impl PeerFrameOutbox {
         }
     }
 
-    /// Like [`PeerFrameOutbox::wait_and_take_frames`], but returns 0 instead of waiting if the queue is empty.
+    /// Like [`PeerFrameOutbox::wait_and_take_frames`], but returns 0 instead of waiting if the
+    /// queue is empty.
     pub fn try_take(&self, batch: &mut Vec<OutgoingPeerFrame>) -> usize {
         let mut waiting = self.lock();
         std::mem::swap(&mut waiting.frames, batch);

@@ -106,8 +106,9 @@ impl DevDemoEnvironment {
         match self.machines() {
             Some(SimulatedMachines { devices, powered_off, fails_updates, .. }) => format!(
                 "demo: {} simulated machines. {powered_off} starts powered off, and updates of \
-                 {fails_updates} fail.",
-                devices.len()
+                 {fails_updates} fail.\nfirmware files are loaded from {}",
+                devices.len(),
+                self.directory.join("images").display()
             ),
             None => "demo: there are no simulated machines, because python3 (3.9 or newer) is \
                      not installed."

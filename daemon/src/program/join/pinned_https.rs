@@ -82,8 +82,8 @@ pub struct CaPinnedPostRequest<'a> {
 /// Sends the request on a new connection.
 ///
 /// # Errors
-/// See [`JoinDialError`]. Nothing was sent if the error is an `Address`, `Connect`, `Tls` or `Setup`
-/// error.
+/// See [`JoinDialError`]. Nothing was sent if the error is an `Address`, `Connect`, `Tls` or
+/// `Setup` error.
 pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<PinnedResponse, JoinDialError> {
     let address = post.address.to_owned();
     let late = |_| JoinDialError::Timeout(address.clone());

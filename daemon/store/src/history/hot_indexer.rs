@@ -227,7 +227,7 @@ impl OpenedHotIndex {
     }
 }
 
-/// The slots in shared rows that point to a record.
+/// The places in the hot index that point to a record. Several records share one row.
 fn row_slots(fields: &IndexFields) -> impl Iterator<Item = HotIndexRowSlot> {
     fields
         .job_id()

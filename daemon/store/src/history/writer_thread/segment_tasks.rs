@@ -62,7 +62,7 @@ impl HistoryWriter {
                 self.prune_checked = (0, 0);
             }
             Ok((HistorySegmentTask::Prune(_), Ok(()))) => {
-                drop(metrics.pruned.fetch_add(1, Relaxed))
+                metrics.pruned.fetch_add(1, Relaxed);
             }
             Ok((HistorySegmentTask::Seal, Err(error))) => {
                 tracing::error!(reason = %chain(&error), "a segment cannot be sealed");
