@@ -225,81 +225,61 @@ impl<F: FaultInjector> CommandTracker<F> {
     }
 
     /// Processes the result of the last [`CommandTracker::next_action`].
-    pub fn on_result(&mut self, saw: CommandAgentActionResult) {
-        let none = |result, evidence| Box::new(CommandEnd::without_run_details(result, evidence));
-        let stage = std::mem::replace(&mut self.stage, CommandTrackerStage::Done);
-        self.stage = match (stage, saw) {
+    pub fn on_result(&mut self, result: CommandAgentActionResult) {
+        use CommandAgentActionResult as ActionResult;
+        use CommandTrackerStage as Stage;
+        let none = |kind, evidence| Box::new(CommandEnd::without_run_details(kind, evidence));
+        let stage = std::mem::replace(&mut self.stage, Stage::Done);
+        self.stage = match (stage, result) {
+            (Stage::Query, ActionResult::State(CommandState::NotStarted)) => Stage::Start,
             (
-                CommandTrackerStage::Query,
-                CommandAgentActionResult::State(CommandState::NotStarted),
-            ) => CommandTrackerStage::Start,
-            (
-                CommandTrackerStage::Query,
-                CommandAgentActionResult::State(
-                    CommandState::Unknown { .. } | CommandState::Starting,
-                ),
-            ) if self.faults.should_skip_step(FaultInjectionStep::ReadJournal) => {
-                CommandTrackerStage::Start
-            }
-            (CommandTrackerStage::Query, CommandAgentActionResult::State(_)) => {
-                CommandTrackerStage::Wait
-            }
-            (CommandTrackerStage::Start, CommandAgentActionResult::Started) => {
-                CommandTrackerStage::Wait
-            }
-            (CommandTrackerStage::Start, CommandAgentActionResult::StartFailed(why))
+                Stage::Query,
+                ActionResult::State(CommandState::Unknown { .. } | CommandState::Starting),
+            ) if self.faults.should_skip_step(FaultInjectionStep::ReadJournal) => Stage::Start,
+            (Stage::Query, ActionResult::State(_)) => Stage::Wait,
+            (Stage::Start, ActionResult::Started) => Stage::Wait,
+            (Stage::Start, ActionResult::StartFailed(why))
                 if self.faults.should_skip_step(FaultInjectionStep::FenceFirst) =>
             {
-                CommandTrackerStage::Report(none(CommandResult::Failed, why))
+                Stage::Report(none(CommandResult::Failed, why))
             }
             // Fence the command before reporting that it did not run. If the daemon exits before
             // the report is in the log, the command is still open after the restart, and the fence
             // prevents the daemon from starting it.
-            (CommandTrackerStage::Start, CommandAgentActionResult::StartFailed(why)) => {
-                CommandTrackerStage::FenceUnstarted(none(CommandResult::Failed, why))
+            (Stage::Start, ActionResult::StartFailed(why)) => {
+                Stage::FenceUnstarted(none(CommandResult::Failed, why))
             }
-            (CommandTrackerStage::Start, CommandAgentActionResult::Sealed) => {
+            (Stage::Start, ActionResult::Sealed) => {
                 let why = "the command cannot be opened with this node's keys".to_owned();
-                CommandTrackerStage::FenceUnstarted(none(CommandResult::Refused, why))
+                Stage::FenceUnstarted(none(CommandResult::Refused, why))
             }
-            (CommandTrackerStage::FenceUnstarted(end), CommandAgentActionResult::Fenced(true)) => {
-                CommandTrackerStage::Report(end)
-            }
-            (CommandTrackerStage::FenceUnstarted(_), CommandAgentActionResult::Fenced(false)) => {
-                CommandTrackerStage::Wait
-            }
+            (Stage::FenceUnstarted(end), ActionResult::Fenced(true)) => Stage::Report(end),
+            (Stage::FenceUnstarted(_), ActionResult::Fenced(false)) => Stage::Wait,
             // Without a fence the command might still run, so it cannot be reported as not run.
-            (CommandTrackerStage::FenceUnstarted(end), CommandAgentActionResult::Failed(error)) => {
+            (Stage::FenceUnstarted(end), ActionResult::Failed(error)) => {
                 let why = end.evidence.unwrap_or_default();
                 let why = format!("{why}; and it could not be fenced: {error}");
-                CommandTrackerStage::Report(none(CommandResult::Indeterminate, why))
+                Stage::Report(none(CommandResult::Indeterminate, why))
             }
-            (
-                CommandTrackerStage::Wait | CommandTrackerStage::WaitForEnd,
-                CommandAgentActionResult::Ended(mut end),
-            ) => {
+            (Stage::Wait | Stage::WaitForEnd, ActionResult::Ended(mut end)) => {
                 let doubt = end.result == CommandResult::Indeterminate;
                 if doubt && self.faults.should_skip_step(FaultInjectionStep::AdmitDoubt) {
                     end.result = CommandResult::Failed;
                 }
-                CommandTrackerStage::Report(end)
+                Stage::Report(end)
             }
             // A failed fence or stop is already logged, and the journal still decides the result.
-            (CommandTrackerStage::Fence, _) => CommandTrackerStage::Stop,
-            (CommandTrackerStage::Stop, _) => CommandTrackerStage::WaitForEnd,
-            (CommandTrackerStage::WaitForEnd, CommandAgentActionResult::Failed(_))
-                if self.command.is_none() =>
-            {
-                CommandTrackerStage::RetryLater
+            (Stage::Fence, _) => Stage::Stop,
+            (Stage::Stop, _) => Stage::WaitForEnd,
+            (Stage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => {
+                Stage::RetryLater
             }
-            (CommandTrackerStage::RetryLater, _) => CommandTrackerStage::Fence,
-            (CommandTrackerStage::Report(end), CommandAgentActionResult::Reported(false)) => {
-                CommandTrackerStage::ReportBackoff(end)
-            }
-            (CommandTrackerStage::Report(_), _) => CommandTrackerStage::Done,
-            (CommandTrackerStage::ReportBackoff(end), _) => CommandTrackerStage::Report(end),
-            (_, CommandAgentActionResult::Failed(why)) => {
-                CommandTrackerStage::Report(none(CommandResult::Indeterminate, why))
+            (Stage::RetryLater, _) => Stage::Fence,
+            (Stage::Report(end), ActionResult::Reported(false)) => Stage::ReportBackoff(end),
+            (Stage::Report(_), _) => Stage::Done,
+            (Stage::ReportBackoff(end), _) => Stage::Report(end),
+            (_, ActionResult::Failed(why)) => {
+                Stage::Report(none(CommandResult::Indeterminate, why))
             }
             (stage, _) => stage,
         };

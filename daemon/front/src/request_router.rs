@@ -162,12 +162,8 @@ async fn route_request(
         return http_response::redirect(web_console::ROOT);
     }
     if !found.allows_method(&parts.method) {
-        return drain_and_respond(
-            &parts,
-            body,
-            http_response::method_not_allowed(found.allowed_methods()),
-        )
-        .await;
+        let response = http_response::method_not_allowed(found.allowed_methods());
+        return drain_and_respond(&parts, body, response).await;
     }
     let service = connection.shared.service.as_ref();
     match found {
@@ -181,12 +177,8 @@ async fn route_request(
         }
         // No `/api/v1` route reads a request body, so the body is only drained.
         RoutedHttpEndpoint::Facade(_) => {
-            drain_and_respond(
-                &parts,
-                body,
-                Box::pin(api_v1::handle_request(connection, &parts)).await,
-            )
-            .await
+            let response = Box::pin(api_v1::handle_request(connection, &parts)).await;
+            drain_and_respond(&parts, body, response).await
         }
         RoutedHttpEndpoint::Join => {
             Box::pin(join_endpoint::handle_join(connection, parts, body)).await

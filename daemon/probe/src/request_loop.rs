@@ -9,6 +9,8 @@ use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::SurveyResult;
 use tokio::sync::mpsc;
 
+const UNREADABLE_REQUEST: &str = "this version cannot read the probe request";
+
 /// The probe's nice value. A thousand handshakes and logins must not slow down the daemon's other
 /// calls.
 const NICENESS: i32 = 10;
@@ -48,9 +50,6 @@ async fn handle_request(line: &str) -> (Value, SurveyResult) {
     match serde_json::from_value(request) {
         Ok(request) => (number, survey::run_probe_request(request).await),
         // Discard the parse error, because it might quote a secret.
-        Err(_) => (
-            number,
-            Err(DeviceCheckFailureKind::Failed.into_failure("this version cannot read the request")),
-        ),
+        Err(_) => (number, Err(DeviceCheckFailureKind::Failed.into_failure(UNREADABLE_REQUEST))),
     }
 }

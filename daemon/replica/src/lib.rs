@@ -39,7 +39,7 @@
 //!     for output in std::mem::take(&mut outputs) {
 //!         match output {
 //!             RaftNodeOutput::Persist(group) => {
-//!                 log.append(&group)?; // log-writer thread; on error: RaftNodeInput::PersistFailed
+//!                 log.append(&group)?; // log-writer thread; on error: PersistFailed
 //!                 inputs.push(RaftNodeInput::Persisted { group: group.number });
 //!             }
 //!             RaftNodeOutput::Committed(entries) => {

@@ -58,8 +58,9 @@ struct RecordsBetweenClockSteps {
 }
 
 impl RecordsBetweenClockSteps {
-    /// The clock offset that places a record in the queried period, if any. A step is recorded
-    /// slightly late, so the last records before it may already have the new time.
+    /// Returns the clock offset with which a record's corrected time falls in the queried period,
+    /// if there is one. A clock jump is logged slightly after it happens, so the records just
+    /// before that log entry may already have the new time.
     fn matching_offset(&self, query: &RecordQuery, facts: &IndexFields) -> Option<i64> {
         let ended = facts.master_end_time();
         let is_after_step = |(step, _): &(Time, i64)| {

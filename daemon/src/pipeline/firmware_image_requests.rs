@@ -14,7 +14,7 @@ use tiebeam_devices::firmware::image_store_protocol::{
 };
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::report;
-use tiebeamd_store::firmware_images::TransferMark;
+use tiebeamd_store::firmware_images::ImageTransferStage;
 use tokio::io::AsyncWriteExt;
 
 /// Sends a request to a member's image store.
@@ -96,12 +96,12 @@ async fn query_or_close_transfer(
     let name = transfer_mark_name(engine, attempt);
     with_image_store(engine, move |image_store| {
         if closes {
-            image_store.write_transfer_mark(&name, TransferMark::Closed)?;
+            image_store.write_transfer_mark(&name, ImageTransferStage::Closed)?;
         }
         Ok(
             match (
-                image_store.has_transfer_mark(&name, TransferMark::Asked)?,
-                image_store.has_transfer_mark(&name, TransferMark::Whole)?,
+                image_store.has_transfer_mark(&name, ImageTransferStage::Asked)?,
+                image_store.has_transfer_mark(&name, ImageTransferStage::Whole)?,
             ) {
                 (_, true) => ImageServedExtent::Whole,
                 (true, _) => ImageServedExtent::Part,

@@ -50,7 +50,7 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 /// Runs a node until SIGTERM or Ctrl-C.
 ///
 /// # Errors
-/// See [`NodeError`].
+/// See [`DaemonRunError`].
 pub fn run_daemon(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunError> {
     run_node(data, flags).map_err(|error| error.diagnose_wrong_owner(data))
 }
@@ -97,7 +97,7 @@ async fn serve_until_shutdown(
     let engine = node.engine.clone();
     if node.alone {
         wait_until_elected(&engine).await?;
-        if let Err(error) = check_log_truncation(&engine).await {
+        if let Err(error) = ensure_raft_log_is_complete(&engine).await {
             stop_node(node).await;
             return match error.is_data_corruption() {
                 true => serve_in_damaged_mode(&data, &identity, settings, &error).await,
@@ -285,7 +285,7 @@ async fn wait_while_applying(
 
 /// Fails if the history is ahead of the log. An entry is applied only once it is durable in the
 /// local log, so the log must have lost its tail. Such a loss leaves no corrupt byte to detect.
-async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
+async fn ensure_raft_log_is_complete(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
     // Read the history first, so that the confirmed State is at least as new.
     let history = engine.history.newest_index();
     let Ok(state) = engine.linearizable_state().await else { return Err(DaemonRunError::NoLeader) };

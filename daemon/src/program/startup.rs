@@ -67,7 +67,7 @@ pub struct RunningNode {
 /// built last, because it holds the running components. Until then, peer requests get a 503.
 ///
 /// # Errors
-/// See [`NodeError`].
+/// See [`DaemonRunError`].
 pub fn assemble_node(
     data: PathBuf,
     identity: Identity,
@@ -156,8 +156,8 @@ impl DaemonStartupBuilder {
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
-        let (raft, stamp) =
-            (members.queue.0.clone(), Arc::new(ClusterTimeElapsedCounter::default()));
+        let raft = members.queue.0.clone();
+        let stamp = Arc::new(ClusterTimeElapsedCounter::default());
         let wiring = RaftReplicaDependencies {
             applied: applied.clone(),
             history: history.handle.clone(),
@@ -172,13 +172,12 @@ impl DaemonStartupBuilder {
         let replica =
             recovered.spawn_threads(&settings, wiring).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());
-        let probe = ProbeHandle::new(host.daemon_binary_path().to_owned(), &data);
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpace::new(&data)),
             image_store: Arc::new(tiebeamd_store::firmware_images::ImageStore::new(&data)),
             codes: Default::default(),
             retry_errors: Default::default(),
-            probe,
+            probe: ProbeHandle::new(host.daemon_binary_path().to_owned(), &data),
             data,
             settings: ArcSwap::from_pointee(settings),
             keys,

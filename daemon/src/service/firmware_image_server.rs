@@ -21,7 +21,7 @@ use subtle::ConstantTimeEq;
 use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_store_protocol::{ImageOffer, ImageTransferId, LOAD_S};
 use tiebeam_proto::limits::HEAD_READ;
-use tiebeamd_store::firmware_images::TransferMark;
+use tiebeamd_store::firmware_images::ImageTransferStage;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -142,10 +142,10 @@ async fn stream_image(
             let piece = with_image_store(&engine, move |image_store| {
                 let piece = image_store.read_chunk(&file.sha256, at, next - at)?;
                 let mark = (next == file.bytes)
-                    .then_some(TransferMark::Whole)
-                    .or((at == start).then_some(TransferMark::Asked));
+                    .then_some(ImageTransferStage::Whole)
+                    .or((at == start).then_some(ImageTransferStage::Asked));
                 mark.map_or(Ok(()), |mark| image_store.write_transfer_mark(&attempt, mark))?;
-                if image_store.has_transfer_mark(&attempt, TransferMark::Closed)? {
+                if image_store.has_transfer_mark(&attempt, ImageTransferStage::Closed)? {
                     Err(io::Error::other("closed"))
                 } else {
                     Ok(piece)

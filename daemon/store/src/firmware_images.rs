@@ -24,7 +24,7 @@ const UNREFERENCED_TTL: Duration = Duration::from_secs(2 * 3600);
 const MARK_TTL: Duration = Duration::from_secs(2 * 86_400);
 
 #[derive(Clone, Copy, Debug)]
-pub enum TransferMark {
+pub enum ImageTransferStage {
     /// The transfer has started to send bytes.
     Asked,
     /// The transfer is sending the file's last byte.
@@ -132,12 +132,12 @@ impl ImageStore {
         file.read_exact_at(&mut piece, offset).and(Ok(piece))
     }
 
-    fn mark_path(&self, attempt: &str, mark: TransferMark) -> PathBuf {
+    fn mark_path(&self, attempt: &str, mark: ImageTransferStage) -> PathBuf {
         self.folder.join("given").join(format!("{attempt}.{mark:?}").to_lowercase())
     }
 
     /// Writes a transfer marker durably, so that a restart cannot hide that bytes were sent.
-    pub fn write_transfer_mark(&self, attempt: &str, mark: TransferMark) -> io::Result<()> {
+    pub fn write_transfer_mark(&self, attempt: &str, mark: ImageTransferStage) -> io::Result<()> {
         let given = self.folder.join("given");
         if !given.exists() {
             fs::create_dir_all(&given).and_then(|()| sync_folder_io(&self.folder))?;
@@ -146,7 +146,7 @@ impl ImageStore {
     }
 
     /// Whether the marker exists.
-    pub fn has_transfer_mark(&self, attempt: &str, mark: TransferMark) -> io::Result<bool> {
+    pub fn has_transfer_mark(&self, attempt: &str, mark: ImageTransferStage) -> io::Result<bool> {
         self.mark_path(attempt, mark).try_exists()
     }
 

@@ -231,8 +231,8 @@ fn layer_violations_are_found_in_every_import_syntax() {
         assert!(found.is_empty(), "{text}: {found:?}");
     }
     assert!(!daemon_can_import("auth", "state") && !daemon_can_import("state", "auth"));
-    assert!(jobs_can_import("users", "select") && !jobs_can_import("users", "cluster"));
-    assert!(jobs_can_import("catalogue", "users") && !jobs_can_import("select", "users"));
+    assert!(jobs_can_import("users", "node_selector") && !jobs_can_import("users", "cluster"));
+    assert!(jobs_can_import("catalogue", "users") && !jobs_can_import("node_selector", "users"));
 }
 
 fn copy(file: &SourceFile) -> SourceFile {

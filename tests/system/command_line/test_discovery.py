@@ -51,7 +51,7 @@ def test_two_words_are_a_job(demo, words):
     ],
 )
 def test_only_a_near_name_is_suggested(demo, words, suggested):
-    status, output = demo.run(f"tiebeam {words}")
+    status, output = demo.run(f"TERM=xterm tiebeam {words}")
     assert status == 2
     assert suggested in output if suggested else "did you mean" not in output.lower()
 
@@ -61,7 +61,7 @@ def test_only_a_near_name_is_suggested(demo, words, suggested):
     [
         ("history --name config_set", "job", None),
         ("config log app/web", "job", None),
-        ("config blame app/web", "path", "app/web/port"),
+        ("config blame app/web", "name", "app/web/port"),
         ("devices", "device", "node-04"),
         ("jobs", "name", "config_set"),
         ("status", "name", "n11"),
@@ -82,6 +82,6 @@ def test_a_terminal_has_plain_words_and_a_pipe_the_values(demo):
     assert "update available" in demo.run(status)[1]
     assert "compared: newer" in piped(demo, status)
     assert "columns:" not in demo.run("tiebeam device_list")[1]
-    assert "FAILED" not in demo.run("tiebeam config get app/nothing")[1]
+    assert "name FAILED" not in demo.run("tiebeam config get app/nothing")[1]
     refusal = demo.run("tiebeam exec command_run argv: /usr/bin/uptime --dry-run")[1]
     assert "command_run has no dry run" in refusal

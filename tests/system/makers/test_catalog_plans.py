@@ -78,7 +78,7 @@ def test_one_package_serves_all_ports(rack, ports):
 
 def test_a_package_that_failed_is_not_sent_for_the_next_port(rack):
     bmc = rack.machine(Idrac, parts=[*PORTS, PSU])
-    bmc.scripts[PORTS[0]] = Script(fails=dell.WORDS["RED007"])
+    bmc.scripts[PORTS[0]] = Script(fails=dell.MESSAGES["RED007"])
     load(rack, Package(PORTS[0], "22.71.3"), Package(PSU, "00.3B.1C"))
     assert column(rack.update(), bmc) == {PORTS[0]: "failed", PORTS[1]: "not_run", PSU: "updated"}
     assert len(bmc.posts) == 2

@@ -5,7 +5,7 @@ import pytest
 from lab.bmcs import Ami, Idrac, Ilo, OpenBmc, Script, Xcc, dell, hpe, openbmc
 from lab.cluster import wait_for
 
-SIGNATURE = dell.WORDS["RED007"]
+SIGNATURE = dell.MESSAGES["RED007"]
 RESTART = ["GracefulShutdown", "On"]
 
 

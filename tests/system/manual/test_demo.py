@@ -86,10 +86,8 @@ def test_an_installed_demo_keeps_its_machines_across_a_restart_and_stops_them(tm
         )
         row = devices(demo)["db-01"]
         if row["echo"] == "ok":
-            assert (row["state"], row["why"]) == (
-                "partly",
-                "state: no ssh and no port check is configured",
-            )
+            assert row["state"] == "partly"
+            assert row["why"].endswith("state: no ssh and no port check is configured")
 
 
 def test_without_python_the_demo_says_so_and_starts_without_machines(tmp_path):

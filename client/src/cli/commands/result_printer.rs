@@ -60,7 +60,7 @@ pub fn print_job_result(
     session: &mut CliSession,
 ) -> Result<CliExitStatus, CliError> {
     let listed = result.result_output.as_ref().and_then(|all| {
-        crate::cli::output::list_formats::render_job_listing(
+        crate::cli::output::list_formats::render_tabular_job_output(
             all,
             session.options.output,
             &session.screen,

@@ -161,7 +161,7 @@ impl TabularOutput {
 
 /// Renders a job's output in `format`. Returns `None` if the caller should print the output
 /// unchanged.
-pub fn render_job_listing(
+pub fn render_tabular_job_output(
     output: &Value,
     format: Option<CliOutputFormat>,
     screen: &OutputSettings,
@@ -182,7 +182,9 @@ pub fn render_records(
     format: CliOutputFormat,
     screen: &OutputSettings,
 ) -> Option<String> {
-    TabularOutput::from_output(records, &RECORD_LEADING)?.render(format, screen)
+    // The rows of a map are named by their keys.
+    let leading: &[&str] = if records.is_array() { &RECORD_LEADING } else { &LEADING };
+    TabularOutput::from_output(records, leading)?.render(format, screen)
 }
 
 #[cfg(test)]

@@ -172,6 +172,11 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         child_options.charged_permit = child_options.charged_permit.or(target_result.permit);
         results.push((&row.target, target_result));
     }
+    job_result(&results)
+}
+
+/// Derives the job's outcome and output from the results of its targets.
+fn job_result(results: &[(&String, FirmwareTargetFlashResult)]) -> Result<Value, JobError> {
     let output = Value::from_iter(results.iter().map(|(target, end)| (*target, json!(end))));
     let Some((target, first)) = results.iter().find(|(_, end)| !end.is_up_to_date()) else {
         return Ok(output);

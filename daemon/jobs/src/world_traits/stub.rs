@@ -82,7 +82,8 @@ stub! {
     fn clock_error_us(&self) -> i64 { StubClock::suspect_offset_us(self).unwrap_or(0) }
     fn cluster_time_us(&self) -> u64 { 0 }
     fn expiry_clock(&self) -> ClusterAndWallTime {
-        ClusterAndWallTime { clock_us: StubClock::cluster_time_us(self), wall: StubClock::now(self) }
+        let clock_us = StubClock::cluster_time_us(self);
+        ClusterAndWallTime { clock_us, wall: StubClock::now(self) }
     }
     fn sleep(&self, milliseconds: u64) -> StubFuture<()> { panic_not_provided("sleep") }
 }
@@ -145,7 +146,9 @@ stub! {
     fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> StubFuture<bool> {
         panic_not_provided("wait_published")
     }
-    fn query_or_restart_daemon(&self, node: u32, ending: String) -> StubFuture<Option<DaemonInstance>> {
+    fn query_or_restart_daemon(&self, node: u32, ending: String)
+        -> StubFuture<Option<DaemonInstance>>
+    {
         Box::pin(async { None })
     }
     fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
@@ -156,7 +159,9 @@ stub! {
     fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("transfer_leadership")) })
     }
-    fn collect_debug(&self, request: SupportArchiveRequest) -> StubFuture<Result<DebugArchive, JobError>> {
+    fn collect_debug(&self, request: SupportArchiveRequest)
+        -> StubFuture<Result<DebugArchive, JobError>>
+    {
         Box::pin(async { Err(not_provided_error("collect_debug")) })
     }
 }
@@ -164,9 +169,12 @@ stub! {
 stub! {
     StubDevices for DeviceAccess;
     fn send_probe_request(&self, node: u32, survey: DeviceSurvey) -> StubFuture<SurveyResult> {
-        Box::pin(async { Err(DeviceCheckFailureKind::Failed.into_failure("the test has no devices")) })
+        let failure = DeviceCheckFailureKind::Failed.into_failure("the test has no devices");
+        Box::pin(async { Err(failure) })
     }
-    fn image_request(&self, node: u32, request: FirmwareImageStoreRequest) -> StubFuture<Result<Value, String>> {
+    fn image_request(&self, node: u32, request: FirmwareImageStoreRequest)
+        -> StubFuture<Result<Value, String>>
+    {
         Box::pin(async { Err(not_provided_error("image_request").to_string()) })
     }
 }

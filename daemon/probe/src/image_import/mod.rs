@@ -26,8 +26,8 @@ const MEMORY_BYTES_MAX: u64 = 2 << 30;
 /// Maximum size of a description file, which needs a few hundred bytes for each image.
 const DESCRIPTION_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads an [`ImportRequest`] from standard input, and prints a `Result<ImportResult, String>` as
-/// JSON.
+/// Reads an [`ImportRequest`] from standard input, and prints a `Result<FirmwareImportResult,
+/// String>` as JSON.
 pub async fn main() -> ExitCode {
     let limit = Some(MEMORY_BYTES_MAX);
     // This only fails if a lower limit is already in force.

@@ -104,7 +104,10 @@ mod tests {
             (0..10).flat_map(|_| node.step(RaftNodeInput::Tick)).collect::<Vec<_>>()
         };
         let outputs = ticks(&mut node);
-        let leads = |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Leader);
+        let leads = |one: &RaftNodeOutput| match one {
+            RaftNodeOutput::Role(role) => role.role == Role::Leader,
+            _ => false,
+        };
         assert!(outputs.iter().any(leads) && !sends(&outputs), "{outputs:?}");
         assert!(sends(&node.step(RaftNodeInput::Persisted { group: 1 })));
         // Once the term is durable, the leader sends without waiting for its writes.

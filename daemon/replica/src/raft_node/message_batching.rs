@@ -102,7 +102,10 @@ mod tests {
         assert_eq!(lagging(&bus), [others[1]]);
         bus.send_input(leader, propose(2, "b"));
         assert_eq!(bus.applied[&others[1]], ["a"], "with the next entries");
-        let leads = |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Leader);
+        let leads = |one: &RaftNodeOutput| match one {
+            RaftNodeOutput::Role(role) => role.role == Role::Leader,
+            _ => false,
+        };
         assert!(!bus.outputs_of(others[0]).iter().any(leads));
     }
 }

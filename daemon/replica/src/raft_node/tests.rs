@@ -58,7 +58,10 @@ pub(super) fn propose(ticket: u64, payload: &'static str) -> RaftNodeInput {
 fn a_node_alone_leads_at_once_and_commits_only_what_is_persisted() {
     let mut node = single_node();
     let outputs = node.ready();
-    let leads = |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Leader);
+    let leads = |one: &RaftNodeOutput| match one {
+        RaftNodeOutput::Role(role) => role.role == Role::Leader,
+        _ => false,
+    };
     assert!(outputs.iter().any(leads), "no tick was needed: {outputs:?}");
     run_until_idle(&mut node);
     node.receive_input(RaftNodeInput::Persisted { group: 1 });

@@ -56,14 +56,14 @@ fn preferred_voters(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
 }
 
 /// Transfers leadership to a voter with a higher affinity.
-pub struct LeaderAffinityBalancer {
+pub struct PreferredLeaderHandover {
     ready: PreferredLeaderTracker,
     steady: Duration,
 }
 
-impl LeaderAffinityBalancer {
-    pub fn new(election_timeout: Duration) -> LeaderAffinityBalancer {
-        LeaderAffinityBalancer {
+impl PreferredLeaderHandover {
+    pub fn new(election_timeout: Duration) -> PreferredLeaderHandover {
+        PreferredLeaderHandover {
             ready: PreferredLeaderTracker::default(),
             steady: election_timeout * STEADY_TIMEOUTS,
         }

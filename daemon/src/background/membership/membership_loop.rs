@@ -6,7 +6,7 @@
 //! `MembershipTask`, and runs in its own tokio task.
 
 use super::key_rotation;
-use super::leader_affinity::LeaderAffinityBalancer;
+use super::leader_affinity::PreferredLeaderHandover;
 use crate::cluster::master_succession::{
     affinity_allows_leading, is_caught_up_with_full_history, is_eligible_leader, is_only_voter,
     master_affinity, nodes_config_path, ranked_successors,
@@ -177,7 +177,7 @@ struct MembershipReconciler {
     /// The revision of the `nodes` section at the last refresh of the peer connections.
     nodes_revision: Option<u64>,
     candidacy: LeaderEligibility,
-    balancer: LeaderAffinityBalancer,
+    balancer: PreferredLeaderHandover,
 }
 
 /// Runs the membership loop until the node stops.
@@ -189,7 +189,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<ToRaft>) {
         members: Vec::new(),
         nodes_revision: None,
         candidacy: LeaderEligibility::new(),
-        balancer: LeaderAffinityBalancer::new(engine.cluster.election_timeout()),
+        balancer: PreferredLeaderHandover::new(engine.cluster.election_timeout()),
         engine: engine.clone(),
         raft,
     };

@@ -343,7 +343,7 @@ fn build_recovered_incarnation(
 fn rewrite_history_tail(
     data: &Path,
     replayed: &ReplayedState,
-    make_incarnation: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, RecoverError>,
+    make_params: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, RecoverError>,
 ) -> Result<State, RecoverError> {
     let failed = RecoverError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
@@ -356,7 +356,7 @@ fn rewrite_history_tail(
         let floor = retention_floor_after_gaps(&thread.history, thread.opened.missing, replayed)?;
         let mut state = replayed.state.clone();
         let records =
-            state.begin_incarnation(&make_incarnation(floor)?).map_err(RecoverError::Config)?;
+            state.begin_incarnation(&make_params(floor)?).map_err(RecoverError::Config)?;
         for record in records {
             thread.handle.archive(record).map_err(failed)?;
         }

@@ -252,7 +252,8 @@ impl FetchedGapBatches {
                         let (to, anchor) = (oldest.first - 1, oldest.previous);
                         return Ok(Some(MissingHistoryRange { from: gap.0, to, anchor }));
                     }
-                    // The fetched batches fill their gap completely, or a newer gap takes priority.
+                    // Install the fetched batches if they fill their gap, or if fetching moves on
+                    // to a newer gap.
                     Some(_) => self.install_segment()?,
                 }
                 continue;

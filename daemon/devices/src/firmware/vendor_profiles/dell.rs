@@ -88,7 +88,8 @@ impl VendorProfile for IdracGeneration {
     }
 
     fn update_obstacle(&self, protocols: &[String]) -> Option<&'static str> {
-        (*self == IdracGeneration::V8 && !protocols.iter().any(|protocol| protocol == "HTTP")).then_some(
+        let has_http = protocols.iter().any(|protocol| protocol == "HTTP");
+        (*self == IdracGeneration::V8 && !has_http).then_some(
             "this iDRAC 8 does not fetch images; update it by other means to a version that lists \
              the protocol HTTP",
         )

@@ -170,8 +170,8 @@ impl DeviceActionParams {
         rights: &CallerDevicePermits<'_>,
         devices: &[Device],
     ) -> Vec<u64> {
-        // Permits cover only the escalation steps configured for the device, because a caller's
-        // `ladder` parameter could name any program.
+        // A user's permit allows only the escalation steps that are configured for the device.
+        // Steps that the caller passes in `ladder` could run any program.
         let is_own = |one: &Device| {
             self.escalation_steps(one)
                 .iter()
