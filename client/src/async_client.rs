@@ -1,7 +1,7 @@
 //! The async client, with one method per RPC call.
 //!
 //! Each method decides whether its call may be resent and how long it may block in the daemon.
-//! `RpcCaller` delivers the call to the master.
+//! `RetryingRpcSender` delivers the call to the master.
 
 use crate::builder::ClientBuilder;
 use crate::error::Error;
@@ -9,7 +9,7 @@ use crate::event_stream::{EventFilter, EventStream};
 use crate::history_pages::{HistoryPage, HistoryPages};
 use crate::job_description::JobDescription;
 use crate::request_id;
-use crate::rpc_caller::{ClientCredentials, RpcCall, RpcCaller};
+use crate::rpc_caller::{ClientCredentials, RetryingRpcSender, RpcCall};
 use crate::secret::Secret;
 use crate::start_options::StartOptions;
 use base64::Engine;
@@ -30,7 +30,7 @@ const EARLY_PAUSE: Duration = Duration::from_secs(1);
 /// A client of one cluster. Cloning is cheap, and clones share connections and credentials.
 #[derive(Clone, Debug)]
 pub struct Client {
-    caller: Arc<RpcCaller>,
+    caller: Arc<RetryingRpcSender>,
 }
 
 /// The response of `job_cancel`.
@@ -79,7 +79,7 @@ impl Client {
         ClientBuilder::default()
     }
 
-    pub(crate) fn new(caller: RpcCaller) -> Client {
+    pub(crate) fn new(caller: RetryingRpcSender) -> Client {
         Client { caller: Arc::new(caller) }
     }
 
@@ -242,8 +242,9 @@ impl Client {
             let call = json!([name, kwargs]);
             match self.call_long_poll(method, call, true, wait.unwrap_or_default()).await {
                 Err(error) if is_generated && error.is_expired_request_id() => {
-                    // The id's timestamp came from a node whose clock is behind. No job has
-                    // started, so retry with an id without a timestamp, which cannot expire.
+                    // The generated request id was rejected as expired, because its timestamp came
+                    // from a node whose clock is behind. No job has started, so retry with an id
+                    // that has no timestamp and therefore cannot expire.
                     is_generated = false;
                     key = format!("n-{key}");
                 }
@@ -359,9 +360,9 @@ impl Client {
 
     /// Cancels a job. The call is idempotent.
     ///
-    /// # Errors
-    /// `unknown_job_id`; a lost-response error if the job has ended since that attempt, which may
-    /// have cancelled it; otherwise as [`call`](Self::call).
+    /// # Errors `unknown_job_id`. `outcome_unknown` if the response to the first attempt was lost
+    /// and the retry came too late, because the first attempt may have cancelled the job. Otherwise
+    /// as [`call`](Self::call).
     pub async fn cancel(&self, job: &str) -> Result<Cancelled, Error> {
         let params = json!([job]);
         let (reply, lost) = match self.call("job_cancel", params.clone(), false).await {
@@ -374,7 +375,8 @@ impl Client {
             (Some("cancelled"), _) => Ok(Cancelled::Cancelled),
             (Some("stopping"), _) => Ok(Cancelled::Stopping),
             (Some("too_late"), None) => Ok(Cancelled::TooLate),
-            // The retry was too late, but the first attempt may have cancelled the job.
+            // Report the outcome as unknown. The retry got `too_late`, but the first attempt, whose
+            // response was lost, may have cancelled the job.
             (Some("too_late"), Some(lost)) => Err(lost),
             _ => Err(malformed_reply("job_cancel", "none of its three words")),
         }

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::http_transport::ClientHttpTransport;
 use crate::node_address::NodeAddress;
 use crate::node_discovery::NodeAddresses;
-use crate::rpc_caller::{CallTimeouts, ClientCredentials, RpcCaller};
+use crate::rpc_caller::{CallTimeouts, ClientCredentials, RetryingRpcSender};
 use crate::secret::Secret;
 use crate::tls_config::{self, ClientCertificatePaths};
 use std::path::PathBuf;
@@ -196,6 +196,6 @@ impl ClientBuilder {
         // A unix socket needs no discovery, because the local node forwards calls to the master.
         let discovers = self.socket.is_none() && !self.no_discovery;
         let roster = NodeAddresses::new(members, discovers);
-        Ok(Client::new(RpcCaller::new(roster, transport, credentials, self.timeouts)))
+        Ok(Client::new(RetryingRpcSender::new(roster, transport, credentials, self.timeouts)))
     }
 }

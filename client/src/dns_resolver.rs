@@ -17,9 +17,9 @@ const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A resolver that caches the last working IP address of each host and port.
 #[derive(Debug, Default)]
-pub(crate) struct FallbackResolver(Mutex<HashMap<(String, u16), SocketAddr>>);
+pub(crate) struct CacheFallbackDnsResolver(Mutex<HashMap<(String, u16), SocketAddr>>);
 
-impl FallbackResolver {
+impl CacheFallbackDnsResolver {
     /// Resolves a host to socket addresses, and falls back to the cached address.
     pub(crate) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse::<IpAddr>() {
@@ -55,7 +55,7 @@ mod tests {
 
     #[tokio::test]
     async fn failed_lookup_falls_back_to_cached_address() {
-        let (names, host) = (FallbackResolver::default(), "no-such-member.invalid");
+        let (names, host) = (CacheFallbackDnsResolver::default(), "no-such-member.invalid");
         assert!(names.resolve(host, 7).await.is_err());
         let number: SocketAddr = "127.0.0.9:7".parse().unwrap();
         names.cache_working_address(host, number);

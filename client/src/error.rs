@@ -46,8 +46,8 @@ pub enum Error {
         #[source]
         source: Source,
     },
-    /// No node responded or completed an acceptable TLS handshake. A job start that may have
-    /// arrived is an [`AnswerLost`](Self::AnswerLost) instead.
+    /// No node responded or completed an acceptable TLS handshake. If a request to start a job may
+    /// have reached a node, the error is [`AnswerLost`](Self::AnswerLost) instead.
     #[error("cannot reach {address}")]
     Unreachable {
         /// The address tried last.

@@ -189,7 +189,8 @@ impl EventStream {
         }
         match self.filter.since {
             Some(_) => Ok(()),
-            // Events may have been missed meanwhile.
+            // Report a gap. Without a cursor to resume from, events may have been missed while the
+            // subscription was lost.
             None => Err(Error::EventGap { from: "now".to_owned() }),
         }
     }

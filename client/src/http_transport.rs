@@ -1,7 +1,7 @@
 //! Sends one HTTP request to one address, over TLS or a unix socket.
 //!
 //! Manages connections and limits the size of responses. Retries, redirects and the parsing of
-//! bodies belong to `RpcCaller`. A failure reports whether the request may have arrived.
+//! bodies belong to `RetryingRpcSender`. A failure reports whether the request may have arrived.
 
 use crate::error::Source;
 use crate::node_address::NodeAddress;

@@ -1,7 +1,7 @@
 //! The nodes that a client knows, configured or discovered, and the last one that answered as
 //! master.
 //!
-//! This module makes no calls and no retry decisions; `RpcCaller` does both. Each discovery
+//! This module makes no calls and no retry decisions; `RetryingRpcSender` does both. Each discovery
 //! replaces the previously discovered nodes, but never the configured nodes.
 
 use crate::node_address::NodeAddress;

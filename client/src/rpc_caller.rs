@@ -89,7 +89,7 @@ impl RpcCall<'_> {
 /// Sends RPC calls with retries. Holds the connections, credentials and node addresses that all
 /// calls of a client share.
 #[derive(Debug)]
-pub(crate) struct RpcCaller {
+pub(crate) struct RetryingRpcSender {
     roster: NodeAddresses,
     transport: ClientHttpTransport,
     credentials: RwLock<ClientCredentials>,
@@ -108,14 +108,14 @@ enum CallRetryAction {
     Redirect(NodeAddress),
 }
 
-impl RpcCaller {
+impl RetryingRpcSender {
     pub(crate) fn new(
         roster: NodeAddresses,
         transport: ClientHttpTransport,
         credentials: ClientCredentials,
         timeouts: CallTimeouts,
-    ) -> RpcCaller {
-        RpcCaller {
+    ) -> RetryingRpcSender {
+        RetryingRpcSender {
             roster,
             transport,
             credentials: RwLock::new(credentials),
@@ -371,7 +371,8 @@ fn classify_attempt(
                 CallRetryAction::Final(error)
             });
         }
-        // A read can always be repeated, so it is never in doubt.
+        // Try the next node even if a read-only call got no response, because repeating a read is
+        // always safe.
         Err(HttpSendFailure::NotSent(source) | HttpSendFailure::Unanswered(source)) => {
             return Err(next_node_retry_action(Error::Unreachable { address: name(), source }));
         }
@@ -413,9 +414,10 @@ fn next_node_retry_action(error: Error) -> CallRetryAction {
     CallRetryAction::Next { error, pause: None }
 }
 
-/// Whether this error proves that earlier attempts did not start the job either. The job may still
-/// exist after an expired login, a missing right (which the job itself may have revoked), a busy
-/// master or an expired request id.
+/// Whether this error proves that no attempt of the call started the job. Some errors prove
+/// nothing, because an earlier attempt may have started the job: an expired login, a missing right
+/// (which the job itself may have revoked), a busy master, an internal error, or an expired request
+/// id.
 fn proves_job_never_started(error: &Error) -> bool {
     let Error::Rpc(known) = error else { return false };
     let inconclusive = [ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];

@@ -17,8 +17,9 @@ pub struct StartOptions {
     /// The idempotency key, at most 64 characters. By default the client generates a new key for
     /// each job. Set it only if another process may submit the same job.
     pub request_id: Option<String>,
-    /// The job begins at this RFC 3339 time, or within an hour after it. An ISO 8601 interval in
-    /// seconds replaces that hour: `2026-11-22T01:00:00Z/PT600S`.
+    /// The earliest start of the job, as an RFC 3339 time. The job begins within an hour after that
+    /// time. To allow a different delay, give an ISO 8601 interval with a duration in seconds:
+    /// `2026-11-22T01:00:00Z/PT600S`.
     pub not_before: Option<String>,
     /// The change is undone unless confirmed in this time (whole seconds).
     pub confirm_within: Option<Duration>,

@@ -3,7 +3,7 @@
 //! The connect timeout does not cover the DNS lookup. `ClientHttpTransport` passes the connector to
 //! hyper, which pools the connections.
 
-use crate::dns_resolver::FallbackResolver;
+use crate::dns_resolver::CacheFallbackDnsResolver;
 use crate::error::Source;
 use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -33,7 +33,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug)]
 pub(crate) struct ClientTlsConnector {
     pub(crate) tls: Arc<ClientConfig>,
-    pub(crate) dns: Arc<FallbackResolver>,
+    pub(crate) dns: Arc<CacheFallbackDnsResolver>,
 }
 
 impl tower_service::Service<Uri> for ClientTlsConnector {

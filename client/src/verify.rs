@@ -15,7 +15,7 @@
 
 mod hash_chain_segments;
 
-use hash_chain_segments::{ChainRuns, MergedHashChain};
+use hash_chain_segments::{MergedHashChain, UnmergedHashChainLines};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -67,8 +67,8 @@ pub struct FolderReport {
     pub files: u64,
     /// Jobs in the chain that have no file any more.
     pub pruned: u64,
-    /// The ids of the first pruned jobs. Pruning goes by age, so a gap among newer files means that
-    /// a file was deleted.
+    /// The ids of the first `MISSING_MAX` jobs in the chain that have no file. Pruning removes the
+    /// oldest files first, so a missing file among newer ones was deleted by something else.
     pub missing: Vec<String>,
     /// The index of the first record. If it is not 1, older records were removed.
     pub from: u64,
@@ -96,7 +96,7 @@ struct CheckedJobFile {
     job: String,
     hashes: (Hash, Hash),
     matched: bool,
-    /// `None` if the whole record was erased.
+    /// The record's digest, or `None` if the whole record was erased.
     digest: Option<Hash>,
     /// Whether the record should be in the second hash chain (`proof.jsonl`), and whether its line
     /// was found there.
@@ -104,7 +104,7 @@ struct CheckedJobFile {
 }
 
 /// An addendum in a job file: information appended after the job's record was archived.
-struct FileAddendum {
+struct JobFileAddendum {
     canonical: Vec<u8>,
     is_erased: bool,
     /// Whether a chain line matches this addendum.
@@ -119,7 +119,7 @@ struct JobFileFolderVerifier {
     /// Records whose file exists but does not match its hash.
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
-    addenda: BTreeMap<String, Vec<FileAddendum>>,
+    addenda: BTreeMap<String, Vec<JobFileAddendum>>,
     /// Maps each addendum's record index to its job id, and to its digest if `chain.jsonl` has
     /// confirmed the addendum.
     addendum_jobs: BTreeMap<u64, (String, Option<Hash>)>,
@@ -127,8 +127,8 @@ struct JobFileFolderVerifier {
     /// The start of the second hash chain (`proof.jsonl`): its first record index, and the
     /// preceding hash.
     proof_start: Option<(u64, Hash)>,
-    chain: ChainRuns,
-    second: ChainRuns,
+    chain: UnmergedHashChainLines,
+    second: UnmergedHashChainLines,
     problems: Vec<FolderProblem>,
 }
 
@@ -259,7 +259,8 @@ impl JobFileFolderVerifier {
             hashes: (hash(&link.previous), hash(&link.this)),
             matched: false,
             digest: (!proof::is_tombstone(&parsed.record)).then(|| proof::digest(&form)),
-            // A daemon version that writes the `log` field also writes the second hash chain.
+            // Expect a line in `proof.jsonl` if the record was erased or has the `log` field. Every
+            // daemon version that writes `log` also writes `proof.jsonl`, the second hash chain.
             proven: (is_erased || !parsed.record["log"].is_null(), false),
         };
         if let Some(other) = self.files.insert(link.index, file) {
@@ -274,7 +275,7 @@ impl JobFileFolderVerifier {
         if addenda.is_empty() {
             return;
         }
-        let unmatched = |addendum| FileAddendum {
+        let unmatched = |addendum| JobFileAddendum {
             canonical: canonical::to_vec(addendum),
             is_erased: proof::is_erased(addendum),
             matched: false,
@@ -339,8 +340,8 @@ impl JobFileFolderVerifier {
         })
     }
 
-    /// Returns the job file whose record or addendum at `index` differs from the second chain's
-    /// digest.
+    /// Compares the record or addendum at `index` with `digest`, which comes from the second hash
+    /// chain (`proof.jsonl`). Returns the path of its job file if the digests differ.
     fn find_digest_mismatch(&mut self, index: u64, digest: &Hash) -> Option<PathBuf> {
         if let Some(file) = self.files.get_mut(&index) {
             file.proven.1 = true;

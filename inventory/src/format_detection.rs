@@ -8,18 +8,20 @@ use std::net::IpAddr;
 use tiebeam_proto::yaml::{self, Content, Node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DetectedFormat {
+pub enum DetectedInventoryFormat {
     /// The file is valid in no other format.
     Certain(InventoryFormat),
     Likely(InventoryFormat),
     Unknown,
 }
 
-impl DetectedFormat {
+impl DetectedInventoryFormat {
     pub fn format(self) -> Option<InventoryFormat> {
         match self {
-            DetectedFormat::Certain(format) | DetectedFormat::Likely(format) => Some(format),
-            DetectedFormat::Unknown => None,
+            DetectedInventoryFormat::Certain(format) | DetectedInventoryFormat::Likely(format) => {
+                Some(format)
+            }
+            DetectedInventoryFormat::Unknown => None,
         }
     }
 }
@@ -28,21 +30,21 @@ fn is_ip(word: &str) -> bool {
     word.trim().parse::<IpAddr>().is_ok()
 }
 
-pub fn detect_format(text: &str) -> DetectedFormat {
+pub fn detect_format(text: &str) -> DetectedInventoryFormat {
     let is_content = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     let lines: Vec<&str> = text.lines().filter(is_content).collect();
     if lines.iter().any(|line| slurm::is_slurm_line(line)) {
-        return DetectedFormat::Certain(InventoryFormat::Slurm);
+        return DetectedInventoryFormat::Certain(InventoryFormat::Slurm);
     }
     let is_ini = |line: &&str| !line.starts_with(' ') && ansible::is_section_header(line);
     if lines.iter().any(is_ini) || ansible::has_yaml_groups(text) {
-        return DetectedFormat::Certain(InventoryFormat::Ansible);
+        return DetectedInventoryFormat::Certain(InventoryFormat::Ansible);
     }
     if let Some(found) = detect_map_format(text, &lines) {
         return found;
     }
     if lines.iter().any(|line| line.contains(" ansible_")) {
-        return DetectedFormat::Likely(InventoryFormat::Ansible);
+        return DetectedInventoryFormat::Likely(InventoryFormat::Ansible);
     }
     let words: Vec<Vec<&str>> =
         lines.iter().map(|line| line_formats::split_line_words(line)).collect();
@@ -51,32 +53,32 @@ pub fn detect_format(text: &str) -> DetectedFormat {
     }
     let header = CsvHeader::find(text);
     if header.as_ref().is_some_and(|header| header.proves_csv_format(text)) {
-        return DetectedFormat::Certain(InventoryFormat::Csv);
+        return DetectedInventoryFormat::Certain(InventoryFormat::Csv);
     }
     let begins_with_header = header.is_some_and(|header| header.row == 0);
     match split_columns(&lines) {
         Some(rows) if begins_with_header || has_address_column(&rows) => {
-            DetectedFormat::Likely(InventoryFormat::Csv)
+            DetectedInventoryFormat::Likely(InventoryFormat::Csv)
         }
-        Some(_) if words.iter().all(|line| line.len() == 1) => DetectedFormat::Unknown,
+        Some(_) if words.iter().all(|line| line.len() == 1) => DetectedInventoryFormat::Unknown,
         _ => detect_list_format(&words),
     }
 }
 
 /// Detects the formats whose lines are `name: value`.
-fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedFormat> {
+fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedInventoryFormat> {
     let flat: Option<Vec<_>> =
         lines.iter().map(|line| clustershell::parse_flat_line(line)).collect();
     let has_addresses = lines.iter().any(|line| is_address_line(line));
     if let Some(flat) = flat.filter(|flat| !flat.is_empty() && !has_addresses) {
         if flat.iter().any(|(_, nodes)| nodes.contains(['[', '@'])) {
-            return Some(DetectedFormat::Certain(InventoryFormat::ClusterShell));
+            return Some(DetectedInventoryFormat::Certain(InventoryFormat::ClusterShell));
         }
         // `n1: 10.0.0.1` is a device with its address rather than a group.
         if flat.iter().all(|(_, nodes)| is_ip(nodes)) {
-            return Some(DetectedFormat::Unknown);
+            return Some(DetectedInventoryFormat::Unknown);
         }
-        return Some(DetectedFormat::Likely(InventoryFormat::ClusterShell));
+        return Some(DetectedInventoryFormat::Likely(InventoryFormat::ClusterShell));
     }
     let first = lines.iter().find(|line| line.trim_end() != "---")?.trim();
     let is_key = first.split_once(':').is_some_and(|(key, rest)| {
@@ -87,15 +89,16 @@ fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedFormat> {
     }
     match yaml::read(text) {
         Ok(Some(Node { content: Content::Map(all), .. })) if clustershell::is_groups_yaml(&all) => {
-            Some(DetectedFormat::Certain(InventoryFormat::ClusterShell))
+            Some(DetectedInventoryFormat::Certain(InventoryFormat::ClusterShell))
         }
         Ok(Some(Node { content: Content::Map(_), .. })) => {
-            Some(DetectedFormat::Likely(InventoryFormat::Yaml))
+            Some(DetectedInventoryFormat::Likely(InventoryFormat::Yaml))
         }
-        // The colon may also belong to the title row of a table.
-        _ => {
-            CsvHeader::find(text).is_none().then_some(DetectedFormat::Likely(InventoryFormat::Yaml))
-        }
+        // The text is not a valid YAML map. Assume YAML only if the text has no CSV header, because
+        // the colon may belong to a table's title row.
+        _ => CsvHeader::find(text)
+            .is_none()
+            .then_some(DetectedInventoryFormat::Likely(InventoryFormat::Yaml)),
     }
 }
 
@@ -104,9 +107,9 @@ fn is_address_line(line: &str) -> bool {
     line.split([' ', '\t', '%']).find(|word| !word.is_empty()).is_some_and(is_ip)
 }
 
-/// Detects a hosts file. Genders and pdsh may use IP addresses as hosts, so an address followed by
-/// one word is not conclusive.
-fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedFormat> {
+/// Detects the `/etc/hosts` format. An IP address followed by a single word is not conclusive,
+/// because genders and pdsh files may also list hosts by IP address.
+fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedInventoryFormat> {
     let is_host_line = |words: &Vec<&str>| match &words[..] {
         [address, names @ ..] if !names.is_empty() => {
             is_address_line(address) && names.iter().all(|n| !is_ip(n) && !n.contains(['=', ',']))
@@ -117,13 +120,13 @@ fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedFormat> {
         return None;
     }
     if lines.iter().any(|words| words.len() > 2 || line_formats::is_default_host_name(words[1])) {
-        return Some(DetectedFormat::Certain(InventoryFormat::Hosts));
+        return Some(DetectedInventoryFormat::Certain(InventoryFormat::Hosts));
     }
     let names: BTreeSet<&str> = lines.iter().map(|words| words[1]).collect();
     Some(if 2 * names.len() > lines.len() {
-        DetectedFormat::Likely(InventoryFormat::Hosts)
+        DetectedInventoryFormat::Likely(InventoryFormat::Hosts)
     } else {
-        DetectedFormat::Unknown
+        DetectedInventoryFormat::Unknown
     })
 }
 
@@ -147,8 +150,9 @@ fn has_address_column(rows: &[Vec<&str>]) -> bool {
     (0..rows[0].len()).any(is_of_addresses) && !(0..rows[0].len()).all(is_of_addresses)
 }
 
-fn detect_list_format(lines: &[Vec<&str>]) -> DetectedFormat {
-    // `n1 n2` is two hosts rather than a host and its attribute.
+fn detect_list_format(lines: &[Vec<&str>]) -> DetectedInventoryFormat {
+    // The second word counts as an attribute only if its name prefix differs from that of the first
+    // word. For example, `n1 n2` lists two hosts.
     let has_attributes = |words: &Vec<&str>| match words[..] {
         [hosts, attributes] => {
             !hosts.ends_with(',') && host_name_prefix(hosts) != host_name_prefix(attributes)
@@ -158,11 +162,11 @@ fn detect_list_format(lines: &[Vec<&str>]) -> DetectedFormat {
     let has_labels = |words: &Vec<&str>| words.get(1).is_some_and(|word| word.contains('='));
     let widest = lines.iter().map(Vec::len).max().unwrap_or(0);
     if widest <= 1 {
-        DetectedFormat::Likely(InventoryFormat::Pdsh)
+        DetectedInventoryFormat::Likely(InventoryFormat::Pdsh)
     } else if lines.iter().any(has_labels) || widest == 2 && lines.iter().any(has_attributes) {
-        DetectedFormat::Likely(InventoryFormat::Genders)
+        DetectedInventoryFormat::Likely(InventoryFormat::Genders)
     } else {
-        DetectedFormat::Unknown
+        DetectedInventoryFormat::Unknown
     }
 }
 

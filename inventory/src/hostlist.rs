@@ -53,7 +53,8 @@ fn expand_item(mut rest: &str, names_max: usize) -> Result<Vec<String>, String> 
         if count > names_max || bytes > NAME_BYTES_MAX {
             return Err(limit_error());
         }
-        // Merge adjacent constant parts, because each group costs one copy of all names.
+        // Merge adjacent parts that have only one value, because the expansion below copies all
+        // names once for each entry of `groups`.
         match (groups.last_mut(), &parts[..]) {
             (Some(last), [only]) if last.len() == 1 => last[0].push_str(only),
             _ => groups.push(parts),
@@ -99,7 +100,8 @@ fn split_at_numbers(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
         let start = std::mem::replace(end, *end + run.len());
         Some((&name[..start], &name[start..*end], &name[*end..]))
     });
-    // The brackets of an IPv6 address would be taken for a range.
+    // Yield nothing for a name that contains `[`, because the brackets of an IPv6 address would be
+    // mistaken for a range.
     cut.filter(move |(_, digits, _)| parse_number(digits).is_some() && !name.contains('['))
 }
 

@@ -22,7 +22,7 @@ mod tests;
 pub use column_mapping::may_hold_secret;
 
 use builder::InventoryBuilder;
-use format_detection::DetectedFormat;
+use format_detection::DetectedInventoryFormat;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -122,7 +122,7 @@ pub fn decode_inventory_text(bytes: &[u8]) -> Result<String, String> {
         _ if std::str::from_utf8(bytes).is_ok() => encoding_rs::UTF_8,
         _ => encoding_rs::WINDOWS_1252,
     };
-    // A byte order mark wins over the guess.
+    // If the file starts with a byte order mark, `decode` uses that encoding instead of `guess`.
     let (text, _, _) = guess.decode(bytes);
     // DOS programs end a file with Ctrl-Z.
     let text = text.trim_end_matches('\u{1a}');
@@ -157,7 +157,7 @@ pub fn parse_inventory(
         return parse_as_format(named, &text);
     };
     let advice = format!("give `format: {other}`, or leave `format` out");
-    if found == DetectedFormat::Certain(other) {
+    if found == DetectedInventoryFormat::Certain(other) {
         let why = format!("the file is {other}, not {named}; {advice}");
         return Err(RpcError::invalid("format", why));
     }

@@ -57,7 +57,8 @@ pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> Inve
         }
     };
     let names = builder.expand_host_list(list)?;
-    // In JSON, an attribute needs at least two extra bytes for its quotes, and a label needs four.
+    // Estimate the size as JSON. Quotes add at least two bytes to a bare attribute, and four to a
+    // `label=value` pair.
     let quotes = 2 * attributes.split(',').count() + 2 * attributes.matches('=').count();
     builder.check_size(names.len() * (attributes.len() + quotes))?;
     for name in names {

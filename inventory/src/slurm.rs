@@ -125,7 +125,8 @@ impl SlurmConfReader {
                 }
                 builder.check_size(members.len())?;
             }
-            // Unknown members are defined in an included file, or have `State=FUTURE`.
+            // Drop the members that are not known nodes. Such nodes are defined in an included
+            // file, or have `State=FUTURE`.
             members.retain(|member| known.contains(member));
             members.iter().try_for_each(|member| builder.add_to_group(member, group))?;
             sets.entry(group).or_insert(members);

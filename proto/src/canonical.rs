@@ -33,7 +33,9 @@ pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
     let mut out = Vec::with_capacity(2048);
     let mut writer = serde_json::Serializer::with_formatter(&mut out, CanonicalFormatter);
     value.serialize(&mut writer).expect("records have only types that JSON can hold");
-    // User-defined keys are sorted by code point, which differs from UTF-16 order above U+FFFF.
+    // Fall back to the general encoder if the output has a character above U+FFFF. User-defined
+    // keys are sorted by code point, but RFC 8785 requires UTF-16 order, and the two orders differ
+    // for such characters.
     if !out.is_ascii() && out.iter().any(|byte| *byte >= 0xf0) {
         return to_vec(&serde_json::to_value(value).expect("it was just written"));
     }

@@ -198,8 +198,8 @@ pub struct ResultRecord {
     /// Warnings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub result_warnings: Vec<String>,
-    /// The salt of one of the job's commands. The result may quote command output, so it is salted
-    /// too and can be erased together with that output.
+    /// The salt for hashing this result, copied from one of the job's commands. The result may
+    /// quote command output, so it is salted like that output and can be erased together with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
 }
@@ -401,7 +401,8 @@ pub struct AddendumRecord {
     pub time: Time,
 }
 
-/// The whole configuration at a revision. It follows the record of the job that made the revision.
+/// A history record with the whole configuration at one revision. In the history, it comes after
+/// the record of the job that created the revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TreeRecord<C = Value> {
     /// The format number, [`FORMAT`] in new records.

@@ -15,7 +15,7 @@ struct ConsecutiveHashChainLines {
 
 /// All lines of a hash chain, grouped into runs of consecutive records.
 #[derive(Default)]
-pub(super) struct ChainRuns {
+pub(super) struct UnmergedHashChainLines {
     runs: Vec<ConsecutiveHashChainLines>,
     /// Whether the next line is in the same file as the one before it.
     same_file: bool,
@@ -36,8 +36,9 @@ pub(super) struct MergedHashChain {
     pub(super) findings: Vec<ChainBreak>,
 }
 
-impl ChainRuns {
-    /// Marks the start of a new file, so that the next line opens a new run.
+impl UnmergedHashChainLines {
+    /// Marks the start of a new file, so that the next line begins a new run of consecutive
+    /// records.
     pub(super) fn start_new_run_for_file(&mut self) {
         self.same_file = false;
     }

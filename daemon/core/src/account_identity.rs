@@ -78,8 +78,8 @@ impl State {
         self.authorize(&job.record.user, &job.needs)
     }
 
-    /// Records the first job number of each new account, and marks the live jobs of deleted
-    /// accounts.
+    /// Records the first job number of each new account, and sets `is_account_deleted` on the live
+    /// jobs of deleted accounts.
     pub(crate) fn apply_account_changes(
         &mut self,
         AccountChanges { ended, begun }: &AccountChanges,

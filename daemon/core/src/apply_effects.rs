@@ -57,7 +57,7 @@ pub enum ClusterEventBody {
         /// The command's key.
         command: Arc<str>,
         node: u32,
-        /// `open`, or the command's result.
+        /// The command's result, or `open` if the command has not ended yet.
         result: Arc<str>,
     },
     /// A node joined, left, changed its role, or reported its status.
@@ -71,9 +71,9 @@ pub enum ClusterEventBody {
     },
     /// A cluster-wide change: a new feature level or a new cluster key.
     Cluster {
-        /// `feature_level` or `cluster_key`.
+        /// The kind of change: `feature_level` or `cluster_key`.
         change: Arc<str>,
-        /// The new level, or the number of the key.
+        /// The new feature level, or the number of the new cluster key.
         number: u64,
     },
     /// A new master was elected, and its first log entry has been applied.

@@ -4,7 +4,7 @@
 use crate::replicated_state::State;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemberProgress {
+pub struct MemberApplyProgress {
     /// The applied index that the member reported to this master in the current term, or 0 before
     /// its first report.
     pub applied: u64,
@@ -31,7 +31,7 @@ impl State {
         &self,
         own: u32,
         index: u64,
-        progress_of: impl Fn(u64) -> MemberProgress,
+        progress_of: impl Fn(u64) -> MemberApplyProgress,
     ) -> ConfigPropagationStatus {
         let mut status = ConfigPropagationStatus::default();
         for (node, member) in &self.members {
@@ -74,9 +74,9 @@ mod tests {
         ];
         let state = State { members: members.into_iter().collect(), ..State::default() };
         let status = state.change_propagation_status(11, 8, |raft_id| match raft_id {
-            2 => MemberProgress { applied: 8, online: true },
-            3 => MemberProgress { applied: 7, online: true },
-            _ => MemberProgress::default(),
+            2 => MemberApplyProgress { applied: 8, online: true },
+            3 => MemberApplyProgress { applied: 7, online: true },
+            _ => MemberApplyProgress::default(),
         });
         assert_eq!(status.applied, [11, 12]);
         let pending = [(13, "lagging".to_owned()), (16, "offline".to_owned())];

@@ -53,7 +53,7 @@ impl ConfigDraft {
         &self.base
     }
 
-    /// The configuration with the draft's own changes.
+    /// The configuration, including this transaction's uncommitted changes.
     pub fn config(&self) -> &ConfigTree {
         &self.config
     }
@@ -133,7 +133,8 @@ impl ConfigDraft {
         if self.writes.is_empty() {
             return Ok(());
         }
-        // Sets and removals are already in the draft's own tree.
+        // `self.config` already reflects every `Set` and `Remove`. If there are no other kinds of
+        // write, validate the changed paths there instead of applying the writes again.
         let written = self.writes.iter().map(|write| match write {
             PlannedStateWrite::Set { path, .. } | PlannedStateWrite::Remove { path } => {
                 ConfigPath::parse(path).ok()

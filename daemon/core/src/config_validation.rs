@@ -31,7 +31,7 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
 #[error("{at}: {why}")]
 pub struct ConfigViolation {
     pub at: String,
-    /// The fault, and the valid form.
+    /// A description of the error and of what would be valid instead.
     pub why: String,
 }
 
@@ -241,7 +241,8 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Config
     Ok(())
 }
 
-/// Checks that a schema is valid JSON Schema, both as given and with its secret subschemas relaxed.
+/// Checks that a schema is valid JSON Schema, both as given and with each subschema that is marked
+/// as secret replaced by `true`.
 pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), ConfigViolation> {
     let checked = tiebeam_schema::check_schema(schema);
     checked

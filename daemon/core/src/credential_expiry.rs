@@ -18,14 +18,14 @@ pub struct ClusterAndWallTime {
 }
 
 impl ClusterAndWallTime {
-    /// A point in time whose wall time is the minimum, so that only cluster time can expire
-    /// anything.
+    /// Creates a point in time from cluster time alone. Its wall time is the earliest possible
+    /// value, so expiry checks depend only on cluster time.
     pub const fn from_cluster_time(clock_us: u64) -> ClusterAndWallTime {
         ClusterAndWallTime { clock_us, wall: Time(i64::MIN) }
     }
 
-    /// Whether this time is before both expiry times, in cluster time and by the wall clock. Tokens
-    /// and permits issued before feature level 9 may lack the wall-clock time `until`.
+    /// Whether this time is before both `expires_us` (cluster time) and `until` (wall clock).
+    /// `until` may be `None` for tokens and permits issued before feature level 9.
     pub fn is_before_expiry(self, expires_us: u64, until: Option<Time>) -> bool {
         self.clock_us < expires_us && until.is_none_or(|until| self.wall < until)
     }
@@ -48,9 +48,9 @@ impl State {
         self.trusts_wall_clock().then_some(until)
     }
 
-    /// Whether apply may use the wall clock. Apply ignores it while any node's clock is suspected
-    /// to be wrong. Wall time is then used only when a call is admitted, by a check that compares
-    /// the voters' clocks.
+    /// Whether the wall clock may be used when log entries are applied. It is not used while any
+    /// node's clock is suspected to be wrong. Wall-clock expiry is then checked only when a call is
+    /// admitted, where the voters' clocks are compared.
     fn trusts_wall_clock(&self) -> bool {
         let is_suspect = self.clocks.values().any(|note| note.suspect_s.is_some());
         self.feature_level >= feature_level::ACCOUNTS && !is_suspect

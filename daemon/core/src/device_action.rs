@@ -16,8 +16,7 @@ pub const DAY_US: u64 = 86_400_000_000;
 /// Margin between a device request's deadline and its expiry. It allows for node clocks that run at
 /// different speeds.
 pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
-/// The time after a device action's job has ended during which its request may still take a cluster
-/// node down.
+/// A device action may still take a cluster node down for this long after its job has ended.
 const RISK_WINDOW_US: u64 = 900_000_000;
 /// The result of an expired device request. Its effect is unknown, but nothing further is sent to
 /// the device.
@@ -33,7 +32,8 @@ pub struct JobDeviceAuthorization {
     /// The device action that the job performs itself. `None` if the job only reads, or leaves the
     /// actions to its child jobs.
     pub aim: Option<ActionOnDevice>,
-    /// The permit that an earlier child job of the same parent has already charged for this device.
+    /// The id of the permit against which an earlier child job of the same parent has already
+    /// counted a use for this device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paid: Option<u64>,
 }
@@ -104,7 +104,8 @@ pub fn device_action_lock(device: &str) -> JobPathLock {
 }
 
 impl JobNodeCommand {
-    /// Cluster time at which a request without a known end counts as expired.
+    /// The cluster time at which this device request counts as expired if its result is still
+    /// unknown.
     pub fn expiry_us(&self) -> u64 {
         self.deadline_us.saturating_add(EXPIRY_MARGIN_US)
     }
@@ -116,7 +117,8 @@ impl Job {
         self.needs.scope.as_ref()?.aim.as_ref()
     }
 
-    /// Whether the job has an intent entry in the log for a request to the device.
+    /// Whether the log records that the job is about to send, or has sent, a request to the device
+    /// itself.
     pub fn has_device_request_intent(&self) -> bool {
         self.commands.iter().any(|command| command.terms.counts)
     }

@@ -1,8 +1,9 @@
 //! Permits, which authorize specific actions on specific devices.
 //!
-//! Admission finds the permits that cover a call and stores them in the call's
-//! [`JobDeviceAuthorization`]. A permit's coverage never changes. Apply checks that one of those
-//! permits is still valid and counts the use, so two masters cannot consume the same use twice.
+//! When a call is admitted, the permits that authorize it are stored in the call's
+//! [`JobDeviceAuthorization`]. The actions and devices of a permit never change. When the log entry
+//! is applied, the state machine checks that one of those permits is still valid and counts one use
+//! of it, so two masters cannot both spend the same remaining use.
 
 use crate::credential_expiry::ClusterAndWallTime;
 use crate::device_action::JobDeviceAuthorization;
@@ -25,7 +26,8 @@ pub struct Permit {
     pub devices: Vec<String>,
     /// The user who issued the permit.
     pub by: String,
-    /// The expiry time in cluster time. In a plan, this holds the lifetime in microseconds instead.
+    /// The permit's expiry, in microseconds of cluster time. In a job result that is not applied
+    /// yet, this field holds the permit's lifetime in microseconds instead.
     pub expires_us: Option<u64>,
     /// The expiry time by the wall clock.
     pub until: Option<Time>,
@@ -59,7 +61,7 @@ impl DevicePermitTable {
         Ok(())
     }
 
-    /// Counts one use.
+    /// Subtracts one from the remaining uses of the permit `id`, if its uses are limited.
     pub(crate) fn consume_use(&mut self, id: u64) {
         if let Some(Permit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
             *left = left.saturating_sub(1);
@@ -114,7 +116,8 @@ impl State {
     /// Removes permits that are expired or used up, or whose holder or issuer is gone. A later user
     /// with the same name must not inherit a permit.
     pub(crate) fn prune_permits(&mut self) {
-        // A wall clock that is ahead for a moment must not destroy a permit.
+        // Check expiry by cluster time only, so that a wall clock that is briefly ahead cannot
+        // cause a valid permit to be deleted.
         let now = ClusterAndWallTime::from_cluster_time(self.clock_us);
         let ended = self.permits.issued.iter().filter(|(_, permit)| {
             let has_holder = self.config.get_by_segments(&permit.holder_config_path()).is_some();

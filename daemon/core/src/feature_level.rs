@@ -19,8 +19,8 @@ pub const PER_NODE: u32 = 2;
 pub const RECORDED: u32 = 3;
 /// From this feature level on, the configuration has sections for devices.
 pub const DEVICES: u32 = 4;
-/// From this feature level on, there are permits for device actions and advice rules, and requests
-/// to devices expire.
+/// From this feature level on, users can be granted permits (rights to run device actions), advice
+/// rules can recommend such actions, and requests to devices expire.
 pub const ACTS: u32 = 5;
 /// From this feature level on, there are firmware updates, holds (reservations) on devices, and
 /// jobs with a later start time.
@@ -30,11 +30,13 @@ pub const FEEDS: u32 = 7;
 /// From this feature level on, devices and firmware images have the fields for vendors' PDUs and
 /// catalogs.
 pub const MAKERS: u32 = 8;
-/// From this feature level on, rights end when their account is deleted, and also expire by the
-/// wall clock. A configuration at its size limit still accepts holds (device reservations) and new
-/// members. The event for a hand-edited configuration file lists the changed paths.
+/// This feature level adds three behaviors. Rights granted to an account end when the account is
+/// deleted, and they also expire by the wall clock. Holds (device reservations) and new members can
+/// still be added when the configuration is at its size limit. The event that reports a hand-edited
+/// configuration file lists the changed paths.
 pub const ACCOUNTS: u32 = 9;
-/// The level after the newest. Only the build for upgrade tests supports it.
+/// A simulated future feature level, one above the newest real level. Only the build for upgrade
+/// tests supports this level.
 pub const NEXT: u32 = ACCOUNTS + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates

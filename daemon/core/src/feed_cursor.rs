@@ -18,8 +18,9 @@ pub struct FeedCursorMoved {
 }
 
 impl State {
-    /// The index of the last record that a notification feed has delivered. The feed's `after`
-    /// setting overrides a lower cursor left by an earlier feed of the same name.
+    /// The index of the last record that a notification feed has delivered. This is the higher of
+    /// the stored cursor and the feed's `after` setting, because the stored cursor may be left over
+    /// from an earlier feed of the same name.
     pub fn feed_cursor(&self, feed: &str) -> u64 {
         let after = self
             .config

@@ -7,7 +7,7 @@ use crate::config_tree::ConfigTree;
 use serde_json::{Value, json};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SettingType {
+pub enum ClusterSettingType {
     /// An integer within bounds, both included.
     Int(i64, i64),
     /// One of these strings.
@@ -20,7 +20,7 @@ pub struct Setting {
     pub section: &'static str,
     /// The setting's name within its section.
     pub key: &'static str,
-    pub kind: SettingType,
+    pub kind: ClusterSettingType,
     /// The default, as JSON text.
     pub default: &'static str,
     pub about: &'static str,
@@ -31,63 +31,63 @@ pub const SETTINGS: [Setting; 8] = [
     Setting {
         section: "history",
         key: "bytes_max",
-        kind: SettingType::Int(0, 1 << 50),
+        kind: ClusterSettingType::Int(0, 1 << 50),
         default: "0",
         about: "Bytes of the history; a node's own bound holds if it is less; 0: only that one",
     },
     Setting {
         section: "history",
         key: "reads_keep_count",
-        kind: SettingType::Int(100, 1_000_000_000),
+        kind: ClusterSettingType::Int(100, 1_000_000_000),
         default: "100000",
         about: "How many records of reads are kept, the newest ones; older ones are pruned",
     },
     Setting {
         section: "history",
         key: "reads_keep_days",
-        kind: SettingType::Int(1, 365),
+        kind: ClusterSettingType::Int(1, 365),
         default: "7",
         about: "After how many days, by cluster time, records of reads are pruned, however few",
     },
     Setting {
         section: "jobs",
         key: "commit_wait_ms",
-        kind: SettingType::Int(0, 60_000),
+        kind: ClusterSettingType::Int(0, 60_000),
         default: "1000",
         about: "How long, in milliseconds, a change waits for members that have not applied it",
     },
     Setting {
         section: "jobs",
         key: "deadline_s",
-        kind: SettingType::Int(1, 86_400),
+        kind: ClusterSettingType::Int(1, 86_400),
         default: "60",
         about: "Deadline, in seconds, of configuration and read jobs that name none",
     },
     Setting {
         section: "login",
         key: "password_chars_min",
-        kind: SettingType::Int(1, 128),
+        kind: ClusterSettingType::Int(1, 128),
         default: "1",
         about: "Characters that a new password must have; one with fewer than 12 gets a warning",
     },
     Setting {
         section: "login",
         key: "token_ttl_s",
-        kind: SettingType::Int(60, 86_400),
+        kind: ClusterSettingType::Int(60, 86_400),
         default: "28800",
         about: "How long, in seconds, a token of user_login is good when the caller does not say",
     },
     Setting {
         section: "ssl",
         key: "cert_verify",
-        kind: SettingType::Word(&["none", "optional", "required"]),
+        kind: ClusterSettingType::Word(&["none", "optional", "required"]),
         default: "\"none\"",
         about: "Whether clients are asked for a certificate: none, optional or required",
     },
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SettingError {
+pub enum ClusterSettingError {
     /// There is no such setting.
     #[error("there is no setting {0}; settings_list shows them all")]
     Unknown(String),
@@ -98,11 +98,11 @@ pub enum SettingError {
 
 impl Setting {
     /// The setting of this name.
-    pub fn find(section: &str, key: &str) -> Result<&'static Setting, SettingError> {
+    pub fn find(section: &str, key: &str) -> Result<&'static Setting, ClusterSettingError> {
         SETTINGS
             .iter()
             .find(|setting| setting.section == section && setting.key == key)
-            .ok_or_else(|| SettingError::Unknown(format!("{section}.{key}")))
+            .ok_or_else(|| ClusterSettingError::Unknown(format!("{section}.{key}")))
     }
 
     /// The setting's path in the configuration.
@@ -125,29 +125,31 @@ impl Setting {
     /// A human-readable description of the allowed values.
     pub fn allowed_values(&self) -> String {
         match self.kind {
-            SettingType::Int(least, most) => format!("an integer from {least} to {most}"),
-            SettingType::Word(words) => format!("one of {}", words.join(", ")),
+            ClusterSettingType::Int(least, most) => format!("an integer from {least} to {most}"),
+            ClusterSettingType::Word(words) => format!("one of {}", words.join(", ")),
         }
     }
 
     /// The type's name on the wire.
     pub fn type_name(&self) -> &'static str {
         match self.kind {
-            SettingType::Int(..) => "int",
-            SettingType::Word(_) => "str",
+            ClusterSettingType::Int(..) => "int",
+            ClusterSettingType::Word(_) => "str",
         }
     }
 
     /// Checks that a value is allowed for this setting.
-    pub fn validate_value(&self, value: &Value) -> Result<(), SettingError> {
+    pub fn validate_value(&self, value: &Value) -> Result<(), ClusterSettingError> {
         let fits = match self.kind {
-            SettingType::Int(least, most) => {
+            ClusterSettingType::Int(least, most) => {
                 value.as_i64().is_some_and(|number| (least..=most).contains(&number))
             }
-            SettingType::Word(words) => value.as_str().is_some_and(|word| words.contains(&word)),
+            ClusterSettingType::Word(words) => {
+                value.as_str().is_some_and(|word| words.contains(&word))
+            }
         };
         let name = || format!("{}.{}", self.section, self.key);
-        if fits { Ok(()) } else { Err(SettingError::Value(name(), self.allowed_values())) }
+        if fits { Ok(()) } else { Err(ClusterSettingError::Value(name(), self.allowed_values())) }
     }
 
     /// The setting's row in `settings_list`.
@@ -169,7 +171,7 @@ pub fn integer_setting(config: &ConfigTree, section: &str, key: &str) -> u64 {
     value.or_else(|| setting.default_value().as_u64()).unwrap_or(0)
 }
 
-/// The value of a setting of type `SettingType::Word`.
+/// The value of a setting of type `ClusterSettingType::Word`.
 pub fn string_setting(config: &ConfigTree, section: &str, key: &str) -> String {
     let setting = Setting::find(section, key).expect("the program asks for its own settings");
     setting.value_in(config).as_str().unwrap_or_default().to_owned()

@@ -55,12 +55,14 @@ impl UsedRequestIdTable {
         }
     }
 
-    /// Whether an unknown key is older than the stored ones, and so may have been used.
+    /// Whether an unknown key is older than the stored keys, and so may have been used and then
+    /// evicted.
     ///
-    /// There are two estimates of the newest evicted key's time. One is the wall time when it was
-    /// used. The other is the current wall time minus half the cluster time since then, which
-    /// allows for differences between masters' clocks. The earlier estimate is used, because either
-    /// wall time may be years ahead.
+    /// The key's timestamp is compared with the time at which the newest evicted key was used. That
+    /// time is estimated in two ways: as the wall time recorded back then, and as the current wall
+    /// time minus half the cluster time that has passed since. Subtracting only half allows for
+    /// differences between masters' clocks. The earlier estimate is used, because either wall time
+    /// may be years ahead.
     pub fn is_expired(&self, key: &str, clock_us: u64, wall: Time) -> bool {
         let ago_ms = i64::try_from(clock_us.saturating_sub(self.floor_us) / 2000);
         let estimated_ms = (wall.0 / 1000).saturating_sub(ago_ms.unwrap_or(i64::MAX));

@@ -244,8 +244,9 @@ pub fn check_params(
         if value.is_null() && param.kind != ParamType::Object {
             continue;
         }
-        // The request parser already limits nesting. Only JSON embedded in a string under the key
-        // `UNREADABLE` can be deeper.
+        // The request parser already limits nesting, with one exception: `serde_json` parses a
+        // string under the key `UNREADABLE` as JSON, which can make the value deeper. So check the
+        // depth again.
         if !can_round_trip_json(value, NESTING_MAX) {
             let text = format!("`{name}` is nested too deep or has the reserved name {UNREADABLE}");
             return Err(

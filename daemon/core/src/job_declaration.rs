@@ -271,11 +271,11 @@ impl JobDeclaration {
         since_level: 1,
     };
 
-    /// The base of declarations that change the configuration.
+    /// Default values for declaring a job that changes the configuration.
     pub const MODIFY: JobDeclaration =
         JobDeclaration { kind: Kind::Modify, ..JobDeclaration::READ };
 
-    /// The base of declarations of jobs that act on nodes.
+    /// Default values for declaring a job that runs actions on nodes.
     pub const ACT: JobDeclaration = JobDeclaration {
         kind: Kind::Act,
         execution: ExecutionMode::Long,

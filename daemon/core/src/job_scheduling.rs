@@ -1,7 +1,7 @@
 //! Decides which queued jobs may start. Jobs start in submission order, and overtake only jobs
 //! whose locks do not conflict.
 
-use crate::path_lock::{JobPathLock, LockSet};
+use crate::path_lock::{HeldJobLockTable, JobPathLock};
 use crate::replicated_state::State;
 
 /// The maximum number of waiting jobs examined per round, which bounds the cost of a long queue.
@@ -20,8 +20,8 @@ pub struct DueJobs {
 }
 
 impl State {
-    /// The first waiting jobs whose deadline has passed at this cluster time. This scans the entire
-    /// queue, so do not call it for every entry.
+    /// The waiting jobs whose deadline has passed at this cluster time, at most `SCANNED_MAX` of
+    /// them. This scans the entire queue, so do not call it for every log entry.
     pub fn overdue_jobs(&self, clock_us: u64) -> Vec<u64> {
         let late = |sequence: &&u64| self.jobs[*sequence].deadline_us < clock_us;
         self.waiting.iter().filter(late).take(SCANNED_MAX).copied().collect()
@@ -38,7 +38,7 @@ impl State {
                 .collect(),
             ..DueJobs::default()
         };
-        let mut before = LockSet::new();
+        let mut before = HeldJobLockTable::new();
         for sequence in self.waiting.iter().take(SCANNED_MAX) {
             let job = &self.jobs[sequence];
             if !self.locks_held.conflicts_with_any(&job.locks)

@@ -61,8 +61,8 @@ pub struct JobNodeCommand {
     pub spec: String,
     /// Cluster time of the command's deadline.
     pub deadline_us: u64,
-    /// The raft term of the command's intent entry, which is the epoch in which the command may
-    /// start.
+    /// The raft term of the log entry that authorized the command's start (the intent entry). This
+    /// term is the epoch in which the command may start.
     pub epoch: u64,
     /// Whether the command has ended. Its result is in the job's record.
     pub ended: bool,
@@ -196,8 +196,8 @@ impl Job {
         self.commands.iter().find(|command| command.key == key)
     }
 
-    /// Whether a node cancelled one of the job's commands. If no user cancelled the job, the
-    /// deadline had passed by that node's clock.
+    /// Whether a node cancelled one of the job's commands. A node does so when a user has cancelled
+    /// the job, or when the job's deadline has passed by that node's clock.
     pub fn has_cancelled_command(&self) -> bool {
         self.record.commands.iter().any(|command| command.result == "cancelled")
     }
@@ -209,7 +209,8 @@ impl Job {
         expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
     }
 
-    /// The commands that have an intent entry in the log and have not ended.
+    /// The job's commands that were announced in the raft log (by an intent entry) and have not
+    /// ended.
     pub fn open_commands(&self) -> impl Iterator<Item = &JobNodeCommand> {
         self.commands.iter().filter(|command| !command.ended)
     }

@@ -56,7 +56,7 @@ pub enum MemberChange {
 /// A change of a member's status that the master proposes without a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
-pub enum MemberStep {
+pub enum AutomaticMemberStatusChange {
     /// A joining member has received a snapshot, so later configuration changes wait for this
     /// member to apply them.
     Joined {
@@ -72,7 +72,8 @@ pub enum MemberStep {
         /// The newest feature level that the member's version supports.
         level: u32,
     },
-    /// A learner with `role: voter` has caught up. Valid only as the context of a raft conf change.
+    /// Promotes a learner that is configured with `role: voter` and has caught up with the log.
+    /// This step is valid only in the context field of a raft conf change entry.
     Seated { change: MemberChange },
 }
 
@@ -175,8 +176,8 @@ impl State {
         self.members.iter().filter(|(_, member)| member.voter).map(|(node, m)| (*node, m))
     }
 
-    /// The raft ids of the voters that joined before this member. A node that has been offline
-    /// since this member joined may still know those voters.
+    /// The raft ids of the voters that joined before the member `raft_id`. A node that went offline
+    /// before that member joined does not know the member, but may know these older voters.
     pub fn earlier_voters(&self, raft_id: u64) -> impl Iterator<Item = u64> {
         let since = self.member_by_raft_id(raft_id).map_or(0, |(_, member)| member.since);
         self.voters().filter(move |(_, voter)| voter.since < since).map(|(_, voter)| voter.raft_id)
@@ -235,8 +236,8 @@ impl State {
                 self.told.remove(node);
                 self.supported.remove(raft_id);
                 self.clocks.remove(node);
-                // The removed node has the key from which join tokens are derived, so a new key is
-                // due.
+                // The removed node still has the cluster key, from which join tokens are derived.
+                // The key must therefore be rotated.
                 self.shared_key.due = true;
                 let used = self.join_tokens.iter().filter(|(_, token)| token.used_by.is_some());
                 self.join_tokens = used.map(|(id, token)| (id.clone(), token.clone())).collect();
@@ -248,7 +249,7 @@ impl State {
 /// A member's liveness as one node sees it. Whether a node is suspended is stored in the
 /// configuration instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NodeState {
+pub enum MemberLiveness {
     /// A message from the node arrived within the last election timeout.
     Online,
     /// No message arrived within the last election timeout, or the node is not a member.
@@ -257,13 +258,13 @@ pub enum NodeState {
     Joining,
 }
 
-impl NodeState {
+impl MemberLiveness {
     /// The state's name in job output.
     pub const fn as_str(self) -> &'static str {
         match self {
-            NodeState::Online => "online",
-            NodeState::Offline => "offline",
-            NodeState::Joining => "joining",
+            MemberLiveness::Online => "online",
+            MemberLiveness::Offline => "offline",
+            MemberLiveness::Joining => "joining",
         }
     }
 }

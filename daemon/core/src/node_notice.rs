@@ -63,7 +63,7 @@ pub struct SuspectClockOffsets {
     /// The clock's reported offset in seconds, while it is suspect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspect_s: Option<i64>,
-    /// The clock's offset in microseconds that `clock_accept` accepted.
+    /// The clock offset, in microseconds, that was declared correct with the job `clock_accept`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_us: Option<i64>,
 }

@@ -13,19 +13,19 @@ pub const CLOCK_SLACK_US: i64 = 2_000_000;
 
 /// Rows from one node's spool file, in ascending order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ObservationBatch {
+pub struct AuditObservationBatch {
     /// The reporting node.
     pub node: u32,
     /// The name of the spool file.
     pub file: String,
-    pub rows: Vec<ObservationRow>,
+    pub rows: Vec<AuditObservationRow>,
     /// The node's clock when it sent the rows.
     pub sent: Time,
 }
 
 /// A numbered observation in a node's spool file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ObservationRow {
+pub struct AuditObservationRow {
     /// The row's number, which increases within a file.
     pub number: u64,
     /// The node's applied index at the time of the observation.
@@ -40,12 +40,12 @@ pub enum AuditObservation {
     /// An access record, such as a login or a denied call.
     Access(AuditRecord),
     /// An event that happened without a job.
-    Event(ObservedEvent),
+    Event(NodeObservedClusterEvent),
 }
 
 /// An event as the node saw it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ObservedEvent {
+pub struct NodeObservedClusterEvent {
     /// The event's name, as a single word.
     pub event: String,
     /// The node that the event is about.
@@ -77,7 +77,7 @@ pub struct ObservationCursor {
 /// The maximum length of a spool file's name. It is limited because State stores the name.
 const NAME_BYTES_MAX: usize = 32;
 
-impl ObservationBatch {
+impl AuditObservationBatch {
     /// Validates the spool file's name, which is input from a peer.
     pub fn has_valid_file_name(&self) -> bool {
         self.file.len() <= NAME_BYTES_MAX && self.file.bytes().all(|b| b.is_ascii_alphanumeric())

@@ -1,8 +1,8 @@
 //! Read and write locks on paths, which jobs hold while they run.
 //!
 //! Two locks conflict if one path is a prefix of the other and at least one lock is a write lock.
-//! `LockSet` implements this rule as a table. State has tables for running and waiting jobs, and
-//! the master has another table for changes that are proposed but not yet applied.
+//! `HeldJobLockTable` implements this rule as a table. State has tables for running and waiting
+//! jobs, and the master has another table for changes that are proposed but not yet applied.
 
 use crate::config_path::is_path_prefix;
 use imbl::OrdMap;
@@ -91,14 +91,14 @@ struct PathLockHolderCounts {
 
 /// A table of held locks. Cloning it is a pointer copy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LockSet {
+pub struct HeldJobLockTable {
     paths: OrdMap<Arc<str>, PathLockHolderCounts>,
 }
 
-impl LockSet {
+impl HeldJobLockTable {
     /// An empty table.
-    pub fn new() -> LockSet {
-        LockSet::default()
+    pub fn new() -> HeldJobLockTable {
+        HeldJobLockTable::default()
     }
 
     /// Whether no lock is held.
@@ -185,7 +185,7 @@ mod tests {
         let locks: Vec<JobPathLock> =
             paths.iter().flat_map(|p| [JobPathLock::read(p), JobPathLock::write(p)]).collect();
         for held in &locks {
-            let mut table = LockSet::new();
+            let mut table = HeldJobLockTable::new();
             table.acquire(std::slice::from_ref(held));
             for wanted in &locks {
                 assert_eq!(

@@ -12,9 +12,9 @@
 use crate::config_tree::Hash;
 use crate::device_action::{DeviceRequestPolicy, JobDeviceAuthorization};
 use crate::device_permit::Permit;
-use crate::membership::{JoinToken, MemberChange, MemberStep};
+use crate::membership::{AutomaticMemberStatusChange, JoinToken, MemberChange};
 use crate::node_notice::NodeSelfReport;
-use crate::node_observation::ObservationBatch;
+use crate::node_observation::AuditObservationBatch;
 use crate::path_lock::JobPathLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -83,9 +83,9 @@ pub struct Submission {
     pub name: Arc<str>,
     pub kind: Kind,
     pub user: Arc<str>,
-    /// The config revision of the user's entry when the call was admitted. The revision at login
-    /// would not work, because a multicall that changes the caller's own entry would have its next
-    /// call declined.
+    /// The config revision of the user's entry when the call was admitted. The revision at login is
+    /// not used, because after one call of a multicall changed the caller's own entry, the next
+    /// call would be declined.
     pub credential_revision: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -116,7 +116,8 @@ pub struct Submission {
     pub deadline_us: u64,
     /// When the call was admitted.
     pub submitted: Time,
-    /// The start condition of a deferred job. The job's deadline counts from that start.
+    /// The time window in which a deferred job may start. The job's deadline then counts from the
+    /// job's start instead of its submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::deferred_jobs::JobStartWindow>,
 }
@@ -363,7 +364,7 @@ bodies! {
     Submit(Box<Submission>) = 1,
     /// A job whose submission and result are both in this log entry.
     RunOnce(Box<SingleEntryJobProposal>) = 2,
-    /// The scheduler takes a waiting job's locks, or declines it.
+    /// The scheduler either acquires a waiting job's locks or declines the job.
     Schedule(ScheduleJobProposal) = 3,
     /// A command is about to be started.
     Intent(CommandRunIntent) = 4,
@@ -386,9 +387,9 @@ bodies! {
     /// Records a nondeterministic input of a job function.
     Recorded(RecordedJobInput) = 13,
     /// A change of a member's status.
-    Member(MemberStep) = 14,
+    Member(AutomaticMemberStatusChange) = 14,
     /// Replaces an entry that could not be applied. An operator skipped it on all members.
-    Skipped(SkippedEntry) = 15,
+    Skipped(SkippedRaftEntryPlaceholder) = 15,
     /// The cluster rises to a feature level that every member supports.
     Raise(RaiseFeatureLevel) = 16,
     /// A step of the rotation of the cluster key.
@@ -396,7 +397,7 @@ bodies! {
     /// A node reports a suspect wall clock or a manual edit of `config/cluster.yaml`.
     Notice(NodeSelfReport) = 18,
     /// A batch of logins and events that a node observed.
-    Told(ObservationBatch) = 19,
+    Told(AuditObservationBatch) = 19,
     /// A request to a device has expired.
     Expire(ExpireDeviceRequestProposal) = 20,
     /// A running job acquires an additional lock, if the lock is free.
@@ -464,14 +465,15 @@ pub struct RevokeTokenProposal {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PasswordRehashProposal {
     pub user: String,
-    /// The hash that was verified.
+    /// The password hash to replace, against which the login was verified.
     pub old: String,
     /// The replacement hash.
     pub new: String,
 }
 
-/// Drops all records below `floor_index`, and the records of read jobs below `reads_below`. An
-/// index that is not above the current one in State has no effect.
+/// Drops all history records below `floor_index`, and the records of read-only jobs below
+/// `reads_below`. Each of the two indexes is ignored unless it is higher than its current value in
+/// State.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TruncateHistoryProposal {
     /// The retention floor: the index of the oldest history record that is retained.
@@ -480,8 +482,9 @@ pub struct TruncateHistoryProposal {
     /// history, because the replicated state does not store it.
     #[serde(default)]
     pub floor_previous: Hash,
-    /// The hash just below the retention floor in the hash chain over record digests. `None` if
-    /// that chain does not exist or the proposer could not compute the hash.
+    /// The hash of the second hash chain (over record digests) at the record just before
+    /// `floor_index`. `None` if that chain does not exist or the proposer could not compute the
+    /// hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub floor_proof: Option<Hash>,
     /// Records of read jobs below this history index are pruned. 0 leaves the current threshold
@@ -493,8 +496,9 @@ pub struct TruncateHistoryProposal {
 /// Replaces a log entry that cannot be applied. `tiebeamd recover --skip-entry` derives the
 /// replacement from the old entry alone, so every member writes the same replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SkippedEntry {
-    /// The body number of the replaced entry; 0 if it could not be read.
+pub struct SkippedRaftEntryPlaceholder {
+    /// The number that identifies the `Body` variant of the replaced entry; 0 if that number could
+    /// not be read.
     pub number: u16,
     /// SHA-256 of the replaced entry.
     pub digest: String,
@@ -550,7 +554,8 @@ pub enum ProposalDecodeError {
     /// A proposal that this version does not know.
     #[error("the entry holds proposal number {0}, which this version does not know")]
     UnknownNumber(u16),
-    /// The body does not decode as the type that its number denotes.
+    /// The entry's JSON body does not decode as the proposal type that the entry's type number
+    /// specifies.
     #[error("the entry's body does not fit its number")]
     Body(#[source] serde_json::Error),
 }
@@ -564,7 +569,8 @@ fn decode_json_body<T: DeserializeOwned>(json: &[u8]) -> Result<T, ProposalDecod
     read.map_err(ProposalDecodeError::Body)
 }
 
-/// Bytes before the body: format, number, wall, elapsed, proposer.
+/// The size of the header: format version, body type number, wall-clock time, elapsed time and the
+/// proposer's node id.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 4;
 
 fn decode_header(head: &[u8; HEADER_BYTES]) -> (u16, RaftProposalHeader) {
@@ -613,7 +619,7 @@ impl Proposal {
         let unreadable = RaftProposalHeader { wall: Time(0), elapsed_us: 0, proposer: 0 };
         let (number, header) = head.unwrap_or((0, unreadable));
         let digest = tiebeam_proto::canonical::hex(&Sha256::digest(old));
-        Proposal { header, body: Body::Skipped(SkippedEntry { number, digest }) }
+        Proposal { header, body: Body::Skipped(SkippedRaftEntryPlaceholder { number, digest }) }
     }
 
     /// Decodes a proposal from the bytes of a raft log entry.

@@ -9,7 +9,7 @@ use crate::credential_expiry::ClusterAndWallTime;
 use crate::device_permit::DevicePermitTable;
 use crate::idempotency_keys::UsedRequestIdTable;
 use crate::live_job::Job;
-use crate::path_lock::{JobPathLock, LockSet};
+use crate::path_lock::{HeldJobLockTable, JobPathLock};
 use crate::raft_proposal::RequiredRights;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -99,14 +99,14 @@ impl Credential {
 
 /// The newest and oldest ends of the history's hash chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HistoryChain {
+pub struct HistoryChainEnds {
     /// Index of the newest record; 0 before the first.
     pub index: u64,
     /// The newest record's hash; zero before the first record.
     pub head: Hash,
     /// The retention floor: the index of the oldest retained record.
     pub floor_index: u64,
-    /// The hash of the record just below the retention floor.
+    /// The hash of the record just before `floor_index`.
     pub floor_previous: Hash,
     /// Records of read jobs below this index are pruned, which leaves only their hashes.
     #[serde(default)]
@@ -143,7 +143,7 @@ impl HistoryDigestChainHead {
 pub struct ReadJobRetentionCheckpoint {
     /// The cluster time at the checkpoint.
     pub clock_us: u64,
-    /// The value of `HistoryChain::reads` at the checkpoint.
+    /// The value of `HistoryChainEnds::reads` at the checkpoint.
     pub reads: u64,
 }
 
@@ -158,8 +158,8 @@ pub struct InDoubtCommandLocks {
     pub commands: Vec<(String, u32)>,
     /// The time at which the job became indeterminate.
     pub since: Time,
-    /// The nodes of these commands that have since been removed. Their command results are lost,
-    /// and a new node with the same id cannot report them.
+    /// The nodes in `commands` that have since been removed from the cluster. The results of their
+    /// commands are lost, and a new node with the same id cannot report those results.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gone: Vec<u32>,
     /// The lowest history index that the job's record can have; 0 if unknown.
@@ -210,7 +210,8 @@ pub struct State {
     /// Tokens with which nodes may join, by id.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub join_tokens: OrdMap<Arc<str>, crate::membership::JoinToken>,
-    /// The permits for actions on devices.
+    /// The permits, each of which gives a user the right to perform certain actions on certain
+    /// devices.
     #[serde(default, skip_serializing_if = "DevicePermitTable::never_had_any")]
     pub permits: DevicePermitTable,
     /// The most recent actions on each device.
@@ -218,8 +219,8 @@ pub struct State {
     pub acts: OrdMap<Arc<str>, Vec<crate::device_action::PastDeviceAction>>,
     /// Password hashes by user.
     pub credentials: OrdMap<Arc<str>, Credential>,
-    /// The sequence number of the first job of each account that was created at feature level 9 or
-    /// later.
+    /// For each account, the lowest sequence number that its jobs can have. Only accounts that were
+    /// created at feature level 9 or later are listed.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub first_jobs: OrdMap<Arc<str>, u64>,
     /// Revoked tokens, each with its original expiry time in cluster time. A token's id begins with
@@ -235,16 +236,16 @@ pub struct State {
     /// The delivery cursor of each notification feed.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub fed: OrdMap<String, u64>,
-    /// Jobs in stages scheduled and executed.
+    /// The jobs whose stage is `scheduled` or `executed`.
     pub running: OrdSet<u64>,
     /// Jobs that created a revision and have not reached the stage `committed`.
     pub uncommitted: OrdSet<u64>,
     /// The number of the last job.
     pub last_job: u64,
     /// The locks of waiting and running jobs.
-    pub locks_waiting: LockSet,
+    pub locks_waiting: HeldJobLockTable,
     /// The locks of running jobs, and of finished jobs whose outcome is unknown.
-    pub locks_held: LockSet,
+    pub locks_held: HeldJobLockTable,
     /// The locks and unresolved commands of jobs whose outcome is unknown, by job sequence number.
     pub doubts: OrdMap<u64, InDoubtCommandLocks>,
     /// Idempotency keys.
@@ -252,7 +253,7 @@ pub struct State {
     /// The derivable secrets in each job's output, with the cluster time until which they may be
     /// derived again. Keyed by job sequence number.
     pub derived: OrdMap<u64, (u64, Vec<crate::raft_proposal::DerivedSecretRef>)>,
-    pub chain: HistoryChain,
+    pub chain: HistoryChainEnds,
     /// Checkpoints for the retention of read-job records, keyed by the index of the newest record
     /// when each was taken. Checkpoints below `chain.reads_below` are removed.
     #[serde(default)]
@@ -412,8 +413,8 @@ impl State {
         self.jobs.get(&sequence).filter(|job| *job.record.job == *id)
     }
 
-    /// The entries of `doubts` that hold locks. An entry without locks only waits for a late
-    /// command result.
+    /// The jobs in `doubts` that still hold locks because a command's result is unknown. The other
+    /// jobs in `doubts` are tracked only to receive a late command result.
     pub fn locks_in_doubt(&self) -> impl Iterator<Item = (&u64, &InDoubtCommandLocks)> {
         self.doubts.iter().filter(|(_, doubt)| !doubt.locks.is_empty())
     }

@@ -5,7 +5,7 @@
 //! started would end as indeterminate.
 
 use crate::device_config::ProbeTarget;
-use crate::firmware::image::ImageFile;
+use crate::firmware::image::FirmwareFileNameSizeHash;
 use crate::pdu::PowerFeed;
 use crate::probe_protocol::{DeviceCredentials, SiteProgramGrant};
 use crate::site_program::SiteProgram;
@@ -22,9 +22,11 @@ pub const INCOMPLETE: u8 = 4;
 /// Seconds reserved for the BMC's response. Nothing is sent to a BMC this close to a request's
 /// deadline.
 pub const BMC_RESPONSE_S: u64 = 30;
-/// Seconds of a power cycle's time limit that are reserved for the pause and for powering on.
+/// The part of a power cycle's time limit, in seconds, that is reserved for keeping the power off
+/// briefly and then switching it back on.
 pub const POWER_ON_RESERVE_S: u64 = 70;
-/// Seconds in which a request to a BMC or an outlet may begin.
+/// The part of a request's time limit, in seconds, during which sending to a BMC or an outlet may
+/// begin.
 const SEND_WINDOW_S: u64 = 30;
 
 /// One request to a device, with everything that the probe needs for it.
@@ -34,7 +36,8 @@ pub struct PreparedDeviceRequest {
     /// The credentials needed to send the request.
     pub logins: DeviceCredentials,
     pub to: DeviceActionRequest,
-    /// The executing node's permission to run a program. The executing node fills in this field.
+    /// The permission to run a site program, or the reason why it is refused. The node that
+    /// executes the request fills in this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<Result<SiteProgramGrant, String>>,
 }
@@ -54,7 +57,7 @@ pub enum DeviceActionRequest {
     Program { program: SiteProgram, words: BTreeMap<String, String> },
     /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
     Slurm { change: SlurmDrainRequest, node: String, reason: String },
-    /// One request of a firmware update. The output is a [`UpdateResponse`].
+    /// One request of a firmware update. The output is a [`BmcFirmwareUpdateResponse`].
     Update(BmcFirmwareUpdateRequest),
     /// Moves a host into or out of maintenance mode. The action's target is the vCenter.
     Maintenance { host: String, enters: bool },
@@ -84,7 +87,7 @@ pub enum BmcFirmwareUpdateRequest {
 /// A file upload, for a BMC that cannot fetch images itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageUpload {
-    pub file: ImageFile,
+    pub file: FirmwareFileNameSizeHash,
     /// The Redfish path of the firmware component that the file updates.
     pub item: String,
     /// Whether the BMC is to apply the file at once, or at the next restart.
@@ -111,7 +114,7 @@ impl BmcFirmwareUpdateRequest {
 
 /// A BMC's response to an `BmcFirmwareUpdateRequest`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct UpdateResponse {
+pub struct BmcFirmwareUpdateResponse {
     /// The HTTP status; `None` if there was no response.
     pub status: Option<u16>,
     /// The Redfish path of the task that the BMC returned.
@@ -123,7 +126,7 @@ pub struct UpdateResponse {
     pub retry_after_s: Option<u64>,
 }
 
-impl UpdateResponse {
+impl BmcFirmwareUpdateResponse {
     /// Whether the BMC accepted the request with a 2xx status; `None` if there was no response.
     pub fn is_accepted(&self) -> Option<bool> {
         self.status.map(|status| (200..300).contains(&status))
@@ -147,7 +150,8 @@ pub const DRAIN_REASON_PREFIX: &str = "tiebeam job ";
 /// Slurm's reason for an unresponsive node. Slurm may clear it by itself, so it does not count as a
 /// drain.
 pub const NOT_RESPONDING: &str = "Not responding";
-/// The prefix of the output when a drain reason that this job did not set was left unchanged.
+/// The prefix of the output that reports that a Slurm node's drain reason was left unchanged,
+/// because this job had not set that reason.
 pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
 
 /// A power request to a BMC.
@@ -181,8 +185,8 @@ impl PowerRequest {
 }
 
 impl DeviceActionRequest {
-    /// The request's time limit in seconds, counted from its intent entry in the log. Nothing is
-    /// sent to the device after the limit.
+    /// The request's time limit in seconds, counted from the raft log entry that announces the
+    /// request. Nothing is sent to the device after the limit.
     pub fn time_limit_s(&self) -> u64 {
         match self {
             DeviceActionRequest::Ssh => 15,

@@ -50,7 +50,7 @@ pub struct DeviceEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RepinPolicy {
-    /// Once, after the job's own update of that BMC.
+    /// A job may pin the new key once, after that job has updated the BMC's firmware.
     AfterUpdate,
 }
 
@@ -93,7 +93,7 @@ pub enum BmcProtocol {
     /// Over HTTPS.
     #[default]
     Redfish,
-    /// Version 2, over UDP.
+    /// IPMI version 2, over UDP.
     Ipmi,
 }
 
@@ -174,7 +174,8 @@ impl MachineIdentity {
 /// Whether a serial number or UUID is a factory placeholder.
 fn is_placeholder_serial(fact: &str) -> bool {
     let is_repeated = fact.trim_matches(['0', 'f', 'F', 'x', 'X', '-', '.', ' ']).is_empty();
-    // "To be filled by O.E.M.", "Default string" and "N/A" have no digit.
+    // Detect placeholder phrases such as "To be filled by O.E.M.", "Default string" and "N/A". They
+    // contain a space or a slash, and no digit.
     let is_prose = !fact.contains(|c: char| c.is_ascii_digit()) && fact.contains([' ', '/']);
     is_repeated || is_prose || fact.contains("123456789") || fact.starts_with("03000200-0400-0500")
 }
@@ -182,9 +183,9 @@ fn is_placeholder_serial(fact: &str) -> bool {
 /// The connection settings of a device's BMC.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BmcConnection {
+pub struct BmcConnectionSettings {
     pub kind: BmcProtocol,
-    /// Always with a port.
+    /// The BMC's address, which always includes a port.
     pub address: ValidatedNetworkAddress,
     /// The name of the BMC's credential.
     pub credential: Option<String>,
@@ -223,7 +224,7 @@ pub struct ProbeTarget {
     pub name: String,
     /// The device's address. Its port, if any, is the SSH port.
     pub address: ValidatedNetworkAddress,
-    pub bmc: Option<BmcConnection>,
+    pub bmc: Option<BmcConnectionSettings>,
     pub ssh: Option<SshSettings>,
     /// The keys that are trusted.
     pub pins: DeviceTrustPins,
@@ -363,7 +364,7 @@ impl DeviceEntry {
             let address = target
                 .resolve_address("bmc", &address)?
                 .with_default_port(Some(kind.default_port()));
-            target.bmc = Some(BmcConnection {
+            target.bmc = Some(BmcConnectionSettings {
                 kind,
                 address,
                 credential,

@@ -23,7 +23,8 @@ pub struct DeviceHold {
     /// The device state that the job `device_return` waits for: `up`, `on` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
-    /// The user's hold that is restored when the job's hold ends.
+    /// A user's earlier hold (reservation), which the job's hold replaced. It is restored when the
+    /// job's hold ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over: Option<Box<DeviceHold>>,
 }

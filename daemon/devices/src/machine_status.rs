@@ -4,7 +4,7 @@
 use crate::check_kind::DeviceCheck;
 use crate::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use crate::device_state::DeviceState;
-use crate::probe_protocol::DeviceReport;
+use crate::probe_protocol::DeviceCheckReport;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub struct MachineStatus {
 
 impl MachineStatus {
     /// Builds the status from a report's results for [`CHECKS`].
-    pub fn from_report(report: &DeviceReport) -> MachineStatus {
+    pub fn from_report(report: &DeviceCheckReport) -> MachineStatus {
         let text =
             |check: DeviceCheck, part: &str| match report.cells.get(&check) {
                 Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),

@@ -53,8 +53,8 @@ pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 /// A request for a read-only poll of devices.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DeviceSurvey {
-    pub question: ProbeRequestKind,
+pub struct DevicePollRequest {
+    pub question: DeviceProbeKind,
     /// The devices, each with its checks.
     pub targets: Vec<(ProbeTarget, Vec<DeviceCheck>)>,
     /// The credentials that the devices and programs refer to.
@@ -65,7 +65,7 @@ pub struct DeviceSurvey {
     pub timeout_s: u64,
     /// The maximum age in seconds of a cached result that may be returned.
     pub max_age_s: u64,
-    /// Whether [`ProbeRequestKind::Slurm`] also counts each node's Slurm jobs, as the result of the
+    /// Whether [`DeviceProbeKind::Slurm`] also counts each node's Slurm jobs, as the result of the
     /// check `jobs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_jobs: bool,
@@ -73,7 +73,7 @@ pub struct DeviceSurvey {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ProbeRequestKind {
+pub enum DeviceProbeKind {
     /// Runs the checks of each target.
     #[default]
     Checks,
@@ -92,10 +92,10 @@ pub enum ProbeRequestKind {
     Hosts(Option<String>),
 }
 
-impl ProbeRequestKind {
+impl DeviceProbeKind {
     /// The timeout in seconds for one machine. A BMC needs about a second for each firmware item.
     pub const fn timeout_s(&self) -> u64 {
-        if matches!(self, ProbeRequestKind::Firmware(_)) { 300 } else { 60 }
+        if matches!(self, DeviceProbeKind::Firmware(_)) { 300 } else { 60 }
     }
 }
 
@@ -113,21 +113,21 @@ pub struct SiteProgramGrant {
 /// [`SurveyResult`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ProbeRequest {
+pub struct DevicePollProbeMessage {
     /// The request's id, which matches a response to it.
     pub number: u64,
     /// The device poll to perform, with its secrets decrypted.
-    pub survey: DeviceSurvey,
+    pub survey: DevicePollRequest,
     /// For each program, the permission from this node's settings, or the reason for refusing it.
     pub grants: BTreeMap<String, Result<SiteProgramGrant, String>>,
 }
 
 /// The reports by device name, or the failure of the entire probe request.
-pub type SurveyResult = Result<BTreeMap<String, DeviceReport>, DeviceCheckFailure>;
+pub type SurveyResult = Result<BTreeMap<String, DeviceCheckReport>, DeviceCheckFailure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DeviceReport {
+pub struct DeviceCheckReport {
     /// The result of each check.
     pub cells: BTreeMap<DeviceCheck, Cell>,
     /// Additional keys for the device's row in the table.
@@ -142,24 +142,24 @@ pub struct DeviceReport {
     pub credential: Option<String>,
     /// The IP addresses of the device.
     pub addresses: Vec<IpAddr>,
-    /// The answer to [`ProbeRequestKind::Firmware`].
+    /// The answer to [`DeviceProbeKind::Firmware`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub firmware: Option<BmcFirmwareInventory>,
-    /// The answer to [`ProbeRequestKind::Hosts`].
+    /// The answer to [`DeviceProbeKind::Hosts`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VcenterHost>,
 }
 
-impl DeviceReport {
+impl DeviceCheckReport {
     /// The report for a device that no node could poll. Every check has the same failure.
     pub fn with_all_checks_failed(
         checks: &[DeviceCheck],
         failure: &DeviceCheckFailure,
-    ) -> DeviceReport {
-        DeviceReport {
+    ) -> DeviceCheckReport {
+        DeviceCheckReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
             state: checks.contains(&DeviceCheck::State).then_some(DeviceState::Unknown),
-            ..DeviceReport::default()
+            ..DeviceCheckReport::default()
         }
     }
 
@@ -188,17 +188,18 @@ pub struct BmcSystem {
     pub health: Option<String>,
     /// The reset types that the BMC lists; only in a discovery.
     pub reset_types: Vec<String>,
-    /// The machine's current POST step. Only polls made for a device action set this field.
+    /// The machine's current stage in its power-on self-test (POST). Only polls made for a device
+    /// action set this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
-    /// The task in which the BMC writes firmware; only for [`ProbeRequestKind::Machine`].
+    /// The task in which the BMC writes firmware; only for [`DeviceProbeKind::Machine`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updating: Option<String>,
     /// Whether the BMC's tasks were read. If they were not, a missing `updating` does not prove
     /// that no firmware update is running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
-    /// The vendor's model number, in hex. Only [`ProbeRequestKind::Firmware`] sets `system_id`,
+    /// The vendor's model number, in hex. Only [`DeviceProbeKind::Firmware`] sets `system_id`,
     /// `alias` and `models_share_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system_id: Option<String>,

@@ -9,10 +9,9 @@ use crate::registry::DeviceRegistry;
 use std::collections::BTreeMap;
 
 impl RebootEscalationStep {
-    /// The request that performs this step on a machine with the given status.
+    /// Builds the device request for this restart method, given the machine's status.
     ///
-    /// # Errors
-    /// Returns the reason why the step is skipped.
+    /// # Errors Returns the reason why this restart method is skipped.
     pub fn to_device_request(
         &self,
         registry: &DeviceRegistry,
@@ -34,8 +33,8 @@ impl RebootEscalationStep {
             RebootEscalationStep::Reset | RebootEscalationStep::Cycle => {
                 match status.power.as_deref().map_err(|failure| &failure.why)? {
                     _ if *self == RebootEscalationStep::Cycle => Ok(cycle(Vec::new())),
-                    // Use a power cycle, because a reset could not be detected on a machine that
-                    // never responds.
+                    // Use a power cycle instead of a reset. The machine does not respond and has no
+                    // liveness check, so nothing would show whether a reset took effect.
                     "on" if !device.target.has_liveness_check() && !status.is_responsive() => {
                         Ok(cycle(Vec::new()))
                     }

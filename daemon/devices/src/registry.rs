@@ -5,7 +5,7 @@
 
 use crate::check_kind::{self, DeviceCheck};
 use crate::device_config::{Device, DeviceEntry, deserialize_fields};
-use crate::firmware::image_store_protocol::RemoteVolume;
+use crate::firmware::image_store_protocol::DirectoryOrS3Volume;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::site_program::SiteProgram;
 use crate::vcenter::VcenterSettings;
@@ -40,7 +40,7 @@ pub struct DeviceRegistry {
     /// The vCenters that a device's `host` field may refer to.
     pub vcenters: BTreeMap<String, VcenterSettings>,
     /// The remote volumes. They are included because they also refer to credentials.
-    pub volumes: BTreeMap<String, RemoteVolume>,
+    pub volumes: BTreeMap<String, DirectoryOrS3Volume>,
 }
 
 /// Looks up the entry `name`.

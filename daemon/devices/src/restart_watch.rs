@@ -14,7 +14,7 @@ const SILENT_S: u64 = 10;
 /// not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RestartOutcome {
+pub enum DeviceRestartOutcome {
     /// The machine is up again.
     Up,
     /// The machine did not go down within `down_s`.
@@ -27,7 +27,7 @@ pub enum RestartOutcome {
 
 /// Tracks the polls after a restart request, to detect its outcome.
 #[derive(Debug)]
-pub struct RestartWatch<'a> {
+pub struct DeviceRestartTracker<'a> {
     device: &'a Device,
     before: &'a MachineStatus,
     /// Whether the request cut the power. If so, the machine cannot come up while the power is off.
@@ -41,10 +41,10 @@ pub struct RestartWatch<'a> {
     silence: Option<(u64, u32)>,
 }
 
-impl<'a> RestartWatch<'a> {
+impl<'a> DeviceRestartTracker<'a> {
     /// Starts watching a device whose status before the request was `before`.
-    pub fn new(device: &'a Device, before: &'a MachineStatus) -> RestartWatch<'a> {
-        RestartWatch {
+    pub fn new(device: &'a Device, before: &'a MachineStatus) -> DeviceRestartTracker<'a> {
+        DeviceRestartTracker {
             device,
             before,
             has_cut_power: false,
@@ -56,7 +56,11 @@ impl<'a> RestartWatch<'a> {
 
     /// Processes a poll from `after_s` seconds after the request. Returns `None` if another poll is
     /// needed.
-    pub fn process_poll(&mut self, status: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
+    pub fn process_poll(
+        &mut self,
+        status: &MachineStatus,
+        after_s: u64,
+    ) -> Option<DeviceRestartOutcome> {
         let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
         let is_silent = self.track_unresponsive_polls(status, after_s);
         if is_silent || status.has_power_state("off") || is_same_boot == Some(false) {
@@ -68,20 +72,21 @@ impl<'a> RestartWatch<'a> {
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
         let (down_s, up_s) =
             (self.device.entry.shutdown_timeout_s(), self.device.entry.boot_timeout_s());
-        // If SSH no longer answers, the machine is restarting, and the next escalation step would
-        // disturb the restart.
+        // Treat a machine that no longer answers SSH as restarting. Escalating to the next restart
+        // method would disturb that restart.
         let is_under_way = was_down || !self.is_machine_alive(status);
         let is_unreachable = status.power.is_err() && !status.is_responsive();
         match () {
-            () if self.may_be_off && is_unreachable => Some(RestartOutcome::Off),
-            () if self.has_cut_power && status.has_power_state("off") => Some(RestartOutcome::Off),
+            () if self.may_be_off && is_unreachable => Some(DeviceRestartOutcome::Off),
+            () if self.has_cut_power && status.has_power_state("off") => {
+                Some(DeviceRestartOutcome::Off)
+            }
             () if was_down && self.is_machine_alive(status) && !status.has_power_state("off") => {
-                Some(RestartOutcome::Up)
+                Some(DeviceRestartOutcome::Up)
             }
-            () if !is_under_way => (after_s >= down_s).then_some(RestartOutcome::NotDown),
-            () => {
-                (after_s >= self.down_after_s.unwrap_or(0) + up_s).then_some(RestartOutcome::NotUp)
-            }
+            () if !is_under_way => (after_s >= down_s).then_some(DeviceRestartOutcome::NotDown),
+            () => (after_s >= self.down_after_s.unwrap_or(0) + up_s)
+                .then_some(DeviceRestartOutcome::NotUp),
         }
     }
 
@@ -122,17 +127,17 @@ mod tests {
     }
 
     /// The outcome for polls that are 5 s apart. The first poll precedes the request.
-    fn outcome_of(checks: &[&str], polls: &str) -> Option<RestartOutcome> {
+    fn outcome_of(checks: &[&str], polls: &str) -> Option<DeviceRestartOutcome> {
         let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
         let device = deserialize_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();
         let polls: Vec<MachineStatus> = polls.split(", ").map(parse_status).collect();
-        let mut watch = RestartWatch::new(&device, &polls[0]);
+        let mut watch = DeviceRestartTracker::new(&device, &polls[0]);
         polls[1..].iter().zip(1..).find_map(|(seen, nth)| watch.process_poll(seen, 5 * nth))
     }
 
     #[test]
     fn a_restart_is_down_and_up_again() {
-        use RestartOutcome::{NotDown, NotUp, Up};
+        use DeviceRestartOutcome::{NotDown, NotUp, Up};
         for (polls, expected) in [
             ("up on a, up on b", Some(Up)),
             ("up on a, up on a, up on a", None),
@@ -154,9 +159,9 @@ mod tests {
     fn where_only_the_bmc_answers_the_power_must_have_been_off() {
         assert_eq!(
             outcome_of(&[], "hung on, hung on, hung on, hung on"),
-            Some(RestartOutcome::NotDown)
+            Some(DeviceRestartOutcome::NotDown)
         );
         assert_eq!(outcome_of(&[], "hung on, off off, unknown PoweringOn"), None);
-        assert_eq!(outcome_of(&[], "hung on, off off, hung on"), Some(RestartOutcome::Up));
+        assert_eq!(outcome_of(&[], "hung on, off off, hung on"), Some(DeviceRestartOutcome::Up));
     }
 }

@@ -43,14 +43,15 @@ pub enum SiteProgramRunsOn {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SiteProgramOutputFormat {
-    /// Exit status 0 to 3, one line, and performance data after a `|`.
+    /// The Nagios plugin format: exit status 0 to 3, and one line of text with performance data
+    /// after a `|`.
     #[default]
     Nagios,
     /// A JSON value. The members of an object become additional keys in the device's status row.
     Json,
     /// One number.
     Number,
-    /// One line.
+    /// One line of plain text.
     Text,
 }
 

@@ -5,7 +5,7 @@ use crate::check_kind::DeviceCheck;
 use crate::check_result::DeviceCheckFailureKind;
 use crate::device_config::Device;
 use crate::device_state::DeviceState;
-use crate::probe_protocol::DeviceReport;
+use crate::probe_protocol::DeviceCheckReport;
 use crate::registry::DeviceRegistry;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ const CHECKS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub struct DeviceStatusQuery {
-    selectors: Vec<CheckSelector>,
+    selectors: Vec<DeviceCheckSelector>,
     filter: DeviceStatusRowFilter,
     /// Checks that are run for the rows but not shown as columns.
     pub hidden_checks: Vec<DeviceCheck>,
@@ -83,10 +83,10 @@ impl DeviceStatusRowFilter {
 }
 
 #[derive(Clone, Debug)]
-enum CheckSelector {
-    /// The default checks and the device's own.
+enum DeviceCheckSelector {
+    /// The default checks, and the checks that the device's entry configures.
     All,
-    /// The `df:PATH` among the device's own checks.
+    /// The disk space checks (`df:PATH`) that are configured for the device.
     Disks,
     One(DeviceCheck),
 }
@@ -118,16 +118,16 @@ impl DeviceStatusQuery {
         let mut query = DeviceStatusQuery::default();
         for name in crate::device_selector::split_selectors(checks) {
             query.selectors.push(match name {
-                "all" => CheckSelector::All,
-                "df" => CheckSelector::Disks,
-                name => CheckSelector::One(registry.resolve_check("checks", name)?),
+                "all" => DeviceCheckSelector::All,
+                "df" => DeviceCheckSelector::Disks,
+                name => DeviceCheckSelector::One(registry.resolve_check("checks", name)?),
             });
         }
         if query.selectors.is_empty() {
-            query.selectors.push(CheckSelector::All);
+            query.selectors.push(DeviceCheckSelector::All);
         }
         query.filter = DeviceStatusRowFilter::parse(registry, "where", filter)?;
-        query.selectors.extend(query.filter.checks.iter().cloned().map(CheckSelector::One));
+        query.selectors.extend(query.filter.checks.iter().cloned().map(DeviceCheckSelector::One));
         if query.selectors.len() > CHECKS_MAX {
             return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
         }
@@ -136,7 +136,7 @@ impl DeviceStatusQuery {
 
     /// Whether the call asks for the default columns.
     pub fn is_overview(&self) -> bool {
-        self.selectors.iter().any(|word| matches!(word, CheckSelector::All))
+        self.selectors.iter().any(|word| matches!(word, DeviceCheckSelector::All))
     }
 
     /// The checks to run on these devices: the displayed columns and the hidden checks.
@@ -152,11 +152,11 @@ impl DeviceStatusQuery {
         let mut checks = Vec::new();
         for word in &self.selectors {
             match word {
-                CheckSelector::All => checks.extend(&own),
-                CheckSelector::Disks => {
+                DeviceCheckSelector::All => checks.extend(&own),
+                DeviceCheckSelector::Disks => {
                     checks.extend(own.iter().filter(|c| matches!(c, DeviceCheck::Df(_))))
                 }
-                CheckSelector::One(check) => checks.push(check),
+                DeviceCheckSelector::One(check) => checks.push(check),
             }
         }
         if checks.iter().any(|check| check.uses_ssh()) {
@@ -171,7 +171,7 @@ impl DeviceStatusQuery {
     pub fn build_table(
         &self,
         devices: &[Device],
-        mut findings: BTreeMap<String, DeviceReport>,
+        mut findings: BTreeMap<String, DeviceCheckReport>,
         annotate: impl Fn(&Device, &mut Value),
     ) -> Value {
         let checks = self.checks_to_run(devices);
@@ -209,7 +209,7 @@ fn has_problem(row: &Value) -> bool {
         || marks.iter().any(|m| slurm.contains(m))
 }
 
-fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceReport) -> Value {
+fn build_row(device: &Device, checks: &[DeviceCheck], mut finding: DeviceCheckReport) -> Value {
     let mut row: Map<String, Value> = finding.details;
     let (mut why, mut bad) = (Vec::new(), 0);
     for check in checks {

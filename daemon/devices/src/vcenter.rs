@@ -1,7 +1,7 @@
 //! A vCenter, and the devices that are its hosts.
 
 use crate::device_config::{
-    BmcConnection, Device, DeviceEntry, DeviceTrustPins, MachineIdentity, ProbeTarget,
+    BmcConnectionSettings, Device, DeviceEntry, DeviceTrustPins, MachineIdentity, ProbeTarget,
 };
 use crate::network_address::ValidatedNetworkAddress;
 use crate::registry::{DeviceRegistry, find_entry};
@@ -57,7 +57,8 @@ impl DeviceRegistry {
         let address = ValidatedNetworkAddress::parse(&address)
             .map_err(|why| RpcError::invalid("address", why))?;
         let (address, credential) = (address.with_default_port(Some(443)), Some(credential));
-        let bmc = Some(BmcConnection { address, credential, ..BmcConnection::default() });
+        let bmc =
+            Some(BmcConnectionSettings { address, credential, ..BmcConnectionSettings::default() });
         let pins = DeviceTrustPins { bmc: pin, ..DeviceTrustPins::default() };
         let target = ProbeTarget { name: name.to_owned(), bmc, pins, ..ProbeTarget::default() };
         Ok(Device { entry: DeviceEntry::default(), target })

@@ -5,7 +5,7 @@
 //! idempotency. The caller of this module supplies everything that is secret or random: the nonce,
 //! the salted hashes of secrets, and the encrypted parameters.
 
-use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
@@ -13,7 +13,7 @@ use tiebeam_core::deferred_jobs::{self, JobStartWindow};
 use tiebeam_core::idempotency_keys::RequestIdLookup;
 use tiebeam_core::job_call_validation::{self, JobCallOptions};
 use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Params, Secrecy};
-use tiebeam_core::path_lock::{JobPathLock, LockSet};
+use tiebeam_core::path_lock::{HeldJobLockTable, JobPathLock};
 use tiebeam_core::raft_proposal::{
     IdempotencyKeyAndDigest, JobPlan, RequiredRights, SingleEntryJobProposal, Submission,
 };
@@ -23,7 +23,7 @@ use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum AdmissionError {
+pub enum JobCallAdmissionError {
     /// The call's kwargs or parameters are invalid.
     Malformed(RpcError),
     /// The caller is not authorized, for this reason.
@@ -77,7 +77,7 @@ pub struct RedactedParams {
 /// parameters. `digest` hashes the call, and must not reveal any password in it.
 ///
 /// # Errors
-/// [`AdmissionError`].
+/// [`JobCallAdmissionError`].
 pub fn admit_job_call<F: FaultInjector>(
     state: &State,
     declaration: &'static JobDeclaration,
@@ -88,16 +88,19 @@ pub fn admit_job_call<F: FaultInjector>(
         impl FnOnce(&Value) -> String,
         F,
     ),
-) -> Result<AdmittedCall<F>, AdmissionError> {
-    job_call_validation::check_kwargs(declaration, &kwargs).map_err(AdmissionError::Malformed)?;
+) -> Result<AdmittedCall<F>, JobCallAdmissionError> {
+    job_call_validation::check_kwargs(declaration, &kwargs)
+        .map_err(JobCallAdmissionError::Malformed)?;
     if kwargs.not_before.is_some() && state.feature_level < tiebeam_core::feature_level::FIRMWARE {
-        return Err(AdmissionError::Malformed(RpcError::not_in_this_version("not_before")));
+        return Err(JobCallAdmissionError::Malformed(RpcError::not_in_this_version("not_before")));
     }
     let params = job_call_validation::check_params(declaration, &kwargs.params)
-        .map_err(AdmissionError::Malformed)?;
+        .map_err(JobCallAdmissionError::Malformed)?;
     let needs = needs(declaration, &params);
     let JobCallContext { user, request, nonce, submitted } = caller;
-    state.authorize(&user, &needs).map_err(|denied| AdmissionError::Denied(denied.to_string()))?;
+    state
+        .authorize(&user, &needs)
+        .map_err(|denied| JobCallAdmissionError::Denied(denied.to_string()))?;
     let request = match &kwargs.request_id {
         None => request,
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
@@ -107,7 +110,7 @@ pub fn admit_job_call<F: FaultInjector>(
     let (needs, locks) = (Arc::new(needs), locks.into());
     let call_digest = match kwargs.request_id {
         None => String::new(),
-        Some(_) if faults.should_skip_step(FaultInjectionStep::DigestCall) => String::new(),
+        Some(_) if faults.should_skip_step(SkippableExecutorStep::DigestCall) => String::new(),
         Some(_) => {
             let call = [json!(declaration.name), json!(params), json!(kwargs.dry_run)];
             digest(&call.into_iter().chain(kwargs.not_before.map(|time| json!(time))).collect())
@@ -132,7 +135,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     /// The idempotency key, with the digest of the job's name and parameters.
     pub fn idempotency_key(&self) -> Option<IdempotencyKeyAndDigest> {
         let key = self.kwargs.request_id.clone()?;
-        if self.faults.should_skip_step(FaultInjectionStep::SendRequestId) {
+        if self.faults.should_skip_step(SkippableExecutorStep::SendRequestId) {
             return None;
         }
         Some(IdempotencyKeyAndDigest { key, digest: self.call_digest.clone() })
@@ -234,7 +237,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
         mut plan: JobPlan,
         (scheduled, finished): (Time, Time),
     ) -> SingleEntryJobProposal {
-        if self.faults.should_skip_step(FaultInjectionStep::SendReads) {
+        if self.faults.should_skip_step(SkippableExecutorStep::SendReads) {
             plan.reads.clear();
         }
         let times = Stages {
@@ -265,7 +268,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
 /// tracks only the locks of running and waiting jobs.
 #[derive(Clone, Debug, Default)]
 pub struct ProposedJobLocks {
-    locks: LockSet,
+    locks: HeldJobLockTable,
 }
 
 impl ProposedJobLocks {
@@ -327,9 +330,9 @@ pub enum JobConflictRetryDecision {
 
 /// Counts how often a single-entry job was run again because of conflicting changes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct PlanAttempts(u32);
+pub struct JobReplanCounter(u32);
 
-impl PlanAttempts {
+impl JobReplanCounter {
     /// Returns a result with the outcome `conflict` if the job has used up its retries; `None` if
     /// the job function may run.
     pub fn replans_exhausted_result(&self, revision: u64) -> Option<JobPlan> {
@@ -372,7 +375,7 @@ mod tests {
 
     #[test]
     fn repeatedly_stale_job_ends_as_a_conflict() {
-        let (state, mut attempts) = (State::default(), PlanAttempts::default());
+        let (state, mut attempts) = (State::default(), JobReplanCounter::default());
         for _ in 0..REPLANS_MAX {
             assert!(attempts.replans_exhausted_result(1).is_none());
             assert_eq!(

@@ -5,8 +5,8 @@
 //! entry. The agent waits until the node has applied everything that was committed at startup,
 //! because an older state may show commands as open that were abandoned while the node was down.
 
-use crate::command_result::{CommandEnd, CommandResult, CommandState};
-use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
+use crate::command_result::{CommandOutcomeKind, CommandResultAndOutput, CommandState};
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use crate::job_function_driver;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
@@ -37,15 +37,16 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
         TrackedNodeCommands { faults, own, tracked: BTreeSet::new() }
     }
 
-    /// Returns trackers for this node's untracked commands that are open or whose job ended without
-    /// their result. `caught_up` is whether the node has applied everything that was committed at
-    /// startup. `term` is the newest term that the node knows.
+    /// Starts tracking this node's commands that have no tracker yet, and returns the new trackers.
+    /// This covers unfinished commands, and commands whose job ended before their result was known.
+    /// `caught_up` is whether the node has applied everything that was committed at startup. `term`
+    /// is the newest term that the node knows.
     pub fn track_new_commands(
         &mut self,
         state: &State,
         caught_up: bool,
         term: u64,
-    ) -> Vec<CommandTracker<F>> {
+    ) -> Vec<NodeCommandStateMachine<F>> {
         let mut found = Vec::new();
         if !caught_up {
             return found;
@@ -54,7 +55,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
             for command in job.open_commands().filter(|command| command.node == self.own) {
                 let name = (job.sequence, command.key.clone());
                 if self.tracked.insert(name.clone()) {
-                    found.push(CommandTracker {
+                    found.push(NodeCommandStateMachine {
                         faults: self.faults,
                         command_id: name,
                         job_id: job.record.job.to_string(),
@@ -70,7 +71,7 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
             for (key, _) in doubt.commands.iter().filter(|(_, node)| *node == self.own) {
                 let name = (*job, key.clone());
                 if self.tracked.insert(name.clone()) {
-                    found.push(CommandTracker {
+                    found.push(NodeCommandStateMachine {
                         faults: self.faults,
                         command_id: name,
                         job_id: doubt.job.clone(),
@@ -85,9 +86,10 @@ impl<F: FaultInjector> TrackedNodeCommands<F> {
         found
     }
 
-    /// Stops tracking a command. A command whose job ended without its result stays tracked,
-    /// because reading the command's journal again would give the same result.
-    pub fn untrack(&mut self, tracker: &CommandTracker<F>) {
+    /// Stops tracking a command, unless its job has already ended without the command's result.
+    /// Such a command stays tracked so that it is not examined again, because rereading its journal
+    /// would give the same result.
+    pub fn untrack(&mut self, tracker: &NodeCommandStateMachine<F>) {
         if tracker.command.is_some() {
             self.tracked.remove(&tracker.command_id);
         }
@@ -104,17 +106,17 @@ enum CommandTrackerStage {
     WaitForEnd,
     /// The command failed to start. It must be fenced (barred from ever starting) before the
     /// failure is reported.
-    FenceUnstarted(Box<CommandEnd>),
-    Report(Box<CommandEnd>),
-    ReportBackoff(Box<CommandEnd>),
-    /// The journal of a command with an unknown result could not be read or written, so the access
-    /// is retried later.
+    FenceUnstarted(Box<CommandResultAndOutput>),
+    Report(Box<CommandResultAndOutput>),
+    ReportBackoff(Box<CommandResultAndOutput>),
+    /// Reading or writing the command's journal failed while the command's result is unknown. The
+    /// agent tries again later.
     RetryLater,
     Done,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum AgentAction {
+pub enum CommandAgentAction {
     /// Query the command's state. The result is [`CommandAgentActionResult::State`] or
     /// [`CommandAgentActionResult::Failed`].
     Query,
@@ -150,7 +152,7 @@ pub enum CommandAgentActionResult {
     /// The command's arguments cannot be decrypted with this node's keys.
     Sealed,
     /// The command ended with this result.
-    Ended(Box<CommandEnd>),
+    Ended(Box<CommandResultAndOutput>),
     /// Whether the fence succeeded, so that the command has not run and never will.
     Fenced(bool),
     /// The journal or the process could not be inspected.
@@ -163,18 +165,18 @@ pub enum CommandAgentActionResult {
 
 /// The state machine of one command on its node.
 #[derive(Clone, Debug)]
-pub struct CommandTracker<F = NoFaults> {
+pub struct NodeCommandStateMachine<F = NoFaults> {
     faults: F,
     command_id: CommandId,
     job_id: String,
     node: u32,
     epoch: u64,
-    /// `None` if the command's job has ended without learning the command's result.
+    /// The tracked command, or `None` if its job ended before the command's result was known.
     command: Option<JobNodeCommand>,
     stage: CommandTrackerStage,
 }
 
-impl<F: FaultInjector> CommandTracker<F> {
+impl<F: FaultInjector> NodeCommandStateMachine<F> {
     /// The job's sequence number and the command's key.
     pub fn command_id(&self) -> &CommandId {
         &self.command_id
@@ -195,80 +197,85 @@ impl<F: FaultInjector> CommandTracker<F> {
     }
 
     /// The next action for the command.
-    pub fn next_action(&self, state: &State) -> AgentAction {
+    pub fn next_action(&self, state: &State) -> CommandAgentAction {
         match &self.stage {
-            CommandTrackerStage::Query => AgentAction::Query,
-            CommandTrackerStage::Start => AgentAction::Start,
-            CommandTrackerStage::Wait | CommandTrackerStage::WaitForEnd => AgentAction::Wait,
-            CommandTrackerStage::Fence => AgentAction::Fence(STOPPED.to_owned()),
+            CommandTrackerStage::Query => CommandAgentAction::Query,
+            CommandTrackerStage::Start => CommandAgentAction::Start,
+            CommandTrackerStage::Wait | CommandTrackerStage::WaitForEnd => CommandAgentAction::Wait,
+            CommandTrackerStage::Fence => CommandAgentAction::Fence(STOPPED.to_owned()),
             CommandTrackerStage::FenceUnstarted(end) => {
-                AgentAction::Fence(end.evidence.clone().unwrap_or_default())
+                CommandAgentAction::Fence(end.evidence.clone().unwrap_or_default())
             }
-            CommandTrackerStage::Stop => AgentAction::Stop,
+            CommandTrackerStage::Stop => CommandAgentAction::Stop,
             CommandTrackerStage::Report(end) => {
                 let in_doubt = state.doubts.contains_key(&self.command_id.0);
-                if in_doubt && end.result == CommandResult::Indeterminate {
-                    // Only a definite result resolves an in-doubt command.
-                    return AgentAction::Leave;
+                if in_doubt && end.result == CommandOutcomeKind::Indeterminate {
+                    // The job has already ended as indeterminate. Reporting another unknown result
+                    // would resolve nothing, so send no report.
+                    return CommandAgentAction::Leave;
                 }
                 let (job, key) = self.command_id.clone();
                 let record = end.to_record(&key, self.node);
-                AgentAction::Report(Box::new(CommandEnded { job, key, record }))
+                CommandAgentAction::Report(Box::new(CommandEnded { job, key, record }))
             }
-            CommandTrackerStage::ReportBackoff(_) => AgentAction::Sleep(REPORT_RETRY_US),
+            CommandTrackerStage::ReportBackoff(_) => CommandAgentAction::Sleep(REPORT_RETRY_US),
             CommandTrackerStage::RetryLater if self.is_in_doubt(state) => {
-                AgentAction::Sleep(DOUBT_RETRY_US)
+                CommandAgentAction::Sleep(DOUBT_RETRY_US)
             }
-            CommandTrackerStage::RetryLater => AgentAction::Leave,
-            CommandTrackerStage::Done => AgentAction::Leave,
+            CommandTrackerStage::RetryLater => CommandAgentAction::Leave,
+            CommandTrackerStage::Done => CommandAgentAction::Leave,
         }
     }
 
-    /// Processes the result of the last [`CommandTracker::next_action`].
+    /// Processes the result of the last [`NodeCommandStateMachine::next_action`].
     pub fn on_result(&mut self, result: CommandAgentActionResult) {
         use CommandAgentActionResult as ActionResult;
         use CommandTrackerStage as Stage;
-        let none = |kind, evidence| Box::new(CommandEnd::without_run_details(kind, evidence));
+        let none =
+            |kind, evidence| Box::new(CommandResultAndOutput::without_run_details(kind, evidence));
         let stage = std::mem::replace(&mut self.stage, Stage::Done);
         self.stage = match (stage, result) {
             (Stage::Query, ActionResult::State(CommandState::NotStarted)) => Stage::Start,
             (
                 Stage::Query,
                 ActionResult::State(CommandState::Unknown { .. } | CommandState::Starting),
-            ) if self.faults.should_skip_step(FaultInjectionStep::ReadJournal) => Stage::Start,
+            ) if self.faults.should_skip_step(SkippableExecutorStep::ReadJournal) => Stage::Start,
             (Stage::Query, ActionResult::State(_)) => Stage::Wait,
             (Stage::Start, ActionResult::Started) => Stage::Wait,
             (Stage::Start, ActionResult::StartFailed(why))
-                if self.faults.should_skip_step(FaultInjectionStep::FenceFirst) =>
+                if self.faults.should_skip_step(SkippableExecutorStep::FenceFirst) =>
             {
-                Stage::Report(none(CommandResult::Failed, why))
+                Stage::Report(none(CommandOutcomeKind::Failed, why))
             }
             // Fence the command before reporting that it did not run. If the daemon exits before
             // the report is in the log, the command is still open after the restart, and the fence
             // prevents the daemon from starting it.
             (Stage::Start, ActionResult::StartFailed(why)) => {
-                Stage::FenceUnstarted(none(CommandResult::Failed, why))
+                Stage::FenceUnstarted(none(CommandOutcomeKind::Failed, why))
             }
             (Stage::Start, ActionResult::Sealed) => {
                 let why = "the command cannot be opened with this node's keys".to_owned();
-                Stage::FenceUnstarted(none(CommandResult::Refused, why))
+                Stage::FenceUnstarted(none(CommandOutcomeKind::Refused, why))
             }
             (Stage::FenceUnstarted(end), ActionResult::Fenced(true)) => Stage::Report(end),
             (Stage::FenceUnstarted(_), ActionResult::Fenced(false)) => Stage::Wait,
-            // Without a fence the command might still run, so it cannot be reported as not run.
+            // Fencing (barring the command from starting) failed, so the command might still run.
+            // Report its result as indeterminate.
             (Stage::FenceUnstarted(end), ActionResult::Failed(error)) => {
                 let why = end.evidence.unwrap_or_default();
                 let why = format!("{why}; and it could not be fenced: {error}");
-                Stage::Report(none(CommandResult::Indeterminate, why))
+                Stage::Report(none(CommandOutcomeKind::Indeterminate, why))
             }
             (Stage::Wait | Stage::WaitForEnd, ActionResult::Ended(mut end)) => {
-                let doubt = end.result == CommandResult::Indeterminate;
-                if doubt && self.faults.should_skip_step(FaultInjectionStep::AdmitDoubt) {
-                    end.result = CommandResult::Failed;
+                let doubt = end.result == CommandOutcomeKind::Indeterminate;
+                if doubt && self.faults.should_skip_step(SkippableExecutorStep::AdmitDoubt) {
+                    end.result = CommandOutcomeKind::Failed;
                 }
                 Stage::Report(end)
             }
-            // A failed fence or stop is already logged, and the journal still decides the result.
+            // Continue even if barring the command from starting (`Fence`) or stopping it (`Stop`)
+            // failed. The failure is already logged, and the command's journal still determines the
+            // result.
             (Stage::Fence, _) => Stage::Stop,
             (Stage::Stop, _) => Stage::WaitForEnd,
             (Stage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => {
@@ -279,7 +286,7 @@ impl<F: FaultInjector> CommandTracker<F> {
             (Stage::Report(_), _) => Stage::Done,
             (Stage::ReportBackoff(end), _) => Stage::Report(end),
             (_, ActionResult::Failed(why)) => {
-                Stage::Report(none(CommandResult::Indeterminate, why))
+                Stage::Report(none(CommandOutcomeKind::Indeterminate, why))
             }
             (stage, _) => stage,
         };
@@ -336,8 +343,8 @@ impl<F: FaultInjector> CommandTracker<F> {
 mod tests {
     use super::*;
 
-    fn tracker() -> CommandTracker {
-        CommandTracker {
+    fn tracker() -> NodeCommandStateMachine {
+        NodeCommandStateMachine {
             faults: NoFaults,
             command_id: (7, "run-n11".to_owned()),
             job_id: "11.7".to_owned(),
@@ -348,19 +355,19 @@ mod tests {
         }
     }
 
-    fn end(result: CommandResult) -> Box<CommandEnd> {
-        Box::new(CommandEnd::without_run_details(result, "why".to_owned()))
+    fn end(result: CommandOutcomeKind) -> Box<CommandResultAndOutput> {
+        Box::new(CommandResultAndOutput::without_run_details(result, "why".to_owned()))
     }
 
-    fn tracker_after(results: &[CommandAgentActionResult]) -> CommandTracker {
+    fn tracker_after(results: &[CommandAgentActionResult]) -> NodeCommandStateMachine {
         let mut tracker = tracker();
         results.iter().for_each(|saw| tracker.on_result(saw.clone()));
         tracker
     }
 
-    fn reported(tracker: &CommandTracker) -> String {
+    fn reported(tracker: &NodeCommandStateMachine) -> String {
         match tracker.next_action(&State::default()) {
-            AgentAction::Report(ended) => ended.record.result,
+            CommandAgentAction::Report(ended) => ended.record.result,
             other => panic!("{other:?}"),
         }
     }
@@ -370,11 +377,14 @@ mod tests {
         let next = |at| {
             tracker_after(&[CommandAgentActionResult::State(at)]).next_action(&State::default())
         };
-        assert_eq!(next(CommandState::NotStarted), AgentAction::Start);
-        assert_eq!(next(CommandState::Starting), AgentAction::Wait);
-        assert_eq!(next(CommandState::Running), AgentAction::Wait);
-        assert_eq!(next(CommandState::Unknown { evidence: String::new() }), AgentAction::Wait);
-        assert_eq!(next(CommandState::Refused { why: String::new() }), AgentAction::Wait);
+        assert_eq!(next(CommandState::NotStarted), CommandAgentAction::Start);
+        assert_eq!(next(CommandState::Starting), CommandAgentAction::Wait);
+        assert_eq!(next(CommandState::Running), CommandAgentAction::Wait);
+        assert_eq!(
+            next(CommandState::Unknown { evidence: String::new() }),
+            CommandAgentAction::Wait
+        );
+        assert_eq!(next(CommandState::Refused { why: String::new() }), CommandAgentAction::Wait);
     }
 
     #[test]
@@ -396,7 +406,7 @@ mod tests {
         };
         assert_eq!(
             unrun().next_action(&State::default()),
-            AgentAction::Fence("no room".to_owned())
+            CommandAgentAction::Fence("no room".to_owned())
         );
         let then = |saw| {
             let mut tracker = unrun();
@@ -410,29 +420,29 @@ mod tests {
         );
         assert_eq!(
             then(CommandAgentActionResult::Fenced(false)).next_action(&State::default()),
-            AgentAction::Wait,
+            CommandAgentAction::Wait,
             "it runs"
         );
         let sealed = tracker_after(&[
             CommandAgentActionResult::State(CommandState::NotStarted),
             CommandAgentActionResult::Sealed,
         ]);
-        assert!(matches!(sealed.next_action(&State::default()), AgentAction::Fence(_)));
+        assert!(matches!(sealed.next_action(&State::default()), CommandAgentAction::Fence(_)));
     }
 
     #[test]
     fn a_report_is_made_until_the_log_has_it() {
         let state = State::default();
         let mut tracker = tracker_after(&[CommandAgentActionResult::State(CommandState::Running)]);
-        tracker.on_result(CommandAgentActionResult::Ended(end(CommandResult::Ok)));
+        tracker.on_result(CommandAgentActionResult::Ended(end(CommandOutcomeKind::Ok)));
         for _ in 0..3 {
             assert_eq!(reported(&tracker), "ok");
             tracker.on_result(CommandAgentActionResult::Reported(false));
-            assert_eq!(tracker.next_action(&state), AgentAction::Sleep(REPORT_RETRY_US));
+            assert_eq!(tracker.next_action(&state), CommandAgentAction::Sleep(REPORT_RETRY_US));
             tracker.on_result(CommandAgentActionResult::Done);
         }
         tracker.on_result(CommandAgentActionResult::Reported(true));
-        assert_eq!(tracker.next_action(&state), AgentAction::Leave);
+        assert_eq!(tracker.next_action(&state), CommandAgentAction::Leave);
     }
 
     #[test]
@@ -452,32 +462,32 @@ mod tests {
         let mut tracker = found.pop().expect("it is in doubt");
         let no_room = || CommandAgentActionResult::Failed("no room for the line".to_owned());
         for _ in 0..3 {
-            assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
+            assert_eq!(tracker.next_action(&state), CommandAgentAction::Fence(STOPPED.to_owned()));
             tracker.on_result(no_room());
-            assert_eq!(tracker.next_action(&state), AgentAction::Stop);
+            assert_eq!(tracker.next_action(&state), CommandAgentAction::Stop);
             tracker.on_result(CommandAgentActionResult::Done);
-            assert_eq!(tracker.next_action(&state), AgentAction::Wait);
+            assert_eq!(tracker.next_action(&state), CommandAgentAction::Wait);
             tracker.on_result(CommandAgentActionResult::Failed(
                 "it was not started on this node".to_owned(),
             ));
-            assert_eq!(tracker.next_action(&state), AgentAction::Sleep(DOUBT_RETRY_US));
+            assert_eq!(tracker.next_action(&state), CommandAgentAction::Sleep(DOUBT_RETRY_US));
             assert!(tracker.can_resume_later(), "a node that stops does not wait for it");
             assert_eq!(
                 tracker.next_action(&State::default()),
-                AgentAction::Leave,
+                CommandAgentAction::Leave,
                 "nobody asks any more"
             );
             tracker.on_result(CommandAgentActionResult::Done);
         }
         tracker.on_result(CommandAgentActionResult::Fenced(true));
         tracker.on_result(CommandAgentActionResult::Done);
-        tracker.on_result(CommandAgentActionResult::Ended(end(CommandResult::Refused)));
+        tracker.on_result(CommandAgentActionResult::Ended(end(CommandOutcomeKind::Refused)));
         assert_eq!(reported(&tracker), "refused");
         let mut lost = tracker.clone();
-        lost.stage = CommandTrackerStage::Report(end(CommandResult::Indeterminate));
+        lost.stage = CommandTrackerStage::Report(end(CommandOutcomeKind::Indeterminate));
         assert_eq!(
             lost.next_action(&state),
-            AgentAction::Leave,
+            CommandAgentAction::Leave,
             "what the journal does not know stays so"
         );
     }
@@ -490,12 +500,12 @@ mod tests {
         assert!(tracker.should_stop(&state, 0), "its job is gone");
         tracker.begin_stopping();
         assert!(!tracker.should_stop(&state, 0), "it is being stopped");
-        assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
+        assert_eq!(tracker.next_action(&state), CommandAgentAction::Fence(STOPPED.to_owned()));
         tracker.on_result(CommandAgentActionResult::Failed("no room for the line".to_owned()));
-        assert_eq!(tracker.next_action(&state), AgentAction::Stop);
+        assert_eq!(tracker.next_action(&state), CommandAgentAction::Stop);
         tracker.on_result(CommandAgentActionResult::Done);
-        assert_eq!(tracker.next_action(&state), AgentAction::Wait);
-        tracker.on_result(CommandAgentActionResult::Ended(end(CommandResult::Refused)));
+        assert_eq!(tracker.next_action(&state), CommandAgentAction::Wait);
+        tracker.on_result(CommandAgentActionResult::Ended(end(CommandOutcomeKind::Refused)));
         assert_eq!(reported(&tracker), "refused");
     }
 }

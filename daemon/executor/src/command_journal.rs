@@ -11,7 +11,7 @@
 //! daemon writes `lost` if a shim exited without writing `ended`.
 
 use crate::command_result::JournalEndLine;
-use crate::fault_injection::{FaultInjectionStep, FaultInjector};
+use crate::fault_injection::{FaultInjector, SkippableExecutorStep};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -75,7 +75,7 @@ pub enum JournalLine<P> {
 pub struct CommandJournalSummary<P> {
     /// The nonce, the master's raft term and the argument digest of the current start attempt.
     pub intent: Option<(String, u64, String)>,
-    /// The shim, its cgroup and its start time.
+    /// The process that supervises the command (the shim), with its cgroup and its start time.
     pub running: Option<(P, Option<PathBuf>, i64)>,
     /// The program's process.
     pub program: Option<i32>,
@@ -128,7 +128,8 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
 
     /// Whether the shim process of the start attempt with this nonce may start the program.
     pub fn can_start_program(&self, nonce: &str, faults: &impl FaultInjector) -> bool {
-        self.is_attempt_pending(nonce) || faults.should_skip_step(FaultInjectionStep::ReadJournal)
+        self.is_attempt_pending(nonce)
+            || faults.should_skip_step(SkippableExecutorStep::ReadJournal)
     }
 
     /// Whether the start attempt with this nonce is the current attempt and has not started the
@@ -146,7 +147,7 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
         digest: &str,
         faults: &impl FaultInjector,
     ) -> CommandStartDecision {
-        if faults.should_skip_step(FaultInjectionStep::ReadJournal) {
+        if faults.should_skip_step(SkippableExecutorStep::ReadJournal) {
             return CommandStartDecision::Begin;
         }
         if self.intent.as_ref().is_some_and(|(_, _, known)| known != digest) {
@@ -171,9 +172,10 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
         self.intent.is_some() && self.ended.is_none() && self.refused.is_none()
     }
 
-    /// The nonce of a start attempt that no shim process has picked up. A restarted daemon voids
-    /// such an attempt, because the previous daemon spawned its shim. If that shim still starts, it
-    /// finds the `void` line and does not run the program.
+    /// The nonce of a start attempt that no shim (the command's supervisor process) has claimed. A
+    /// restarted daemon cancels such an attempt with a `void` line in the journal, because the
+    /// attempt's shim was spawned by the previous daemon. If that shim still starts, it finds the
+    /// `void` line and does not run the program.
     pub fn orphaned_attempt_nonce(&self) -> Option<&str> {
         let nonce = self.intent.as_ref().map(|intent| intent.0.as_str());
         nonce.filter(|nonce| self.is_attempt_pending(nonce))
@@ -232,8 +234,8 @@ pub enum CommandJournalStatus<'a> {
     Starting,
     /// The command's shim is running.
     Running,
-    /// The shim exited without writing `ended`. The caller checks again under the lock, and then
-    /// writes `lost`.
+    /// The supervising shim process exited without writing the journal's `ended` line. The caller
+    /// confirms this while holding the journal's lock, and then writes a `lost` line.
     Vanished,
     Ended(&'a JournalEndLine),
     /// The command may have run. Only inspecting its effects can tell.
@@ -244,13 +246,15 @@ pub enum CommandJournalStatus<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailedCommandStartOutcome<'a> {
-    /// The start failed, and the caller writes `void`.
+    /// The start failed. The caller must withdraw the attempt by appending a `void` line to the
+    /// journal.
     Void,
     /// The shim did start the program.
     Begun,
     /// The command was barred from starting in the meantime, for this reason.
     Refused(&'a str),
-    /// The start failed, and the shim has already voided the attempt.
+    /// The start failed, and the shim process has already withdrawn the attempt with a `void` line
+    /// in the journal.
     AlreadyVoid,
 }
 

@@ -6,7 +6,7 @@ use tiebeam_proto::time::Time;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum CommandResult {
+pub enum CommandOutcomeKind {
     /// Exit status 0.
     Ok,
     /// The command had a nonzero exit status, was killed by a signal, or could not be started.
@@ -21,16 +21,16 @@ pub enum CommandResult {
     Indeterminate,
 }
 
-impl CommandResult {
+impl CommandOutcomeKind {
     /// The result's name in records.
     pub const fn as_str(self) -> &'static str {
         match self {
-            CommandResult::Ok => "ok",
-            CommandResult::Failed => "failed",
-            CommandResult::Timeout => "timeout",
-            CommandResult::Cancelled => "cancelled",
-            CommandResult::Refused => "refused",
-            CommandResult::Indeterminate => "indeterminate",
+            CommandOutcomeKind::Ok => "ok",
+            CommandOutcomeKind::Failed => "failed",
+            CommandOutcomeKind::Timeout => "timeout",
+            CommandOutcomeKind::Cancelled => "cancelled",
+            CommandOutcomeKind::Refused => "refused",
+            CommandOutcomeKind::Indeterminate => "indeterminate",
         }
     }
 }
@@ -39,7 +39,7 @@ impl CommandResult {
 /// journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JournalEndLine {
-    pub result: CommandResult,
+    pub result: CommandOutcomeKind,
     /// The exit status; `None` if a signal killed the program or it never started.
     pub status: Option<i32>,
     /// The signal that killed the program.
@@ -60,8 +60,8 @@ pub struct JournalEndLine {
 
 /// A command's result and output, as its node reports them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommandEnd {
-    pub result: CommandResult,
+pub struct CommandResultAndOutput {
+    pub result: CommandOutcomeKind,
     /// The exit status; `None` if a signal killed the program or it never started.
     pub status: Option<i32>,
     /// The signal that killed the program.
@@ -87,10 +87,13 @@ pub struct CommandEnd {
     pub evidence: Option<String>,
 }
 
-impl CommandEnd {
+impl CommandResultAndOutput {
     /// The result of a command that did not run, or for which no details are known.
-    pub fn without_run_details(result: CommandResult, evidence: String) -> CommandEnd {
-        CommandEnd {
+    pub fn without_run_details(
+        result: CommandOutcomeKind,
+        evidence: String,
+    ) -> CommandResultAndOutput {
+        CommandResultAndOutput {
             result,
             status: None,
             signal: None,
@@ -131,14 +134,15 @@ impl CommandEnd {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandState {
-    /// The command has not run and may be started.
+    /// The command's journal records a start attempt, but the supervising shim process has not
+    /// started the program yet.
     NotStarted,
-    /// The command's intent is in its journal, but the supervising shim process has not started the
-    /// program yet.
+    /// The journal records that the command is about to start (the `intent` line), but the
+    /// supervising shim process has not started the program yet.
     Starting,
     /// The shim process that supervises the command is running.
     Running,
-    Ended(Box<CommandEnd>),
+    Ended(Box<CommandResultAndOutput>),
     /// The command did not run and never will.
     Refused {
         why: String,
@@ -157,7 +161,7 @@ pub enum CommandFenceResult {
     /// The command is already running.
     Started,
     /// The command has already ended.
-    Ended(Box<CommandEnd>),
+    Ended(Box<CommandResultAndOutput>),
     /// The command may have run.
     Unknown { evidence: String },
 }

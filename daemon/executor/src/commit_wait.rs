@@ -2,16 +2,16 @@
 //! [`State::change_propagation_status`] determines which nodes count.
 
 use crate::Leadership;
-use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberProgress};
+use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};
 use tiebeam_core::{State, general_settings};
 
 pub trait MemberProgressSource {
     /// The progress of the member with this raft id.
-    fn progress(&self, raft_id: u64) -> MemberProgress;
+    fn progress(&self, raft_id: u64) -> MemberApplyProgress;
 }
 
-impl<T: Fn(u64) -> MemberProgress> MemberProgressSource for T {
-    fn progress(&self, raft_id: u64) -> MemberProgress {
+impl<T: Fn(u64) -> MemberApplyProgress> MemberProgressSource for T {
+    fn progress(&self, raft_id: u64) -> MemberApplyProgress {
         self(raft_id)
     }
 }
@@ -50,17 +50,22 @@ pub fn uncommitted_change_index(state: &State, id: &str) -> Option<u64> {
 
 /// Tracks a call's wait until the other nodes have applied its change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommitWait {
+pub struct WaitForMembersToApply {
     index: u64,
     term: u64,
     until_us: u64,
 }
 
-impl CommitWait {
+impl WaitForMembersToApply {
     /// Starts waiting for the change at `index`, which this node has already applied.
-    pub fn begin(state: &State, leadership: Leadership, index: u64, now_us: u64) -> CommitWait {
+    pub fn begin(
+        state: &State,
+        leadership: Leadership,
+        index: u64,
+        now_us: u64,
+    ) -> WaitForMembersToApply {
         let until_us = now_us.saturating_add(commit_timeout_us(state));
-        CommitWait { index, term: leadership.term, until_us }
+        WaitForMembersToApply { index, term: leadership.term, until_us }
     }
 
     /// The log index that the other nodes must apply.
@@ -118,12 +123,12 @@ mod tests {
         let state = cluster();
         let leadership = Leadership { is_leader: true, term: 4 };
         let progress = |raft_id| match raft_id {
-            12 => MemberProgress { applied: 7, online: true },
-            _ => MemberProgress::default(),
+            12 => MemberApplyProgress { applied: 7, online: true },
+            _ => MemberApplyProgress::default(),
         };
         let reached = lowest_applied_index(&state, 11, &progress);
         assert_eq!(reached, 7);
-        let wait = CommitWait::begin(&state, leadership, 8, 1_000);
+        let wait = WaitForMembersToApply::begin(&state, leadership, 8, 1_000);
         assert!(!wait.is_over(reached, 1_000));
         assert!(!wait.is_over(reached, wait.deadline_us() - 1));
         assert!(wait.is_over(reached, wait.deadline_us()));
@@ -134,8 +139,8 @@ mod tests {
     fn status_needs_leadership_in_the_same_term() {
         let state = cluster();
         let leadership = Leadership { is_leader: true, term: 4 };
-        let progress = |_| MemberProgress { applied: 9, online: true };
-        let wait = CommitWait::begin(&state, leadership, 8, 0);
+        let progress = |_| MemberApplyProgress { applied: 9, online: true };
+        let wait = WaitForMembersToApply::begin(&state, leadership, 8, 0);
         assert_eq!(wait.status(&state, 11, leadership, &progress).unwrap().applied, [11, 12, 13]);
         assert!(wait.status(&state, 11, Leadership { term: 5, ..leadership }, &progress).is_none());
         assert!(
@@ -148,13 +153,13 @@ mod tests {
     fn master_without_quorum_reports_nothing_committed() {
         let state = cluster();
         let leadership = Leadership { is_leader: true, term: 4 };
-        let alone = |_| MemberProgress::default();
-        let wait = CommitWait::begin(&state, leadership, 8, 0);
+        let alone = |_| MemberApplyProgress::default();
+        let wait = WaitForMembersToApply::begin(&state, leadership, 8, 0);
         assert!(!wait.is_over(lowest_applied_index(&state, 11, &alone), 0), "it goes on waiting");
         assert!(wait.status(&state, 11, leadership, &alone).is_none());
         let one = |raft_id| match raft_id {
-            12 => MemberProgress { applied: 9, online: true },
-            _ => MemberProgress::default(),
+            12 => MemberApplyProgress { applied: 9, online: true },
+            _ => MemberApplyProgress::default(),
         };
         assert_eq!(wait.status(&state, 11, leadership, &one).unwrap().applied, [11, 12]);
         let roles = state.members.iter();

@@ -7,7 +7,7 @@
 
 use crate::Leadership;
 use crate::command_agent::REPORT_RETRY_US;
-use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::raft_proposal::{FinishJobProposal, JobPlan};
@@ -101,7 +101,8 @@ pub struct JobFunctionDriver<F = NoFaults> {
     attempts: u32,
     /// The reason for stopping the job, and the time at which stopping began.
     stop: Option<(JobStopReason, u64)>,
-    /// Whether a device request may have used up the previous grace period.
+    /// Whether a device request may have been in progress when the current grace period began. If
+    /// so, the job function gets another grace period to stop.
     had_requests: bool,
 }
 
@@ -115,7 +116,8 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         executed: Time,
         (grace_us, faults): (u64, F),
     ) -> JobFunctionDriver<F> {
-        // The deadline may have passed before this node became master, or even before the daemon
+        // Convert cluster time to this node's monotonic time. The subtraction saturates, because
+        // the deadline may have passed before this node became master, or even before the daemon
         // started.
         let at = |clock_us| moment.now_us.saturating_add(clock_us).saturating_sub(moment.clock_us);
         let last_us = at(job.deadline_us.saturating_add(grace_us));
@@ -167,9 +169,9 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         self.stop.is_some()
     }
 
-    /// The latest time at which to call [`JobFunctionDriver::check_stop_requested`]. Once the job
-    /// is stopping, this is the time at which to abandon the job function. In microseconds on the
-    /// monotonic clock.
+    /// The time by which the caller must call [`JobFunctionDriver::check_stop_requested`], in
+    /// microseconds on the monotonic clock. Once the job is stopping, returns the time at which the
+    /// caller must abandon the job function instead.
     pub fn next_deadline_us(&self) -> u64 {
         match &self.stop {
             Some((_, since_us)) => since_us.saturating_add(self.grace_us).min(self.abandon_at_us),
@@ -177,8 +179,9 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         }
     }
 
-    /// Restarts the grace period of a job on devices, until one full period has passed with no
-    /// device request in progress. Returns false if the job function must be abandoned.
+    /// Restarts the grace period of a stopping job if one of its device requests is in progress now
+    /// or was at the previous call. The job thus gets a full period after its last request. Returns
+    /// false if the period was not restarted, in which case the job function must be abandoned.
     pub fn extend_grace_period(&mut self, state: &State, now_us: u64) -> bool {
         let Some((_, since_us)) = &mut self.stop else { return false };
         let has_requests =
@@ -201,13 +204,14 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
     /// The job's final result, given the result that the job function returned at the monotonic
     /// time `now_us`.
     pub fn final_job_result(&self, state: &State, now_us: u64, mut plan: JobPlan) -> JobPlan {
-        if self.faults.should_skip_step(FaultInjectionStep::SendReads) {
+        if self.faults.should_skip_step(SkippableExecutorStep::SendReads) {
             plan.reads.clear();
         }
         let live = state.jobs.get(&self.job.sequence);
         if plan.outcome == Outcome::Indeterminate && plan.open.is_empty() {
-            // List the commands with unknown results. If all of their results are known when the
-            // entry is applied, apply decides the job's outcome again.
+            // List the commands whose results are unknown. If all of those results have arrived by
+            // the time this plan's log entry is applied, the state machine decides the job's
+            // outcome again.
             plan.open = unresolved_commands(live).map(|command| command.name.clone()).collect();
         }
         if plan.outcome == Outcome::Ok {
@@ -222,8 +226,9 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
                 _ => plan,
             };
         }
-        // A BMC keeps writing firmware after a job is cancelled, and only the job function knows
-        // whether a write is in progress.
+        // Keep a firmware job's indeterminate outcome even if the job was stopped. A BMC keeps
+        // writing firmware after a job is cancelled, and only the job function knows whether a
+        // write is in progress.
         if plan.outcome == Outcome::Indeterminate && self.job.excludes_queue_from_deadline() {
             return plan;
         }
@@ -235,8 +240,9 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             (None, None, Outcome::Failed | Outcome::Cancelled) if now_us >= self.deadline_us => {
                 JobStopReason::deadline_passed()
             }
-            // No user cancelled the job. Either a node stopped a command because the deadline had
-            // passed by its clock, or a command or child job was cancelled.
+            // The outcome is `Cancelled`, although no user cancelled the job. In this arm, a node
+            // stopped a command because the deadline had passed by the node's own clock. The next
+            // arm handles any other cancelled command or child job.
             (None, None, Outcome::Cancelled)
                 if live.is_some_and(|job| job.has_cancelled_command()) =>
             {
@@ -280,8 +286,8 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         match outcome {
             ProposalOutcome::Applied(ApplyResult::Stale) => {
                 self.attempts += 1;
-                // Apply has updated the job's base config revision, so another master would give
-                // the job function the same state.
+                // Applying the stale result updated the job's base config revision. Rerun the job
+                // function on that revision, which is the same state that another master would use.
                 let live = newest.jobs.get(&self.job.sequence);
                 self.view = state_visible_to_job(newest, live.unwrap_or(&self.job));
                 JobDriverAction::Replan
@@ -298,10 +304,10 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
     }
 }
 
-/// The replicated state that the job function sees. A job that may have recorded commands gets the
-/// configuration of its base revision. That is the config revision at which the job was scheduled
-/// or its result was last found stale. A job that only modifies the configuration gets the newest
-/// configuration.
+/// The replicated state that the job function sees. A job that only modifies the configuration sees
+/// the newest configuration. Any other job may already have commands in the log, so it sees the
+/// configuration at its base revision. The base revision is set when the job is scheduled, and
+/// moves forward whenever the job's result is rejected as stale.
 fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
     let base = job.record.scheduling.base_revision;
     match state.bases.get(&base) {

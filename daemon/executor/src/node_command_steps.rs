@@ -19,13 +19,15 @@ const PROPOSAL_RETRY_US: u64 = 50_000;
 pub enum NextCommandStep {
     /// The command has ended with this record.
     Ended(Box<CommandRecord>),
-    /// The log has the command's intent entry, so the caller awaits the command's result.
+    /// The log already has the entry that requests the command (its intent entry), so the caller
+    /// awaits the command's result.
     Await,
     /// The log has no intent entry for the command yet. The caller proposes that entry, then asks
     /// for the next action again.
     ProposeIntent,
-    /// The command's node is offline, so the caller waits for the node. No intent entry is
-    /// proposed, because the command could then start on that node at any later time.
+    /// The command's node is offline, so the caller waits for the node. The log entry that
+    /// authorizes the command's start (the intent entry) is not proposed yet, because with that
+    /// entry the node could start the command at any later time.
     AwaitNode,
     /// The wait for the node timed out. The caller records the timeout under this key, so that
     /// later runs of the job function see it too, and then asks for the next action again.
@@ -37,8 +39,8 @@ pub enum NextCommandStep {
 /// The liveness of a command's node, as the job's master sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandNodeLiveness {
-    /// The node responds, or the job does not wait for the node. The log then decides whether the
-    /// command may start.
+    /// The node responds, or the job no longer waits for the node. The command's start is then
+    /// proposed to the raft log, which accepts or refuses it.
     Online,
     /// The node is offline, and the job is still waiting for it.
     Offline,
@@ -47,8 +49,8 @@ pub enum CommandNodeLiveness {
 }
 
 impl CommandNodeLiveness {
-    /// The presence of a node that has been awaited for `waited_us`, given a timeout of
-    /// `timeout_us`.
+    /// Classifies a command's node as online, offline or timed out, after the job has waited
+    /// `waited_us` for the node with a timeout of `timeout_us`.
     pub fn from_wait(online: bool, waited_us: u64, timeout_us: u64) -> CommandNodeLiveness {
         match online {
             true => CommandNodeLiveness::Online,
@@ -112,9 +114,10 @@ pub fn recorded_value(state: &State, job: u64, key: &str) -> Option<Value> {
     state.jobs.get(&job)?.recorded.get(key).cloned()
 }
 
-/// The key of a command in the log that the job function did not request in this run. Such a
-/// command shows that this daemon version cannot continue a job that another version started.
-/// Comparing version numbers instead would make every long job indeterminate at an upgrade.
+/// Returns the key of a command that the log records for this job, but that the job function did
+/// not request in this run. Such a command shows that another daemon version started the job and
+/// that this version cannot continue it. Comparing daemon versions instead would make every long
+/// job indeterminate at an upgrade.
 pub fn find_unrequested_logged_command(
     state: &State,
     job: u64,
@@ -126,43 +129,44 @@ pub fn find_unrequested_logged_command(
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum IntentOutcome {
-    /// Call [`next_command_action`] again after this many microseconds. By then the log has the
-    /// command's intent entry, or the entry is proposed again. Apply treats a duplicate intent
-    /// entry as the original.
+pub enum CommandIntentOutcome {
+    /// Call [`next_command_action`] again after this many microseconds. If the log entry that
+    /// requests the command (its intent entry) is still missing then, the entry is proposed again.
+    /// A duplicate is harmless, because the state machine treats it as the original entry.
     RetryIn(u64),
-    /// The job function gets this refusal instead of a result.
+    /// The command is refused. The job function receives this reason instead of the command's
+    /// result.
     Refused(CommandGiveUpReason),
 }
 
-/// Decides the next step after an intent entry or a recorded value was proposed. An unknown
-/// proposal outcome does not make the job indeterminate, because a command runs only once its
-/// intent entry is applied.
+/// Decides what the job function does after proposing a log entry that starts a command (an intent
+/// entry) or records a value. If the proposal's outcome is unknown, the job does not become
+/// indeterminate, because a command runs only after its entry has been applied.
 pub fn handle_intent_outcome(
     state: &State,
     job: u64,
     outcome: ProposalOutcome<'_>,
     leadership: Leadership,
-) -> IntentOutcome {
+) -> CommandIntentOutcome {
     match outcome {
         ProposalOutcome::Applied(ApplyResult::Refused(error)) => {
             let live = state.jobs.get(&job);
             let text = error.message.clone();
-            IntentOutcome::Refused(match live {
+            CommandIntentOutcome::Refused(match live {
                 _ if error.code == ErrorCode::Forbidden => CommandGiveUpReason::Denied(text),
                 Some(job) if job.cancel.is_some() => CommandGiveUpReason::Cancelled(text),
                 Some(job) if state.clock_us >= job.deadline_us => CommandGiveUpReason::Late(text),
                 _ => CommandGiveUpReason::Indeterminate(text),
             })
         }
-        ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => IntentOutcome::RetryIn(0),
+        ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => CommandIntentOutcome::RetryIn(0),
         // The log is full, or a leadership transfer is in progress and may still be aborted.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.is_leader => {
-            IntentOutcome::RetryIn(PROPOSAL_RETRY_US)
+            CommandIntentOutcome::RetryIn(PROPOSAL_RETRY_US)
         }
-        // This refusal does not become the job's outcome, because the next master runs the job
-        // function again.
-        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => IntentOutcome::Refused(
+        // This node is no longer the master. The `Indeterminate` refusal below does not become the
+        // job's outcome, because the next master runs the job function again.
+        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => CommandIntentOutcome::Refused(
             CommandGiveUpReason::Indeterminate("this node is not the master".to_owned()),
         ),
     }
@@ -230,12 +234,21 @@ mod tests {
         let state = State::default();
         let leadership = Leadership { is_leader: true, term: 3 };
         let told = |told| handle_intent_outcome(&state, 7, told, leadership);
-        assert_eq!(told(ProposalOutcome::Unknown), IntentOutcome::RetryIn(0));
-        assert_eq!(told(ProposalOutcome::NotMaster), IntentOutcome::RetryIn(PROPOSAL_RETRY_US));
-        assert_eq!(told(ProposalOutcome::TooBusy), IntentOutcome::RetryIn(PROPOSAL_RETRY_US));
+        assert_eq!(told(ProposalOutcome::Unknown), CommandIntentOutcome::RetryIn(0));
+        assert_eq!(
+            told(ProposalOutcome::NotMaster),
+            CommandIntentOutcome::RetryIn(PROPOSAL_RETRY_US)
+        );
+        assert_eq!(
+            told(ProposalOutcome::TooBusy),
+            CommandIntentOutcome::RetryIn(PROPOSAL_RETRY_US)
+        );
         let gone =
             handle_intent_outcome(&state, 7, ProposalOutcome::NotMaster, Leadership::default());
-        assert!(matches!(gone, IntentOutcome::Refused(CommandGiveUpReason::Indeterminate(_))));
+        assert!(matches!(
+            gone,
+            CommandIntentOutcome::Refused(CommandGiveUpReason::Indeterminate(_))
+        ));
     }
 
     #[test]
@@ -245,7 +258,10 @@ mod tests {
         let answer = apply_next_entry(&mut state, command_intent_entry(11)).0;
         let leadership = Leadership { is_leader: true, term: 1 };
         let next = handle_intent_outcome(&state, 1, ProposalOutcome::Applied(&answer), leadership);
-        assert!(matches!(next, IntentOutcome::Refused(CommandGiveUpReason::Late(_))), "{next:?}");
+        assert!(
+            matches!(next, CommandIntentOutcome::Refused(CommandGiveUpReason::Late(_))),
+            "{next:?}"
+        );
     }
 
     #[test]

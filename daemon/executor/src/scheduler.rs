@@ -7,7 +7,7 @@
 
 use crate::Leadership;
 use crate::commit_wait::{self, MemberProgressSource};
-use crate::fault_injection::{FaultInjectionStep, FaultInjector, NoFaults};
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableExecutorStep};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::ConfigPropagationStatus;
@@ -76,11 +76,11 @@ impl SchedulerAction {
 /// The time of the scheduler's next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextWakeup {
-    /// After this many microseconds and not earlier, so that many jobs are marked as committed in
-    /// one entry.
+    /// Wake up after this many microseconds and not earlier. The delay lets one log entry mark many
+    /// jobs as committed.
     After(u64),
-    /// When work becomes due or the leadership changes, but after this many microseconds at the
-    /// latest.
+    /// Run the scheduler again when work becomes due or the leadership changes, and at the latest
+    /// after this many microseconds.
     OnNotify(u64),
 }
 
@@ -88,7 +88,7 @@ pub enum NextWakeup {
 pub struct SchedulerOutput {
     /// The actions to perform in order. Each proposal must complete before the next is made.
     pub actions: Vec<SchedulerAction>,
-    /// The time of the next step, once the actions are done.
+    /// The time at which the scheduler must run again, once `actions` have been performed.
     pub wakeup: NextWakeup,
 }
 
@@ -129,7 +129,7 @@ impl<F: FaultInjector> Scheduler<F> {
         }
         let due = input.state.due_jobs();
         let mut actions = Vec::new();
-        if !self.faults.should_skip_step(FaultInjectionStep::ScheduleWaiting) {
+        if !self.faults.should_skip_step(SkippableExecutorStep::ScheduleWaiting) {
             actions.extend(
                 self.scan_overdue_jobs(input)
                     .into_iter()
@@ -167,8 +167,9 @@ impl<F: FaultInjector> Scheduler<F> {
         self.running.remove(&job);
     }
 
-    /// The actions that mark changes as committed, once the awaited members have applied them or
-    /// the wait has timed out. Changes with the same pending members share an entry.
+    /// Returns `MarkCommitted` actions for the config changes that the awaited members have
+    /// applied, or whose wait has timed out. Changes that the same members still lack are grouped
+    /// into one action, and thus one log entry.
     fn mark_committed_actions(
         &mut self,
         input: SchedulerView<'_>,

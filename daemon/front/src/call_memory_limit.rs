@@ -31,10 +31,10 @@ impl UserCallMemoryTracker {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks that a user may start another call. A user who holds no bytes always may.
+    /// Checks that the memory limits allow a user to start another call. The check always passes if
+    /// no memory is currently charged to the user.
     ///
-    /// # Errors
-    /// `too_busy`.
+    /// # Errors `too_busy`.
     pub fn check_user_limit(&self, user: &str) -> Result<(), RpcError> {
         let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
         let all = self.total.load(Relaxed);

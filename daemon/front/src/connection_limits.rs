@@ -28,7 +28,7 @@ fn connections_max() -> usize {
 
 /// The connection, handshake and request body limits that all listeners of the API server share.
 #[derive(Debug)]
-pub struct ConnectionLimits {
+pub struct ApiConnectionLimiter {
     connections_max: usize,
     connections: Arc<Semaphore>,
     peer_reserve: Arc<Semaphore>,
@@ -55,7 +55,7 @@ pub struct HandshakePermit {
 
 #[derive(Debug)]
 struct HandshakeSourceGuard {
-    admission: Arc<ConnectionLimits>,
+    admission: Arc<ApiConnectionLimiter>,
     source: IpAddr,
 }
 
@@ -80,12 +80,12 @@ fn rate_limit_key(address: IpAddr) -> IpAddr {
     }
 }
 
-impl ConnectionLimits {
+impl ApiConnectionLimiter {
     /// Creates the limits from `proto::limits`. The connection limit is lowered if file descriptors
     /// are scarce.
-    pub fn new() -> Arc<ConnectionLimits> {
+    pub fn new() -> Arc<ApiConnectionLimiter> {
         let connections_max = connections_max();
-        Arc::new(ConnectionLimits {
+        Arc::new(ApiConnectionLimiter {
             connections_max,
             connections: Arc::new(Semaphore::new(connections_max)),
             peer_reserve: Arc::new(Semaphore::new(PEER_RESERVE_MAX)),
@@ -146,7 +146,8 @@ impl ConnectionLimits {
         (turns, HandshakeSourceGuard { admission: Arc::clone(self), source })
     }
 
-    /// An empty permit for a body that is about to be read.
+    /// Creates the guard that counts a request body's bytes against the memory limit. The count
+    /// starts at zero.
     pub fn new_body_permit(self: &Arc<Self>) -> BodyPermit {
         BodyPermit { admission: Arc::clone(self), bytes: 0 }
     }
@@ -156,7 +157,7 @@ impl ConnectionLimits {
 /// a client that announces a large body and sends nothing cannot block others.
 #[derive(Debug)]
 pub struct BodyPermit {
-    admission: Arc<ConnectionLimits>,
+    admission: Arc<ApiConnectionLimiter>,
     bytes: usize,
 }
 
@@ -186,7 +187,7 @@ mod tests {
 
     #[tokio::test]
     async fn source_is_limited_to_16_handshakes_and_then_removed() {
-        let admission = ConnectionLimits::new();
+        let admission = ApiConnectionLimiter::new();
         let address: IpAddr = [127, 0, 0, 1].into();
         let mut turns = Vec::new();
         for _ in 0..HANDSHAKES_PER_SOURCE_MAX {
@@ -213,7 +214,7 @@ mod tests {
 
     #[test]
     fn bodies_together_are_bounded() {
-        let admission = ConnectionLimits::new();
+        let admission = ApiConnectionLimiter::new();
         let (mut one, mut two) = (admission.new_body_permit(), admission.new_body_permit());
         assert!(one.try_add(BODIES_BYTES_MAX - 10));
         assert!(!two.try_add(11));

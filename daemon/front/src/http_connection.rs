@@ -3,7 +3,7 @@
 
 use super::ApiServerSharedState;
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
-use super::idle_timeout::{ConnectionActivity, TrackedStream};
+use super::idle_timeout::{ActivityTrackingStream, ConnectionActivity};
 use super::request_router;
 use super::service_trait::{ClientCertificate, RequestSource};
 use hyper::service::service_fn;
@@ -136,7 +136,7 @@ where
     let timers = connection.shared.timers;
     let head_limit = (version == HttpVersion::Http1).then_some(timers.head);
     let activity = ConnectionActivity::new(timers.idle, head_limit);
-    let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
+    let io = TokioIo::new(ActivityTrackingStream::new(stream, Arc::clone(&activity)));
     let stop = connection.shared.drain.stop_token().clone();
     let requests = Arc::clone(&activity);
     let service = service_fn(move |request| {

@@ -96,8 +96,8 @@ impl ConnectionActivity {
     /// or when the header timeout expires.
     pub async fn wait_until_idle_for(&self, idle: Duration) {
         let from = Instant::now();
-        // Never sleep longer than the shortest timeout. No timeout can then start and expire within
-        // one sleep, so requests need not wake this task.
+        // Never sleep longer than the shortest timeout. A timeout that starts during a sleep then
+        // cannot expire before that sleep ends, so requests need not wake this task.
         let shortest = self.head.map_or(idle, |head| head.min(idle));
         loop {
             let now = Instant::now();
@@ -125,15 +125,15 @@ impl Drop for OpenHttpRequestGuard {
 
 /// A stream that records its reads and writes as connection activity.
 #[derive(Debug)]
-pub struct TrackedStream<S> {
+pub struct ActivityTrackingStream<S> {
     stream: S,
     activity: Arc<ConnectionActivity>,
 }
 
-impl<S> TrackedStream<S> {
+impl<S> ActivityTrackingStream<S> {
     /// Wraps `stream` and reports its I/O to `activity`.
-    pub fn new(stream: S, activity: Arc<ConnectionActivity>) -> TrackedStream<S> {
-        TrackedStream { stream, activity }
+    pub fn new(stream: S, activity: Arc<ConnectionActivity>) -> ActivityTrackingStream<S> {
+        ActivityTrackingStream { stream, activity }
     }
 
     fn record_write_activity(&self, written: &Poll<io::Result<usize>>) {
@@ -143,7 +143,7 @@ impl<S> TrackedStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ActivityTrackingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -158,7 +158,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ActivityTrackingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -40,8 +40,8 @@ pub struct JsonRpcCall {
 pub struct JsonRpcReply {
     /// The JSON text.
     pub json: Option<String>,
-    /// The error code that all calls ended with, notifications included. A batch is redirected only
-    /// if none of its calls has run.
+    /// The error code, if every call (including notifications) failed with the same code. The
+    /// server needs this because it may redirect a batch only if none of the calls has run.
     pub common_error: Option<ErrorCode>,
 }
 

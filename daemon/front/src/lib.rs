@@ -46,7 +46,7 @@ pub mod xmlrpc;
 #[cfg(test)]
 mod tests;
 
-use connection_limits::ConnectionLimits;
+use connection_limits::ApiConnectionLimiter;
 use graceful_shutdown::ServerShutdownSignals;
 use http_connection::ConnectionTimeouts;
 use method_table::MethodTable;
@@ -66,7 +66,7 @@ pub struct ApiServerSharedState {
     /// The JSON-RPC method table.
     pub table: MethodTable,
     /// Limits on concurrent connections, handshakes and request bodies.
-    pub admission: Arc<ConnectionLimits>,
+    pub admission: Arc<ApiConnectionLimiter>,
     /// The graceful shutdown signals.
     pub drain: ServerShutdownSignals,
     /// Connection timeouts.
@@ -163,7 +163,7 @@ impl ApiServer {
         let shared = ApiServerSharedState {
             service,
             table,
-            admission: ConnectionLimits::new(),
+            admission: ApiConnectionLimiter::new(),
             drain: ServerShutdownSignals::new(),
             timers,
             sessions: AtomicUsize::new(0),

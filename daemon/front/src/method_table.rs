@@ -9,7 +9,7 @@
 //! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
 use super::rpc_dispatch::{BUILTIN_METHODS, RequestContext, unknown_method_error};
-use super::service_trait::{AuthenticatedCaller, Events, LoginStatus};
+use super::service_trait::{AuthenticatedCaller, Events, WebSocketLoginValidity};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
 use jsonrpsee::core::id_providers::RandomIntegerIdProvider;
@@ -43,7 +43,7 @@ impl RpcContextAndParams {
 pub struct MethodReply {
     /// The whole JSON-RPC response.
     pub json: String,
-    /// `None` for a result.
+    /// The response's error code, or `None` if the call succeeded.
     pub code: Option<ErrorCode>,
 }
 
@@ -223,7 +223,7 @@ async fn forward_events(
             () = context.stop.cancelled() => return Close::None,
             event = events.next() => event,
         };
-        if context.shared.service.login_status(caller) != LoginStatus::Valid {
+        if context.shared.service.login_status(caller) != WebSocketLoginValidity::Valid {
             let why = serde_json::value::to_raw_value(&login_ended_error().to_json());
             return why
                 .map_or(Close::None, |why| Close::NotifErr(SubscriptionError::from_json(why)));

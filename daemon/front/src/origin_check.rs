@@ -64,7 +64,8 @@ pub fn check_origin(
         return Err(OriginError::Origin);
     }
     match named {
-        // HTTP/1.0 probes of load balancers name no host; no browser omits it.
+        // Accept a request without a host. Load balancers send such HTTP/1.0 probes, and browsers
+        // always send the host.
         None => Ok(()),
         Some(_) if !check_host => Ok(()),
         Some(named) => match named.parse::<Authority>() {

@@ -4,7 +4,7 @@
 //! all bodies in memory is limited too. If the response does not need the body, the body is still
 //! drained within limits, because some HTTP/2 clients fail if the response arrives first.
 
-use super::connection_limits::{BodyPermit, ConnectionLimits};
+use super::connection_limits::{ApiConnectionLimiter, BodyPermit};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
 use http::{HeaderMap, Version};
@@ -69,14 +69,14 @@ pub async fn read_body(
     body: &mut Incoming,
     parts: &mut Parts,
     max: usize,
-    admission: &Arc<ConnectionLimits>,
+    admission: &Arc<ApiConnectionLimiter>,
 ) -> Result<BufferedBody, BodyError> {
     let length = content_length(&parts.headers).unwrap_or(0);
     if length > max {
         return Err(BodyError::TooLarge);
     }
-    // Reading makes the client send the body. Remove `Expect`, so that `discard_remaining_body`
-    // does not treat the body as unsent.
+    // A client that sent `Expect: 100-continue` sends the body once the server starts reading it.
+    // Remove the header, so that `discard_remaining_body` does not treat the body as unsent.
     let expects = parts.headers.remove(EXPECT).is_some();
     let mut permit = admission.new_body_permit();
     let mut bytes = Vec::new();

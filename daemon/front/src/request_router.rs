@@ -292,7 +292,8 @@ async fn handle_rpc(
     let read = request_body::read_body(&mut body, &mut parts, max, &shared.admission).await;
     let (message, bytes) = match (read, &claim) {
         (Ok(charged), _) => (parse_rpc_body(&charged, endpoint, connection), charged.bytes.len()),
-        // The unread body may have been a login call, so 401 could be the wrong response.
+        // The client waits for `100 Continue` and has not sent its body. Respond with 417 instead
+        // of 401, because the body may be a login call, which needs no credentials in the headers.
         (Err(BodyError::AwaitsContinue), _) => return http_response::expectation_failed(),
         (
             Err(BodyError::TooLarge | BodyError::TimedOut | BodyError::Broken(_)),
@@ -303,9 +304,9 @@ async fn handle_rpc(
         (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
     };
     let credentials = match claim {
-        // If TLS requires client certificates, every request carries a certificate. A login call
-        // with a certificate that names no cluster user or node therefore authenticates by its own
-        // arguments.
+        // If TLS requires client certificates, even a caller who logs in by password must present
+        // one. For a login call, therefore ignore a certificate that names no cluster user or node,
+        // and let the call's arguments authenticate the caller.
         UnverifiedCredentials::Login(RequestCredentials::Certificate(own))
             if message.is_login_call() && is_foreign_cert(&own) =>
         {

@@ -162,7 +162,7 @@ pub enum RpcMethodPlacement {
 
 /// Whether the login that opened a `/ws` session is still valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoginStatus {
+pub enum WebSocketLoginValidity {
     /// The login is still valid.
     Valid,
     /// The token has expired. Calls fail with -32008 until the client reconnects.
@@ -197,7 +197,7 @@ pub struct JoinCall {
 
 /// The master's host and name, as reported by the `/master` endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MasterInfo {
+pub struct MasterHostAndName {
     /// The master's host, without the port.
     pub host: String,
     /// The master's node name.
@@ -228,8 +228,8 @@ pub trait DaemonApiService: Send + Sync + 'static {
     fn forwards_to_master(&self) -> bool {
         false
     }
-    /// Whether the service accepts calls for forwarding while there is no master, and briefly waits
-    /// for one.
+    /// Whether the service accepts calls for forwarding even while there is no master. Such a call
+    /// waits briefly for a master to be elected.
     fn waits_for_master(&self) -> bool {
         false
     }
@@ -247,7 +247,8 @@ pub trait DaemonApiService: Send + Sync + 'static {
     fn method_class(&self, method: &str) -> RpcMethodPlacement;
     /// The text of `system.methodHelp`; `None` if there is no such method.
     fn method_help(&self, method: &str) -> Option<String>;
-    /// The signatures of `system.methodSignature`, each result type first, in XML-RPC's names.
+    /// The method's signatures, for `system.methodSignature`. Each signature lists XML-RPC type
+    /// names: first the result's type, then the arguments' types.
     fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>>;
     /// The OpenRPC document of `rpc.discover`.
     fn openrpc_document(&self) -> Value;
@@ -261,7 +262,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
         source: RequestSource,
     ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>>;
     /// Whether a login is still valid. Checked for each call on `/ws`.
-    fn login_status(&self, caller: &AuthenticatedCaller) -> LoginStatus;
+    fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity;
     /// Resolves when the login is revoked, and otherwise stays pending. Used for `/ws` sessions.
     /// Calls that wait over HTTP check for revocation themselves.
     fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()>;
@@ -298,7 +299,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     }
 
     /// The master of the newest term this node knows.
-    fn master(&self) -> Option<MasterInfo>;
+    fn master(&self) -> Option<MasterHostAndName>;
     /// Whether this node is the master and a quorum confirmed that within one election timeout.
     fn confirm_master(&self) -> BoxFuture<'static, bool>;
     /// `/health/live`: whether the node is alive, and a JSON object with details.
@@ -327,7 +328,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     /// and the session details for the page.
     fn open_console_session(
         &self,
-        _: SessionCredential,
+        _: WebConsoleLoginCredential,
         _key: Zeroizing<String>,
         _: RequestSource,
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
@@ -342,7 +343,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     }
 }
 
-pub enum SessionCredential {
+pub enum WebConsoleLoginCredential {
     /// A password, or the session that is to be renewed.
     Login(RequestCredentials),
     /// A code issued by the `console_code` method.

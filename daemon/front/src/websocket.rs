@@ -16,7 +16,9 @@ use super::request_credentials::{
 use super::request_metadata::request_facts;
 use super::request_router::{authenticate, redirect_to_master};
 use super::rpc_dispatch::{self, RequestContext};
-use super::service_trait::{AuthenticatedCaller, CallDestination, LoginStatus, RpcMethodPlacement};
+use super::service_trait::{
+    AuthenticatedCaller, CallDestination, RpcMethodPlacement, WebSocketLoginValidity,
+};
 use http::request::Parts;
 use http::{Request, StatusCode};
 use hyper::upgrade::Upgraded;
@@ -161,8 +163,9 @@ async fn serve_websocket(
         }
         WebSocketCloseReason::Refused => {
             let answering = async { while calls.join_next().await.is_some() {} };
-            // Calls that are still running after the timeout are aborted, because the caller has
-            // lost the right to wait for them.
+            // Abort the calls that are still running after the timeout. The session is closing
+            // because the login was revoked or a message was too large, so the caller may no longer
+            // wait for them.
             let _in_time = tokio::time::timeout(IDLE_WHILE_DRAINING, answering).await;
         }
         WebSocketCloseReason::Disconnected => {}
@@ -268,7 +271,7 @@ impl WebSocketSession {
     fn check_login_and_routing(&self, method: &str, params: &Params) -> Result<(), RpcError> {
         let shared = &self.connection.shared;
         let service = &shared.service;
-        if service.login_status(&self.caller) != LoginStatus::Valid {
+        if service.login_status(&self.caller) != WebSocketLoginValidity::Valid {
             return Err(login_ended_error());
         }
         if rpc_dispatch::call_class(shared, method, params) != RpcMethodPlacement::Master
@@ -311,7 +314,8 @@ async fn read_loop(
             Ok(soketto::Incoming::Data(_)) => IncomingWebSocketFrame::Message(message),
             Ok(soketto::Incoming::Pong(_)) => IncomingWebSocketFrame::Pong,
             Ok(soketto::Incoming::Closed(_)) => return,
-            // The codec reports an oversized frame, and the connection an oversized message.
+            // soketto has two size errors: `PayloadTooLarge` for a frame, and `MessageTooLarge` for
+            // a whole message.
             Err(
                 soketto::connection::Error::Codec(soketto::base::Error::PayloadTooLarge { .. })
                 | soketto::connection::Error::MessageTooLarge { .. },

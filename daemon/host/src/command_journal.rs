@@ -84,7 +84,8 @@ impl CommandDir {
         self.folder.join("stop")
     }
 
-    /// The file with the error of a failed start. It is blank or absent otherwise.
+    /// The file that holds the error if the program failed to start. Without such a failure, the
+    /// file is blank or absent.
     pub fn launch_error_path(&self) -> PathBuf {
         self.folder.join("launch")
     }

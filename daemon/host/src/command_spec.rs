@@ -1,9 +1,9 @@
 //! The specification of an OS command, its result, and the request that passes the command to the
 //! shim (its supervisor process).
 //!
-//! Each stage gets only the data that it needs. The agent passes a [`CommandStart`] with its
-//! [`CommandSpec`]. The shim gets a `ShimRequest`. The shim's child, which executes the program,
-//! gets only the `LaunchSpec` from that request.
+//! Each stage gets only the data that it needs. The agent passes a [`CommandStartRequest`] with its
+//! [`CommandSpec`]. The shim gets a `CommandSupervisorRequest`. The shim's child, which executes
+//! the program, gets only the `LaunchSpec` from that request.
 //!
 //! This module also defines the frame that is sent to the shim's standard input. Arguments,
 //! environment and secrets reach the shim only in that frame, never in a command line, an
@@ -17,7 +17,7 @@ use std::{
     path::PathBuf,
 };
 pub use tiebeam_executor::command_result::{
-    CommandEnd, CommandFenceResult, CommandResult, CommandState, JournalEndLine,
+    CommandFenceResult, CommandOutcomeKind, CommandResultAndOutput, CommandState, JournalEndLine,
 };
 use zeroize::Zeroizing;
 
@@ -120,8 +120,9 @@ impl std::fmt::Debug for CommandSpec {
 pub enum CommandProgramOrigin {
     /// The caller chose the program (`command_run`). `exec.allow` and `exec.users` apply.
     Caller,
-    /// A job's declaration fixes program and arguments (`systemctl start …`): only
-    /// `exec.enabled` applies, and the default user is the daemon's own.
+    /// The job's declaration specifies the program and its arguments, as in `systemctl start …`. Of
+    /// the `exec` settings only `exec.enabled` applies, and the command runs as the daemon's user
+    /// by default.
     Declared,
     /// The daemon's own binary, run as the probe process that talks to devices. The `exec` settings
     /// cannot forbid it.
@@ -130,7 +131,7 @@ pub enum CommandProgramOrigin {
 
 /// A command to start.
 #[derive(Clone, Debug)]
-pub struct CommandStart {
+pub struct CommandStartRequest {
     /// The id of the job that runs the command.
     pub job: String,
     /// The command's key, which identifies it within the job.
@@ -171,7 +172,7 @@ pub(crate) struct LaunchSpec {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ShimRequest {
+pub(crate) struct CommandSupervisorRequest {
     pub launch: LaunchSpec,
     pub timeout_us: Option<u64>,
     pub grace_us: u64,

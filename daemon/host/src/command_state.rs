@@ -5,7 +5,7 @@
 //! it for every status query. It starts no process.
 
 use super::{
-    CommandEnd, CommandHostError, CommandHostInner, CommandResult, CommandState,
+    CommandHostError, CommandHostInner, CommandOutcomeKind, CommandResultAndOutput, CommandState,
     command_journal::{CommandDir, JournalLine, JournalSummary, LockedCommandJournal},
     command_spec::JournalEndLine,
     output_capture::read_excerpt,
@@ -92,22 +92,22 @@ fn kill_leftover_processes(summary: &JournalSummary) -> String {
 pub(super) fn build_indeterminate_result(
     dir: &CommandDir,
     evidence: String,
-) -> Result<CommandEnd, CommandHostError> {
+) -> Result<CommandResultAndOutput, CommandHostError> {
     let (path, summary) = (dir.output_path(), dir.read_summary()?);
     let bytes = fs::metadata(&path).map_or(0, |found| found.len());
     let (output, truncated) = read_excerpt(&path, &dir.output_tail_path(), bytes, bytes)
         .map_err(CommandHostError::wrap_file_error("read", &path))?;
-    Ok(CommandEnd {
+    Ok(CommandResultAndOutput {
         started_us: summary.running.map_or(0, |(_, _, at_us)| at_us),
         output,
         output_bytes: bytes,
         truncated,
-        ..CommandEnd::without_run_details(CommandResult::Indeterminate, evidence)
+        ..CommandResultAndOutput::without_run_details(CommandOutcomeKind::Indeterminate, evidence)
     })
 }
 
-/// Marks a start attempt as void in the journal if no shim has taken it over. Call this only for
-/// attempts from before the daemon's start.
+/// Marks a start attempt as void in the journal if no shim (the command's supervisor process) has
+/// claimed the attempt. Call this only for attempts that were made before this daemon started.
 pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandHostError> {
     if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
@@ -128,7 +128,7 @@ fn build_command_result(
     dir: &CommandDir,
     summary: &JournalSummary,
     end: &JournalEndLine,
-) -> Result<CommandEnd, CommandHostError> {
+) -> Result<CommandResultAndOutput, CommandHostError> {
     remove_stale_cgroup(summary);
     let excerpt_of = |path: &Path| {
         read_excerpt(path, &dir.output_tail_path(), end.kept_bytes, end.output_bytes)
@@ -144,7 +144,7 @@ fn build_command_result(
         (output, truncated) = excerpt_of(&path)?;
         blob = is_blob;
     }
-    Ok(CommandEnd {
+    Ok(CommandResultAndOutput {
         result: end.result,
         status: end.status,
         signal: end.signal,
@@ -186,7 +186,8 @@ fn move_output_to_blobs(
     let needs_move = own.exists();
     let is_blob = match inner.blobs.import_output(digest, &dir.job_id(), &own) {
         Ok(there) => there,
-        // The command's result is known, even if its output cannot be stored.
+        // A failure to move the output to the blob store must not hide the command's result, so
+        // leave the output in the command's directory.
         Err(error) if own.exists() => {
             let why = report::chain(&error);
             tracing::warn!(digest, why, "a long output stays with its command");
@@ -204,7 +205,7 @@ fn move_output_to_blobs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CommandHost, ExecPolicy};
+    use crate::{CommandHost, NodeCommandPolicy};
     use sha2::{Digest, Sha256};
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
@@ -212,14 +213,14 @@ mod tests {
     fn incomplete_excerpt_makes_the_output_a_blob() {
         let data = ScratchFolder::new();
         let (host, _) =
-            CommandHost::open(data.path(), "/none".into(), ExecPolicy::default()).unwrap();
+            CommandHost::open(data.path(), "/none".into(), NodeCommandPolicy::default()).unwrap();
         let end_flags = |key: &str, kept: &[u8], output_bytes: usize| {
             let dir = CommandDir::new(&data.path().join("journal"), "11.1", key).unwrap();
             dir.create().unwrap();
             fs::write(dir.output_path(), kept).unwrap();
             let digest = tiebeam_proto::canonical::hex(&Sha256::digest(kept));
             let end = JournalEndLine {
-                result: CommandResult::Ok,
+                result: CommandOutcomeKind::Ok,
                 status: Some(0),
                 signal: None,
                 started_us: 1,

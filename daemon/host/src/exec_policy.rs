@@ -1,8 +1,8 @@
 //! The exec policy: the programs that this node may run, and the OS users for them.
 //!
-//! [`ExecPolicy`] is the `exec` section of the node settings. It is not replicated, so each node's
-//! root user controls it. This module reads the file system and the user database, and starts no
-//! process.
+//! [`NodeCommandPolicy`] is the `exec` section of the node settings. It is not replicated, so each
+//! node's root user controls it. This module reads the file system and the user database, and
+//! starts no process.
 
 use super::{
     CommandHostError,
@@ -57,7 +57,7 @@ const ENV_REFUSED_PREFIXES: &[&str] = &["BASH_FUNC_", "LD_", "PERL", "PYTHON", "
 /// The `exec` part of a node's own settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ExecPolicy {
+pub struct NodeCommandPolicy {
     /// Whether this node runs commands at all.
     pub enabled: bool,
     /// Programs that callers may run: absolute paths.
@@ -69,11 +69,11 @@ pub struct ExecPolicy {
     pub search: Vec<PathBuf>,
 }
 
-impl Default for ExecPolicy {
-    fn default() -> ExecPolicy {
+impl Default for NodeCommandPolicy {
+    fn default() -> NodeCommandPolicy {
         let search =
             ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-        ExecPolicy {
+        NodeCommandPolicy {
             enabled: true,
             allow: Vec::new(),
             users: vec!["nobody".to_owned()],
@@ -82,7 +82,7 @@ impl Default for ExecPolicy {
     }
 }
 
-impl ExecPolicy {
+impl NodeCommandPolicy {
     /// Checks that command execution is enabled on this node.
     ///
     /// # Errors
@@ -258,8 +258,8 @@ fn reject_unsafe_env(spec: &CommandSpec) -> Result<(), CommandHostError> {
 mod tests {
     use super::*;
 
-    fn policy() -> ExecPolicy {
-        ExecPolicy { allow: vec!["/bin/ls".into()], ..ExecPolicy::default() }
+    fn policy() -> NodeCommandPolicy {
+        NodeCommandPolicy { allow: vec!["/bin/ls".into()], ..NodeCommandPolicy::default() }
     }
 
     fn setting(result: Result<LaunchSpec, CommandHostError>) -> &'static str {
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn only_named_programs_run_however_they_are_spelled() {
         let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
-        let policy = ExecPolicy { users: vec![own], ..policy() };
+        let policy = NodeCommandPolicy { users: vec![own], ..policy() };
         let ask = |argv0: &str| {
             policy.authorize_command(&CommandSpec::new([argv0]), CommandProgramOrigin::Caller)
         };
@@ -287,7 +287,7 @@ mod tests {
         let declared =
             policy.authorize_command(&CommandSpec::new(["sh"]), CommandProgramOrigin::Declared);
         assert_eq!(setting(declared), "");
-        let off = ExecPolicy { enabled: false, ..policy.clone() };
+        let off = NodeCommandPolicy { enabled: false, ..policy.clone() };
         let declared =
             off.authorize_command(&CommandSpec::new(["sh"]), CommandProgramOrigin::Declared);
         assert_eq!(setting(declared), "exec.enabled");
@@ -303,7 +303,7 @@ mod tests {
         }
         let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
         let allow = vec![folder.join("allowed")];
-        let policy = ExecPolicy { allow, users: vec![own], ..ExecPolicy::default() };
+        let policy = NodeCommandPolicy { allow, users: vec![own], ..NodeCommandPolicy::default() };
         let ask = |name: &str| {
             let argv0 = folder.join(name).to_string_lossy().into_owned();
             policy.authorize_command(&CommandSpec::new([argv0]), CommandProgramOrigin::Caller)
@@ -319,7 +319,8 @@ mod tests {
             let users = users.iter().map(ToString::to_string).collect();
             let spec =
                 CommandSpec { user: user.map(str::to_owned), ..CommandSpec::new(["/bin/ls"]) };
-            ExecPolicy { users, ..policy() }.authorize_command(&spec, CommandProgramOrigin::Caller)
+            NodeCommandPolicy { users, ..policy() }
+                .authorize_command(&spec, CommandProgramOrigin::Caller)
         };
         assert_eq!(setting(ask(&["nobody"], Some("root"))), "exec.users");
         assert!(

@@ -1,22 +1,20 @@
 //! Runs OS commands on this node. Each command starts at most once, runs under a supervisor process
 //! (the shim), and is recovered after a daemon crash.
 //!
-//! This crate owns `<data>/journal/` and the outputs in `<data>/blobs/`. The node agent calls it
-//! with a command from the log. It returns the command's result, or the available evidence if the
-//! result is unknown. It never decides *whether* a command should run. The agent does that after
-//! applying the intent entry. This code is on the request path, so it returns errors and never
-//! panics.
+//! This crate owns `<data>/journal/` and the outputs in `<data>/blobs/`. The node agent passes it a
+//! command from the raft log. The crate returns the command's result, or the available evidence if
+//! the result is unknown. The crate never decides *whether* a command should run. The agent decides
+//! that after applying the log entry that announces the command. This code is on the request path,
+//! so it returns errors and never panics.
 //!
-//! One start, step by step:
+//! To start a command, the daemon (1) checks it against the exec policy in the node settings
+//! ([`NodeCommandPolicy`]), (2) syncs an `intent` line to the command's journal, and (3) starts the
+//! shim in its own process group and sends the whole request to the shim's standard input.
 //!
-//! 1. the exec policy of the node settings admits it ([`ExecPolicy`]);
-//! 2. `intent` is synced into the command's journal;
-//! 3. the shim is started in a process group of its own and gets the whole order through its
-//!    standard input;
-//! 4. the shim takes the attempt over by a synced `running`, and only then starts the program;
-//! 5. the program ends, or time or somebody ends it; the shim kills what is left of the tree,
-//!    syncs the output, and syncs `ended`;
-//! 6. whoever waits reads the journal. A daemon that was started since does the same.
+//! The shim (4) claims the start attempt by syncing a `running` line, and only then starts the
+//! program. After the program exits, times out or is stopped, the shim (5) kills the remaining
+//! process tree, syncs the output, and syncs an `ended` line. The waiting daemon (6) reads the
+//! result from the journal, as does a daemon that was restarted in the meantime.
 //!
 //! After a crash between steps 2 and 4 the command has not run. The next daemon voids the attempt
 //! and may start another. After step 4 only an `ended` line in the journal counts as a result. If
@@ -39,11 +37,12 @@ mod stdin_writer;
 mod tests;
 
 pub use command_spec::{
-    CommandEnd, CommandFenceResult, CommandProgramOrigin, CommandResult, CommandSpec, CommandStart,
-    CommandState, OUTPUT_BYTES_MAX, STDIN_BYTES_MAX, STOP_GRACE_US,
+    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandResultAndOutput,
+    CommandSpec, CommandStartRequest, CommandState, OUTPUT_BYTES_MAX, STDIN_BYTES_MAX,
+    STOP_GRACE_US,
 };
 pub use error::CommandHostError;
-pub use exec_policy::ExecPolicy;
+pub use exec_policy::NodeCommandPolicy;
 pub use output_capture::EXCERPT_BYTES;
 pub use shim_supervisor::{SHIM_ARGUMENT, shim_main};
 pub use tiebeamd_store::crash_point::crash_point;
@@ -70,9 +69,11 @@ pub const COMMANDS_MAX: usize = 256;
 pub const JOURNAL_RETENTION_US: i64 = 7 * 24 * 3600 * 1_000_000;
 /// Maximum number of bytes that one [`CommandHost::read_output_from`] returns.
 pub const TAIL_BYTES: usize = 64 << 10;
-/// Interval for polling a command whose shim has not started it yet.
+/// Interval for polling a command while its supervising shim process has not started the program
+/// yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Delay before retrying to void an attempt after the disk was full.
+/// Delay before retrying the journal write that withdraws a command's start attempt, if the disk
+/// was full.
 const VOID_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A command that the journal held when the daemon started.
@@ -127,11 +128,11 @@ struct CommandHostInner {
     journal: PathBuf,
     blobs: BlobStore,
     shim: PathBuf,
-    policy: ArcSwap<ExecPolicy>,
+    policy: ArcSwap<NodeCommandPolicy>,
     /// Shims that this daemon started and that have not ended.
     shims: AtomicUsize,
-    /// Directories of start attempts that an earlier daemon left unfinished and that could not be
-    /// voided yet.
+    /// The directories of commands that an earlier daemon process began to start, and whose start
+    /// attempts could not be withdrawn in the journal yet.
     orphans: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -148,7 +149,7 @@ impl CommandHost {
     pub fn open(
         data: &Path,
         shim: PathBuf,
-        policy: ExecPolicy,
+        policy: NodeCommandPolicy,
     ) -> Result<(CommandHost, Vec<RecoveredCommand>), CommandHostError> {
         // Use an absolute path, because the shim has a different working directory.
         let data = &std::path::absolute(data)
@@ -181,13 +182,13 @@ impl CommandHost {
     }
 
     /// The current exec policy.
-    pub fn policy(&self) -> Arc<ExecPolicy> {
+    pub fn policy(&self) -> Arc<NodeCommandPolicy> {
         self.inner.policy.load_full()
     }
 
     /// Replaces the exec policy, for example after the node settings were reloaded. Running
     /// commands are unaffected.
-    pub fn set_policy(&self, policy: ExecPolicy) {
+    pub fn set_policy(&self, policy: NodeCommandPolicy) {
         self.inner.policy.store(Arc::new(policy));
     }
 
@@ -198,7 +199,7 @@ impl CommandHost {
     ///
     /// # Errors
     /// Every error except [`CommandHostError::Unknown`] guarantees that the command did not run.
-    pub async fn start(&self, command: CommandStart) -> Result<(), CommandHostError> {
+    pub async fn start(&self, command: CommandStartRequest) -> Result<(), CommandHostError> {
         self.run_blocking(move |inner| start_command::start_command(inner, &command)).await
     }
 
@@ -207,13 +208,20 @@ impl CommandHost {
     ///
     /// # Errors
     /// [`CommandHostError::NotStarted`], or a journal that cannot be read.
-    pub async fn wait(&self, job: &str, key: &str) -> Result<CommandEnd, CommandHostError> {
+    pub async fn wait(
+        &self,
+        job: &str,
+        key: &str,
+    ) -> Result<CommandResultAndOutput, CommandHostError> {
         let dir = self.command_dir(job, key)?;
         loop {
             match self.read_command_state(dir.clone()).await? {
                 CommandState::Ended(end) => return Ok(*end),
                 CommandState::Refused { why } => {
-                    return Ok(CommandEnd::without_run_details(CommandResult::Refused, why));
+                    return Ok(CommandResultAndOutput::without_run_details(
+                        CommandOutcomeKind::Refused,
+                        why,
+                    ));
                 }
                 CommandState::Unknown { evidence } => {
                     return self
@@ -240,9 +248,9 @@ impl CommandHost {
         shim.wait_for_exit().await.map_err(watch)
     }
 
-    /// Returns a command's state, and detects a vanished shim. No shim will take over a start
-    /// attempt that an earlier daemon left unfinished. For such an attempt, this waits until the
-    /// disk has room to mark it as void.
+    /// Returns a command's state, and detects whether its shim (supervisor process) has vanished.
+    /// If an earlier daemon left a start attempt unfinished, no shim will complete the attempt.
+    /// This method then waits until the disk has room to mark the attempt as void in the journal.
     pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, CommandHostError> {
         let dir = self.command_dir(job, key)?;
         loop {
@@ -326,9 +334,9 @@ impl CommandHost {
     }
 
     /// Removes the journals of jobs that were archived more than [`JOURNAL_RETENTION_US`] ago, and
-    /// returns the number of those jobs. `archived_us` gives the time at which this node applied a
-    /// job's archive, or `None` to retain the job. A failure to remove one job does not stop the
-    /// others. Blocks on disk I/O.
+    /// returns the number of those jobs. `archived_us` returns the time at which this node applied
+    /// the log entry that archived a job, or `None` to retain that job's journals. A failure for
+    /// one job does not stop the removal of the others. Blocks on disk I/O.
     pub fn prune_journals(
         &self,
         now_us: i64,
@@ -425,10 +433,12 @@ impl CommandHostInner {
         self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Retries marking an orphaned start attempt as void, if that journal write failed at startup.
+    /// Marks a start attempt as void in the command's journal if a previous daemon process left it
+    /// behind before a shim took it over. Does nothing unless the same journal write failed at
+    /// startup.
     fn retry_voiding_attempt(&self, dir: &CommandDir) {
-        // Hold the lock throughout, so that a new attempt by this daemon is never voided by
-        // mistake.
+        // Hold the lock during the journal write, so that a start attempt that this daemon has just
+        // made is never withdrawn by mistake.
         let mut orphans = self.lock_orphaned_attempts();
         if orphans.contains(&dir.folder) && command_state::void_orphaned_attempt(dir).is_ok() {
             orphans.remove(&dir.folder);
@@ -533,8 +543,9 @@ fn fence_command(
         CommandState::Unknown { evidence } => CommandFenceResult::Unknown { evidence },
         CommandState::Running => CommandFenceResult::Started,
         CommandState::Refused { .. } => CommandFenceResult::Refused,
-        // Neither state can occur after the refusal was journaled above. If either occurs anyway,
-        // report an unknown result, because the refusal is not proven.
+        // `NotStarted` and `Starting` should be impossible, because the code above wrote the
+        // refusal to the journal. If one occurs anyway, report an unknown result, because nothing
+        // proves that the command will never run.
         CommandState::NotStarted | CommandState::Starting => {
             CommandFenceResult::Unknown { evidence: "the refusal is not in the journal".to_owned() }
         }

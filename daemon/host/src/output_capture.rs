@@ -24,11 +24,13 @@ const SECRET_BYTES_MIN: usize = 4;
 /// Shorter lines of an input are not redacted individually, because scripts contain many such short
 /// words.
 const LINE_BYTES_MIN: usize = 8;
-/// A secret of at least twice this size is matched in pieces. That keeps the buffer small, and
-/// keeps the cost per output byte about the same for a 4 MiB input as for a password.
+/// The size of the pieces in which a long secret is matched. A secret is split if it has at least
+/// twice this size. Splitting keeps the buffer small, and keeps the cost per output byte about the
+/// same for a 4 MiB secret as for a password.
 const PIECE_BYTES: usize = 4 << 10;
-/// Width of the hash of a secret's first four bytes. A 1 MiB input can have 14,000 key lines, and
-/// the prefix filter must still reject most positions in the output.
+/// The number of bits in the hash of a secret's first four bytes, which indexes the prefix filter.
+/// The filter must reject most positions in the output even for a 1 MiB input, whose 14,000 lines
+/// of key material each count as a secret.
 const PREFIX_HASH_BITS: u32 = 18;
 
 /// Replaces secrets in a byte stream, including secrets that span several chunks.
@@ -37,8 +39,8 @@ pub(crate) struct Redactor {
     secrets: Vec<Zeroizing<Vec<u8>>>,
     /// For each secret, the index of the longest other secret that is a prefix of it.
     longest_prefix: Vec<Option<usize>>,
-    /// Whether a secret may start with given four bytes, indexed by their hash. This filter rules
-    /// out most positions without a search.
+    /// A table indexed by the hash of four bytes. An entry is true if some secret may start with
+    /// those bytes. The table rules out most positions in the output without a search.
     prefix_filter: Vec<bool>,
     held: Zeroizing<Vec<u8>>,
     /// The number of upcoming bytes to skip, because they belong to a secret that was already
@@ -107,7 +109,8 @@ impl Redactor {
             if self.replaced == 0 && secret_bytes > 0 {
                 out.extend_from_slice(REDACTED);
             }
-            // A secret that begins inside another one may end after it.
+            // Extend the redacted range if needed, because a secret that begins inside another
+            // secret may end after that secret.
             self.replaced = self.replaced.max(secret_bytes);
             match self.replaced.checked_sub(1) {
                 Some(left) => self.replaced = left,
@@ -124,7 +127,8 @@ impl Redactor {
     /// if more input could complete a longer secret, unless `last` is set.
     fn longest_secret_match(&self, bytes: &[u8], last: bool) -> Option<usize> {
         let behind = self.secrets.partition_point(|secret| secret.as_slice() <= bytes);
-        // Secrets are sorted, so any that begins with these bytes comes next.
+        // Wait for more input if a longer secret starts with `bytes`. The secrets are sorted, so it
+        // is enough to check the first secret that sorts after `bytes`.
         if !last && self.secrets.get(behind).is_some_and(|secret| secret.starts_with(bytes)) {
             return None;
         }
@@ -151,7 +155,8 @@ fn longest_prefix_secret_indexes(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<u
     prefixes
 }
 
-/// The slot in the filter for a secret that begins with these four bytes. Slots may collide.
+/// Hashes the first four bytes of a secret to an index into `prefix_filter`. Different prefixes may
+/// get the same index.
 fn prefix_filter_slot(four: [u8; 4]) -> usize {
     // Take the upper bits of the product, which depend on all four bytes.
     (u32::from_le_bytes(four).wrapping_mul(0x9e37_79b1) >> (32 - PREFIX_HASH_BITS)) as usize
@@ -178,7 +183,7 @@ pub(crate) struct OutputCapture {
     write_error: Option<String>,
 }
 
-pub(crate) struct CaptureSummary {
+pub(crate) struct CommandOutputCaptureSummary {
     pub output_bytes: u64,
     pub kept_bytes: u64,
     pub sha256: Option<String>,
@@ -250,14 +255,14 @@ impl OutputCapture {
 
     /// Writes the remaining buffered bytes, syncs the output file, and returns its sizes and
     /// digest.
-    pub fn finish(mut self) -> CaptureSummary {
+    pub fn finish(mut self) -> CommandOutputCaptureSummary {
         let held = self.redactor.finish();
         self.store_up_to_limit(&held);
         let written = if self.tail.is_empty() { Ok(()) } else { self.write_tail() };
         if let Err(error) = written.and_then(|()| self.file.sync_all()) {
             self.write_error.get_or_insert(format!("the output could not be kept: {error}"));
         }
-        CaptureSummary {
+        CommandOutputCaptureSummary {
             output_bytes: self.total,
             kept_bytes: self.stored_bytes,
             sha256: (self.stored_bytes > 0).then(|| hex(&self.digest.finalize())),
@@ -308,7 +313,8 @@ pub(crate) fn read_excerpt(
     }
     let first = read_file_range(output, 0, EXCERPT_BYTES)?;
     if is_contiguous {
-        // The last bytes of the output file are part of the excerpt's tail too.
+        // `last` holds only the bytes beyond the storage limit. Fill the rest of the excerpt's tail
+        // from the end of the output file.
         let room = EXCERPT_BYTES - last.len();
         let kept_last = read_file_range(output, total - EXCERPT_BYTES as u64, room)?;
         last = [kept_last, last].concat();
@@ -321,7 +327,7 @@ pub(crate) fn read_excerpt(
     Ok((format!("{first}\n[{between} bytes not shown]\n{last}"), true))
 }
 
-/// The end of a string that survives truncation.
+/// Selects whether truncation keeps the beginning or the end of a string.
 #[derive(Clone, Copy)]
 enum TruncationKeepSide {
     First,

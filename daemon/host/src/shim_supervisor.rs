@@ -9,7 +9,8 @@
 use super::CommandHostError;
 use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
 use super::command_spec::{
-    CommandResult, JournalEndLine, LaunchSpec, ShimRequest, read_shim_frame, write_shim_frame,
+    CommandOutcomeKind, CommandSupervisorRequest, JournalEndLine, LaunchSpec, read_shim_frame,
+    write_shim_frame,
 };
 use super::output_capture::{OutputCapture, Redactor};
 use super::process_identity::ProcessIdentity;
@@ -79,7 +80,8 @@ pub fn shim_main() -> ExitCode {
 
 struct ShimArguments {
     folder: PathBuf,
-    /// Absent when this process is the shim's child, which executes the program.
+    /// The nonce that identifies this attempt to start the command. `None` if this process is the
+    /// shim's child, which executes the program.
     nonce: Option<String>,
 }
 
@@ -117,7 +119,8 @@ pub(crate) fn close_inherited_fds() {
     let open: Vec<i32> =
         entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for descriptor in open.into_iter().filter(|descriptor| *descriptor > 2) {
-        // The listing's own descriptor is among them and is closed already.
+        // Ignore errors. The list includes the descriptor that was used to read `/proc/self/fd`,
+        // which is already closed.
         let _ = nix::unistd::close(descriptor);
     }
 }
@@ -211,7 +214,7 @@ impl<'a> CommandSupervisor<'a> {
             record_not_started(
                 dir,
                 &tree,
-                CommandResult::Cancelled,
+                CommandOutcomeKind::Cancelled,
                 "stopped before it began".to_owned(),
             );
             return Ok(None);
@@ -223,7 +226,7 @@ impl<'a> CommandSupervisor<'a> {
             Ok(supervisor) => Ok(Some(supervisor)),
             Err(error) => {
                 let why = format!("the program could not be started: {error}");
-                record_not_started(dir, &tree, CommandResult::Failed, why);
+                record_not_started(dir, &tree, CommandOutcomeKind::Failed, why);
                 Ok(None)
             }
         }
@@ -233,7 +236,7 @@ impl<'a> CommandSupervisor<'a> {
         dir: &'a CommandDir,
         signals: SignalFd,
         tree: ProcessTree,
-        request: ShimRequest,
+        request: CommandSupervisorRequest,
         input: &[u8],
     ) -> io::Result<CommandSupervisor<'a>> {
         let (output, end) = (dir.output_path(), dir.output_tail_path());
@@ -317,7 +320,8 @@ impl<'a> CommandSupervisor<'a> {
         let next = [self.deadline, self.kill_at, linger].into_iter().flatten().min();
         let time = next.map(|at| at.saturating_duration_since(Instant::now()));
         let time = time.and_then(|time| Timespec::try_from(time).ok());
-        // Ignore the result, even an interruption. Each following step checks its own readiness.
+        // Ignore the result of `poll`, including `EINTR`. Each operation that follows checks for
+        // itself whether it can proceed.
         let _ = poll(&mut polled, time.as_ref());
     }
 
@@ -400,10 +404,10 @@ impl<'a> CommandSupervisor<'a> {
             remarks.push("stopped by SIGTERM from outside, as when its host shuts down".to_owned());
         }
         let result = match (self.stop, status) {
-            (Some(CommandStopCause::Timeout), _) => CommandResult::Timeout,
-            (Some(CommandStopCause::Cancelled), _) => CommandResult::Cancelled,
-            (None, Some(0)) if launched => CommandResult::Ok,
-            (None | Some(CommandStopCause::External), _) => CommandResult::Failed,
+            (Some(CommandStopCause::Timeout), _) => CommandOutcomeKind::Timeout,
+            (Some(CommandStopCause::Cancelled), _) => CommandOutcomeKind::Cancelled,
+            (None, Some(0)) if launched => CommandOutcomeKind::Ok,
+            (None | Some(CommandStopCause::External), _) => CommandOutcomeKind::Failed,
         };
         let took = i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX);
         let end = JournalEndLine {
@@ -442,10 +446,10 @@ fn describe_processes(pids: &[i32]) -> String {
 
 /// Reads the complete request and the program's input. Fails if the daemon died while sending them,
 /// so that nothing is started.
-fn read_shim_request() -> Result<(ShimRequest, Zeroizing<Vec<u8>>), String> {
+fn read_shim_request() -> Result<(CommandSupervisorRequest, Zeroizing<Vec<u8>>), String> {
     let mut from =
         io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(error_context("stdin"))?;
-    let (request, bytes): (ShimRequest, usize) =
+    let (request, bytes): (CommandSupervisorRequest, usize) =
         read_shim_frame(&mut from).map_err(error_context("the order is incomplete"))?;
     let mut input = Zeroizing::new(vec![0; bytes]);
     from.read_exact(&mut input).map_err(error_context("the order is incomplete"))?;
@@ -506,7 +510,12 @@ fn spawn_launcher(
 }
 
 /// Journals the result of a command whose program did not start, and removes its cgroup.
-fn record_not_started(dir: &CommandDir, tree: &ProcessTree, result: CommandResult, why: String) {
+fn record_not_started(
+    dir: &CommandDir,
+    tree: &ProcessTree,
+    result: CommandOutcomeKind,
+    why: String,
+) {
     let at_us = wall_clock_us();
     let end = JournalEndLine {
         result,

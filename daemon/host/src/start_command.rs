@@ -7,7 +7,7 @@
 //! Called only by [`super::CommandHost::start`].
 
 use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
-use super::command_spec::{CommandStart, ShimRequest, write_shim_frame};
+use super::command_spec::{CommandStartRequest, CommandSupervisorRequest, write_shim_frame};
 use super::process_identity::ProcessIdentity;
 use super::shim_supervisor::{RUNNING, SHIM_ARGUMENT, wall_clock_us};
 use super::{COMMANDS_MAX, CommandHostError, CommandHostInner, command_state};
@@ -29,7 +29,7 @@ const MESSAGE_BYTES_MAX: u64 = 4096;
 /// Starts a command, unless it was already started.
 pub(super) fn start_command(
     inner: &Arc<CommandHostInner>,
-    command: &CommandStart,
+    command: &CommandStartRequest,
 ) -> Result<(), CommandHostError> {
     let dir = CommandDir::new(&inner.journal, &command.job, &command.key)?;
     command.spec.validate()?;
@@ -37,7 +37,7 @@ pub(super) fn start_command(
     if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
         return Err(CommandHostError::TooMany { limit: COMMANDS_MAX });
     }
-    let request = ShimRequest {
+    let request = CommandSupervisorRequest {
         launch,
         timeout_us: command.spec.timeout_us,
         grace_us: command.spec.grace_us,
@@ -62,7 +62,7 @@ pub(super) fn start_command(
 fn journal_start_intent(
     inner: &CommandHostInner,
     dir: &CommandDir,
-    command: &CommandStart,
+    command: &CommandStartRequest,
 ) -> Result<Option<String>, CommandHostError> {
     dir.create()?;
     let (job, key) = (command.job.clone(), command.key.clone());
@@ -93,7 +93,7 @@ fn launch_and_confirm_shim(
     inner: &Arc<CommandHostInner>,
     dir: &CommandDir,
     nonce: &str,
-    request: &ShimRequest,
+    request: &CommandSupervisorRequest,
     input: &[u8],
 ) -> Result<(), CommandHostError> {
     let mut child = spawn_shim(inner, dir, nonce)?;
@@ -101,8 +101,8 @@ fn launch_and_confirm_shim(
     reap_in_background(inner, child);
     if let Some(mut pipe) = stdin {
         crash_point("command.spawned");
-        // Ignore write errors. A shim that does not read has reported an error or died, and its
-        // message below decides the result.
+        // Ignore write errors. If the shim does not read its input, it has reported an error or
+        // died. The shim's output, which is read below, decides the result.
         let _ = write_shim_frame(&mut pipe, request, input);
         crash_point("command.ordered");
     }
@@ -166,12 +166,12 @@ fn reap_in_background(inner: &Arc<CommandHostInner>, mut child: Child) {
     });
 }
 
-/// Marks a failed start attempt as void in the journal, unless the shim claimed the attempt despite
-/// the error.
+/// Withdraws a failed start attempt by writing a `void` line to the journal. Writes nothing if the
+/// supervising shim process started the command despite the error.
 fn void_failed_start(
     dir: &CommandDir,
     nonce: &str,
-    command: &CommandStart,
+    command: &CommandStartRequest,
     error: CommandHostError,
 ) -> Result<(), CommandHostError> {
     let (job, key) = (command.job.clone(), command.key.clone());

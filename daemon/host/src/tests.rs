@@ -4,9 +4,9 @@
 //! binary's directory.
 
 use super::{
-    CommandEnd, CommandFenceResult, CommandHost, CommandHostError, CommandProgramOrigin,
-    CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy, RecoveredCommand,
-    RecoveredCommandState,
+    CommandFenceResult, CommandHost, CommandHostError, CommandOutcomeKind, CommandProgramOrigin,
+    CommandResultAndOutput, CommandSpec, CommandStartRequest, CommandState, NodeCommandPolicy,
+    RecoveredCommand, RecoveredCommandState,
     command_journal::{CommandDir, JournalLine, LockedCommandJournal},
     process_identity::{ProcessIdentity, read_proc_stat},
 };
@@ -45,10 +45,10 @@ impl HostTestDir {
 
     fn open(&self) -> (CommandHost, Vec<RecoveredCommand>) {
         let own = nix::unistd::User::from_uid(nix::unistd::Uid::effective()).unwrap().unwrap();
-        let policy = ExecPolicy {
+        let policy = NodeCommandPolicy {
             allow: vec!["/bin/sh".into(), "/bin/cat".into()],
             users: vec![own.name, "nobody".into()],
-            ..ExecPolicy::default()
+            ..NodeCommandPolicy::default()
         };
         CommandHost::open(&self.folder, shim_path(), policy).unwrap()
     }
@@ -78,12 +78,12 @@ fn shim_path() -> PathBuf {
     beside
 }
 
-fn shell(key: &str, script: &str) -> CommandStart {
+fn shell(key: &str, script: &str) -> CommandStartRequest {
     command(key, CommandSpec::new(["/bin/sh", "-c", script]))
 }
 
-fn command(key: &str, spec: CommandSpec) -> CommandStart {
-    CommandStart {
+fn command(key: &str, spec: CommandSpec) -> CommandStartRequest {
+    CommandStartRequest {
         job: JOB.into(),
         key: key.into(),
         epoch: 7,
@@ -93,7 +93,7 @@ fn command(key: &str, spec: CommandSpec) -> CommandStart {
     }
 }
 
-async fn run(host: &CommandHost, start: CommandStart) -> CommandEnd {
+async fn run(host: &CommandHost, start: CommandStartRequest) -> CommandResultAndOutput {
     let key = start.key.clone();
     host.start(start).await.unwrap();
     host.wait(JOB, &key).await.unwrap()
@@ -118,21 +118,21 @@ async fn a_command_reports_the_exit_status_and_output_of_its_program() {
     let (host, found) = data.open();
     assert!(found.is_empty());
     let end = run(&host, shell("ok", "echo one; echo two >&2; echo three")).await;
-    assert_eq!((end.result, end.status), (CommandResult::Ok, Some(0)), "{end:?}");
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Ok, Some(0)), "{end:?}");
     assert_eq!(end.output, "one\ntwo\nthree\n");
     assert_eq!((end.output_bytes, end.truncated, end.blob), (14, false, false));
     assert!(end.started_us > 0 && end.ended_us >= end.started_us);
     let end = run(&host, shell("failing", "echo no; exit 3")).await;
-    assert_eq!((end.result, end.status), (CommandResult::Failed, Some(3)));
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Failed, Some(3)));
     let end = run(&host, shell("killed", "kill -9 $$")).await;
-    assert_eq!((end.result, end.status, end.signal), (CommandResult::Failed, None, Some(9)));
+    assert_eq!((end.result, end.status, end.signal), (CommandOutcomeKind::Failed, None, Some(9)));
     // Exit status 127 from the program is distinguished from a failure to start it.
     let end = run(&host, shell("own-127", "exit 127")).await;
     assert_eq!((end.status, end.evidence), (Some(127), None));
     let mut spec = CommandSpec::new(["/bin/cat"]);
     spec.cwd = Some("/no/such/folder".into());
     let end = run(&host, command("no-folder", spec)).await;
-    assert_eq!((end.result, end.status), (CommandResult::Failed, None));
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Failed, None));
     assert!(end.evidence.unwrap().contains("/no/such/folder"));
 }
 
@@ -146,7 +146,7 @@ async fn a_launch_failure_reports_a_full_disk() {
     let mut start = shell("full", "true");
     start.spec.cwd = Some("/no/such/folder".into());
     let end = run(&host, start).await;
-    assert_eq!((end.result, end.status), (CommandResult::Failed, None), "{end:?}");
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Failed, None), "{end:?}");
     assert!(end.evidence.unwrap().contains("No space left on device"));
 }
 
@@ -159,7 +159,7 @@ async fn starting_again_does_nothing_and_other_arguments_are_an_error() {
     run(&host, once.clone()).await;
     run(&host, once.clone()).await;
     assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
-    let other = CommandStart { digest: "other".into(), ..once };
+    let other = CommandStartRequest { digest: "other".into(), ..once };
     assert!(matches!(host.start(other).await, Err(CommandHostError::OtherArguments { .. })));
     assert!(matches!(host.wait(JOB, "never").await, Err(CommandHostError::NotStarted { .. })));
 }
@@ -207,7 +207,7 @@ async fn large_stdin_arrives_intact_and_unread_stdin_does_not_block() {
     let mut spec = CommandSpec::new(["/bin/cat"]);
     spec.stdin = Zeroizing::new(input.clone());
     let end = run(&host, command("echo", spec)).await;
-    assert_eq!((end.result, end.output_bytes), (CommandResult::Ok, 1_000_000));
+    assert_eq!((end.result, end.output_bytes), (CommandOutcomeKind::Ok, 1_000_000));
     assert!(end.blob && end.truncated);
     let blob = data.folder.join("blobs").join(end.output_sha256.unwrap());
     assert!(fs::read(blob).unwrap() == input);
@@ -216,7 +216,7 @@ async fn large_stdin_arrives_intact_and_unread_stdin_does_not_block() {
     assert_eq!(host.latest_output(JOB, "echo", 10).await.unwrap(), tail);
     let mut spec = CommandSpec::new(["/bin/sh", "-c", "exit 0"]);
     spec.stdin = Zeroizing::new(input);
-    assert_eq!(run(&host, command("unread", spec)).await.result, CommandResult::Ok);
+    assert_eq!(run(&host, command("unread", spec)).await.result, CommandOutcomeKind::Ok);
 }
 
 #[tokio::test]
@@ -227,7 +227,7 @@ async fn output_beyond_the_limit_is_counted_and_its_end_is_shown() {
     let mut spec = CommandSpec::new(["/bin/sh", "-c", script]);
     spec.output_bytes_max = 100_000;
     let end = run(&host, command("much", spec)).await;
-    assert_eq!((end.result, end.output_bytes), (CommandResult::Ok, 3_000_008));
+    assert_eq!((end.result, end.output_bytes), (CommandOutcomeKind::Ok, 3_000_008));
     assert!(end.truncated && end.output.ends_with("xthe end\n"));
     let blob = data.folder.join("blobs").join(end.output_sha256.unwrap());
     assert_eq!(fs::metadata(blob).unwrap().len(), 100_000);
@@ -245,7 +245,7 @@ async fn a_result_is_reported_even_if_its_output_blob_cannot_be_stored() {
     let mut spec = CommandSpec::new(["/bin/cat"]);
     spec.stdin = Zeroizing::new(output.clone());
     let end = run(&host, command("long", spec)).await;
-    assert_eq!((end.result, end.status), (CommandResult::Ok, Some(0)), "{end:?}");
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Ok, Some(0)), "{end:?}");
     assert_eq!((end.output_sha256, end.blob), (Some(digest), false));
     assert!(end.truncated && end.output.ends_with("xxx"));
     assert!(fs::read(data.command_dir("long").output_path()).unwrap() == output);
@@ -257,7 +257,7 @@ async fn an_unreadable_journal_does_not_prevent_startup() {
     fs::create_dir_all(data.command_dir("bad").journal_path()).unwrap();
     let (host, found) = data.open();
     assert!(matches!(found[0].state, RecoveredCommandState::Unknown { .. }), "{found:?}");
-    assert_eq!(run(&host, shell("good", "true")).await.result, CommandResult::Ok);
+    assert_eq!(run(&host, shell("good", "true")).await.result, CommandOutcomeKind::Ok);
 }
 
 #[tokio::test]
@@ -279,7 +279,7 @@ async fn a_command_ends_while_another_process_writes_to_its_output_pipe() {
     let printing = std::thread::spawn(move || while pipe.write_all(&[b'x'; 64 << 10]).is_ok() {});
     fs::write(&gate, "").unwrap();
     let end = tokio::time::timeout(Duration::from_secs(30), host.wait(JOB, "pipe")).await;
-    assert_eq!(end.expect("it ends").unwrap().result, CommandResult::Ok);
+    assert_eq!(end.expect("it ends").unwrap().result, CommandOutcomeKind::Ok);
     printing.join().unwrap();
 }
 
@@ -307,7 +307,7 @@ async fn a_timeout_ends_the_whole_tree() {
     let family = wait_for_pids(&path).await;
     assert!(family.len() == 3 && family.iter().all(|pid| is_running(*pid)));
     let end = host.wait(JOB, "late").await.unwrap();
-    assert_eq!((end.result, end.status), (CommandResult::Timeout, None), "{end:?}");
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Timeout, None), "{end:?}");
     assert!(!family.iter().any(|pid| is_running(*pid)));
 }
 
@@ -322,7 +322,7 @@ async fn a_stop_ends_the_whole_tree_and_a_later_one_changes_nothing() {
     let family = wait_for_pids(&path).await;
     host.stop(JOB, "stopped").await.unwrap();
     let end = host.wait(JOB, "stopped").await.unwrap();
-    assert_eq!(end.result, CommandResult::Cancelled);
+    assert_eq!(end.result, CommandOutcomeKind::Cancelled);
     assert!(!family.iter().any(|pid| is_running(*pid)));
     host.stop(JOB, "stopped").await.unwrap();
     assert_eq!(host.wait(JOB, "stopped").await.unwrap(), end);
@@ -334,7 +334,7 @@ async fn a_stop_ends_the_whole_tree_and_a_later_one_changes_nothing() {
     .await;
     host.stop(JOB, "polite").await.unwrap();
     let end = host.wait(JOB, "polite").await.unwrap();
-    assert_eq!((end.result, end.status), (CommandResult::Cancelled, Some(0)));
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Cancelled, Some(0)));
     assert!(end.output.ends_with("bye\n"), "{}", end.output);
 }
 
@@ -349,7 +349,7 @@ async fn an_externally_stopped_command_is_not_reported_as_cancelled() {
     let family = wait_for_pids(&path).await;
     data.shim_process("foreign").signal(Signal::TERM).unwrap();
     let end = host.wait(JOB, "foreign").await.unwrap();
-    assert_eq!(end.result, CommandResult::Failed, "nobody cancelled it: {end:?}");
+    assert_eq!(end.result, CommandOutcomeKind::Failed, "nobody cancelled it: {end:?}");
     assert!(end.evidence.unwrap().contains("from outside"));
     assert!(!family.iter().any(|pid| is_running(*pid)));
 }
@@ -369,7 +369,7 @@ async fn a_stop_ends_the_command_even_if_the_stop_file_cannot_be_written() {
     let error = host.stop(JOB, "unnoted").await.unwrap_err();
     assert!(error.to_string().contains("write"), "{error}");
     let end = host.wait(JOB, "unnoted").await.unwrap();
-    assert_eq!(end.result, CommandResult::Failed, "{end:?}");
+    assert_eq!(end.result, CommandOutcomeKind::Failed, "{end:?}");
     assert!(!family.iter().any(|pid| is_running(*pid)));
 }
 
@@ -380,7 +380,7 @@ async fn a_child_that_keeps_the_output_open_does_not_block_completion() {
     let path = data.folder.join("pids");
     let script = format!("setsid sleep 1000 & echo $! > {}; echo done", path.display());
     let end = run(&host, shell("lingering", &script)).await;
-    assert_eq!((end.result, end.output.as_str()), (CommandResult::Ok, "done\n"));
+    assert_eq!((end.result, end.output.as_str()), (CommandOutcomeKind::Ok, "done\n"));
     assert!(end.evidence.unwrap().contains("1 processes outlived the program"));
     assert!(!is_running(wait_for_pids(&path).await[0]));
 }

@@ -9,7 +9,7 @@ use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -30,7 +30,7 @@ pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
 /// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
 pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
     let batch = params.get("batch").and_then(Value::as_str);
-    if batch.is_some_and(|text| NodeBatchPolicy::parse_size(text, 1).is_none()) {
+    if batch.is_some_and(|text| RollingNodeBatchLimits::parse_size(text, 1).is_none()) {
         return Err(invalid_param(
             "batch",
             "`batch` must be a number of nodes or a share: 3 or \"20%\"",
@@ -40,7 +40,7 @@ pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct NodeResult {
+pub(crate) struct JobResultOnNode {
     /// This node's entry in the job's output.
     pub output: Value,
     pub outcome: Outcome,
@@ -51,12 +51,12 @@ pub(crate) struct NodeResult {
     pub stops_job: bool,
 }
 
-impl NodeResult {
+impl JobResultOnNode {
     /// Builds a node's result from its command's record, or from the error that prevented a record.
-    pub fn from_result(result: &Result<CommandRecord, JobError>) -> NodeResult {
+    pub fn from_result(result: &Result<CommandRecord, JobError>) -> JobResultOnNode {
         match result {
-            Ok(record) => NodeResult::from_record(record),
-            Err(error) => NodeResult {
+            Ok(record) => JobResultOnNode::from_record(record),
+            Err(error) => JobResultOnNode {
                 output: json!({"result": error_result_name(error), "error": error.to_string()}),
                 outcome: error.outcome(),
                 error: error.to_string(),
@@ -68,7 +68,7 @@ impl NodeResult {
         }
     }
 
-    fn from_record(record: &CommandRecord) -> NodeResult {
+    fn from_record(record: &CommandRecord) -> JobResultOnNode {
         let mut output = json!({
             "result": record.result,
             "status": record.status,
@@ -92,12 +92,12 @@ impl NodeResult {
             "indeterminate" | "open" => (Outcome::Indeterminate, format!("unknown: {detail}")),
             _ => (Outcome::Failed, detail),
         };
-        NodeResult { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
+        JobResultOnNode { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
     }
 
     /// Turns this result into a failure with the given reason.
-    pub fn into_failure(self, why: impl Into<String>) -> NodeResult {
-        NodeResult { outcome: Outcome::Failed, error: why.into(), ..self }
+    pub fn into_failure(self, why: impl Into<String>) -> JobResultOnNode {
+        JobResultOnNode { outcome: Outcome::Failed, error: why.into(), ..self }
     }
 }
 
@@ -111,20 +111,21 @@ fn error_result_name(error: &JobError) -> &'static str {
 
 /// The batch size, and the number of failures after which to stop.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NodeBatchPolicy {
+pub(crate) struct RollingNodeBatchLimits {
     /// The number of nodes per batch.
     pub size: usize,
     /// The number of failed nodes at which no further batch is started.
     pub failures_max: usize,
 }
 
-impl NodeBatchPolicy {
+impl RollingNodeBatchLimits {
     /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
-    pub fn from_params(run: &Run, nodes: usize) -> NodeBatchPolicy {
-        let size = run.str_param("batch").and_then(|text| NodeBatchPolicy::parse_size(text, nodes));
+    pub fn from_params(run: &Run, nodes: usize) -> RollingNodeBatchLimits {
+        let size =
+            run.str_param("batch").and_then(|text| RollingNodeBatchLimits::parse_size(text, nodes));
         let failures =
             run.int_param("stop_after_failures").and_then(|most| usize::try_from(most).ok());
-        NodeBatchPolicy {
+        RollingNodeBatchLimits {
             size: size.unwrap_or(usize::MAX),
             failures_max: failures.unwrap_or(usize::MAX),
         }
@@ -148,10 +149,10 @@ impl NodeBatchPolicy {
 pub(crate) async fn run_in_batches(
     run: &Run,
     nodes: &[u32],
-    batches: NodeBatchPolicy,
-    each: impl Fn(u32) -> BoxFuture<'static, NodeResult>,
+    batches: RollingNodeBatchLimits,
+    each: impl Fn(u32) -> BoxFuture<'static, JobResultOnNode>,
 ) -> Result<Value, JobError> {
-    let mut ends: Vec<(u32, NodeResult)> = Vec::new();
+    let mut ends: Vec<(u32, JobResultOnNode)> = Vec::new();
     for batch in nodes.chunks(batches.size.max(1)) {
         let failures = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).count();
         if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.stops_job) {
@@ -172,7 +173,7 @@ pub(crate) async fn run_in_batches(
 /// The progress message for a batch. The message names offline nodes. The job waits for those,
 /// because they may return and may have started the command.
 fn batch_progress_text(run: &Run, batch: &[u32]) -> String {
-    let is_offline = |node: &u32| run.cluster().node_state(*node) == NodeState::Offline;
+    let is_offline = |node: &u32| run.cluster().node_state(*node) == MemberLiveness::Offline;
     let offline: Vec<u32> = batch.iter().copied().filter(is_offline).collect();
     let named = node_selector::format_nodes(batch);
     if offline.is_empty() {
@@ -181,11 +182,11 @@ fn batch_progress_text(run: &Run, batch: &[u32]) -> String {
     format!("{named}; {} offline and waited for", node_selector::format_nodes_with_verb(&offline))
 }
 
-fn merge_node_results(ends: &[(u32, NodeResult)], not_run: &[u32]) -> Result<Value, JobError> {
+fn merge_node_results(ends: &[(u32, JobResultOnNode)], not_run: &[u32]) -> Result<Value, JobError> {
     let mut output: Map<String, Value> =
         ends.iter().map(|(node, end)| (node.to_string(), end.output.clone())).collect();
     output.extend(not_run.iter().map(|node| (node.to_string(), json!({"result": "not_run"}))));
-    let bad: Vec<&(u32, NodeResult)> =
+    let bad: Vec<&(u32, JobResultOnNode)> =
         ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).collect();
     let output = Value::Object(output);
     if bad.is_empty() {

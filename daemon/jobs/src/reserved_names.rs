@@ -31,8 +31,8 @@ const NAMES: [&str; 21] = [
     "token_revoke",
 ];
 
-/// Retired names, each with the job that replaces it. In job names, `node` means only a cluster
-/// member.
+/// Retired job names, each with the job that replaces it. Current job names use the word `node`
+/// only for a cluster member, and `device` for a managed machine.
 const REPLACED: [(&str, &str); 12] = [
     ("firmware_rolling_update", "firmware_update"),
     ("hw_discover", "device_discover"),

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::device_action::DeviceRequestPolicy;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_devices::action_request::PreparedDeviceRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, SurveyResult};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -64,8 +64,9 @@ pub struct CommandRequest {
     /// A device action to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<Box<PreparedDeviceRequest>>,
-    /// The request policy that is stored in the command's intent entry in the log. The policy is
-    /// not part of the command's digest.
+    /// The policy for a device request, such as whether the request expires. The policy is stored
+    /// in the raft log entry that is written before the command runs, and is not part of the
+    /// command's digest.
     #[serde(skip)]
     pub terms: DeviceRequestPolicy,
 }
@@ -174,8 +175,8 @@ pub struct ChildJobOptions {
     pub outlives_parent: bool,
     /// The ids of the permits (delegated rights) that the child job inherits.
     pub permits: Vec<u64>,
-    /// The permit (delegated right) of which an earlier child job has already consumed one use for
-    /// this device.
+    /// The id of the permit (delegated right) that was already charged one use for this device by
+    /// an earlier child job.
     pub charged_permit: Option<u64>,
 }
 
@@ -242,8 +243,8 @@ pub trait World: Send + Sync {
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take another lock. Check [`World::own_job`] to see whether it succeeded.
     fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>>;
-    /// Returns the key of a command that an earlier execution of the job function recorded, but
-    /// that is not in `asked`.
+    /// Returns the key of a command that an earlier execution of the job function started, but that
+    /// the current execution has not requested. `asked` holds the requested keys.
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String>;
     /// The value that an earlier execution of this job stored under `key`, on this or a previous
     /// master.
@@ -342,7 +343,7 @@ pub trait ClusterAccess: Send + Sync {
     fn node_facts(&self, node: u32) -> Value;
     /// Whether a node is online. The result ignores suspension, which is stored in the
     /// configuration.
-    fn node_state(&self, node: u32) -> NodeState;
+    fn node_state(&self, node: u32) -> MemberLiveness;
     /// Whether the master has heard from a node after this cluster time. A dead node still counts
     /// as `online` for a moment.
     fn seen_since(&self, node: u32, since_us: u64) -> bool;
@@ -353,8 +354,8 @@ pub trait ClusterAccess: Send + Sync {
     /// Waits until `node` has written config revision `revision` or a later one to its
     /// `cluster.yaml`. Returns false after `timeout_s`.
     fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
-    /// Describes the daemon process on a node. If `ending` is the id of that process, the daemon
-    /// restarts.
+    /// Returns a description of the daemon process on `node`. Also restarts that daemon if its run
+    /// id equals the argument `ending`.
     fn query_or_restart_daemon(
         &self,
         node: u32,
@@ -387,7 +388,7 @@ pub trait DeviceAccess: Send + Sync {
     fn send_probe_request(
         &self,
         node: u32,
-        survey: DeviceSurvey,
+        survey: DevicePollRequest,
     ) -> BoxFuture<'static, SurveyResult>;
     /// Sends a request to a member's image store.
     fn image_request(

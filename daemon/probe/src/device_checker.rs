@@ -4,7 +4,7 @@ use crate::bmc::{self, BmcOperation, BmcOperationReport};
 use crate::result_cache::{ProbeResultCache, lock_ignoring_poison};
 use crate::ssh::facts::{self, SshFacts};
 use crate::subprocess::SubprocessOutput;
-use crate::survey_context::SurveyContext;
+use crate::survey_context::DevicePollContext;
 use crate::{net, ping, site_program};
 use futures_util::future::{FutureExt, join_all};
 use serde_json::{Map, Value, json};
@@ -15,7 +15,7 @@ use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::device_state::{self, DeviceState};
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCheckReport};
 use tiebeam_devices::site_program::ProgramResult;
 
 static CELLS: ProbeResultCache<Cell> = ProbeResultCache::new();
@@ -34,7 +34,7 @@ pub fn last_state_time(device: &str) -> Option<Instant> {
 /// Runs the checks of one probe request on one device.
 pub struct DeviceChecker<'a> {
     /// The probe request that the checks belong to.
-    pub context: &'a SurveyContext,
+    pub context: &'a DevicePollContext,
     /// The device to check.
     pub target: &'a ProbeTarget,
     /// The checks that were asked for.
@@ -43,7 +43,7 @@ pub struct DeviceChecker<'a> {
 
 impl DeviceChecker<'_> {
     /// Runs all checks concurrently.
-    pub async fn run_checks(&self) -> DeviceReport {
+    pub async fn run_checks(&self) -> DeviceCheckReport {
         let readings = join_all(self.checks.iter().map(|check| self.run_check_with_details(check)));
         let state = async {
             if self.checks.contains(&DeviceCheck::State) {
@@ -53,7 +53,7 @@ impl DeviceChecker<'_> {
             }
         };
         let (readings, state) = tokio::join!(readings, state);
-        let mut report = DeviceReport::default();
+        let mut report = DeviceCheckReport::default();
         for (check, (cell, details)) in self.checks.iter().zip(readings) {
             report.cells.insert(check.clone(), cell);
             report
@@ -176,7 +176,7 @@ impl DeviceChecker<'_> {
     }
 
     async fn run_check_program(&self, name: &str) -> Result<ProgramResult, DeviceCheckFailure> {
-        let SurveyContext { survey, grants, .. } = self.context;
+        let DevicePollContext { survey, grants, .. } = self.context;
         let known = survey.programs.get(name).zip(grants.get(name));
         let (program, grant) = known
             .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("no such check here"))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tiebeam_devices::action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::probe_protocol::{DeviceReport, SurveyResult};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, SurveyResult};
 use tiebeam_devices::{hostlist, slurm_node_state};
 
 /// The timeout of a Slurm command. Without a controller, Slurm's programs retry for minutes.
@@ -124,8 +124,8 @@ pub async fn drain_or_resume(
     };
     action_deadline::ensure_time_left(2 * TIMEOUT.as_secs())?;
     if change == SlurmDrainRequest::Resume && state.starts_with("drained") {
-        // Set the node down first, because Slurm expects a restart of a node that is resumed from
-        // down. Otherwise Slurm would report an unexpected reboot if slurmd starts after sshd.
+        // Set the node to DOWN before resuming it, because Slurm then expects the node to restart.
+        // Otherwise Slurm would report an unexpected reboot if slurmd starts after sshd.
         run_scontrol_update(node, &["State=DOWN", &reason_arg]).await;
     }
     Ok(run_scontrol_update(node, update).await)
@@ -144,7 +144,7 @@ async fn run_scontrol_update(node: &str, update: &[&str]) -> bool {
 }
 
 /// Parses the output of `sinfo`. A node in two partitions is printed twice, but gets one entry.
-fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceReport> {
+fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceCheckReport> {
     let node = |record: &str| {
         let [name, state, since, reason] = record.splitn(4, '|').collect::<Vec<_>>()[..] else {
             return None;
@@ -158,7 +158,7 @@ fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceReport> {
             (DeviceCheck::Reason, json!(reason)),
         ];
         let cells = cells.map(|(check, value)| (check, Ok(value))).into();
-        Some((name.trim().to_owned(), DeviceReport { cells, ..DeviceReport::default() }))
+        Some((name.trim().to_owned(), DeviceCheckReport { cells, ..DeviceCheckReport::default() }))
     };
     output.split(RECORD_SEPARATOR).filter_map(node).collect()
 }

@@ -5,7 +5,7 @@ use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
 use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::pdu::{PowerFeed, SnmpOutletSwitch};
+use tiebeam_devices::pdu::{PowerFeed, SnmpOutletOidAndValues};
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// The timeout for one response.
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of attempts. Packets can get lost, and setting a value twice is harmless.
 const TRIES: usize = 2;
 
-fn power_to_snmp_value(switch: &SnmpOutletSwitch, power: PowerRequest) -> i64 {
+fn power_to_snmp_value(switch: &SnmpOutletOidAndValues, power: PowerRequest) -> i64 {
     if power == PowerRequest::On { switch.on } else { switch.off }
 }
 
@@ -23,7 +23,7 @@ pub async fn read_outlet(
     feed: &PowerFeed,
     logins: &DeviceCredentials,
 ) -> Result<PowerRequest, DeviceCheckFailure> {
-    let SnmpOutletSwitch { oid, on, off, .. } = &feed.status;
+    let SnmpOutletOidAndValues { oid, on, off, .. } = &feed.status;
     let value = get_or_set_oid(feed, logins, oid, None).await?;
     let power = [PowerRequest::On, PowerRequest::Off]
         .into_iter()

@@ -3,7 +3,7 @@
 use crate::bmc::{self, BmcOperation};
 use crate::device_checker::{self, DeviceChecker};
 use crate::result_cache::{ProbeCacheFreshness, ProbeResultCache};
-use crate::survey_context::SurveyContext;
+use crate::survey_context::DevicePollContext;
 use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,22 +11,24 @@ use std::time::Duration;
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
-use tiebeam_devices::probe_protocol::{DeviceReport, ProbeRequest, ProbeRequestKind, SurveyResult};
+use tiebeam_devices::probe_protocol::{
+    DeviceCheckReport, DevicePollProbeMessage, DeviceProbeKind, SurveyResult,
+};
 use tokio::time::Instant;
 
 static SLURM: ProbeResultCache<SurveyResult> = ProbeResultCache::new();
 
 /// Runs a read-only probe request and returns a report for each device.
 pub async fn run_probe_request(
-    ProbeRequest { mut survey, grants, .. }: ProbeRequest,
+    DevicePollProbeMessage { mut survey, grants, .. }: DevicePollProbeMessage,
 ) -> SurveyResult {
     let mut targets = std::mem::take(&mut survey.targets);
     let fresh = ProbeCacheFreshness {
         began: Instant::now(),
         max_age: Duration::from_secs(survey.max_age_s),
     };
-    let scope = Arc::new(SurveyContext { survey, grants, fresh });
-    if scope.survey.question == ProbeRequestKind::Slurm {
+    let scope = Arc::new(DevicePollContext { survey, grants, fresh });
+    if scope.survey.question == DeviceProbeKind::Slurm {
         if scope.survey.counts_jobs {
             return scope
                 .with_deadline(SLURM.get_or_compute("jobs", fresh, slurm::query_nodes_with_jobs()))
@@ -55,50 +57,58 @@ pub async fn run_probe_request(
     Ok(findings)
 }
 
-impl SurveyContext {
-    async fn probe_device(&self, target: &ProbeTarget, checks: &[DeviceCheck]) -> DeviceReport {
+impl DevicePollContext {
+    async fn probe_device(
+        &self,
+        target: &ProbeTarget,
+        checks: &[DeviceCheck],
+    ) -> DeviceCheckReport {
         match &self.survey.question {
-            ProbeRequestKind::Checks | ProbeRequestKind::Slurm => {
+            DeviceProbeKind::Checks | DeviceProbeKind::Slurm => {
                 DeviceChecker { context: self, target, checks }.run_checks().await
             }
-            ProbeRequestKind::Machine => {
+            DeviceProbeKind::Machine => {
                 let addresses = net::resolve_all_addresses(&target.address.host).await;
-                DeviceReport {
+                DeviceCheckReport {
                     addresses,
                     ..Box::pin(self.query_bmc(target, BmcOperation::Identify)).await
                 }
             }
-            ProbeRequestKind::Firmware(depth) => {
+            DeviceProbeKind::Firmware(depth) => {
                 Box::pin(self.query_bmc(target, BmcOperation::Inventory(depth))).await
             }
-            ProbeRequestKind::Hosts(name) => {
+            DeviceProbeKind::Hosts(name) => {
                 let ask =
                     Box::pin(vcenter::query_hosts(target, &self.survey.logins, name.as_deref()));
                 self.with_deadline(ask).await.unwrap_or_else(|failure| {
-                    DeviceReport::with_all_checks_failed(checks, &failure)
+                    DeviceCheckReport::with_all_checks_failed(checks, &failure)
                 })
             }
-            ProbeRequestKind::Trust => Box::pin(self.fetch_keys_to_pin(target)).await,
-            ProbeRequestKind::Discover(credentials) => {
+            DeviceProbeKind::Trust => Box::pin(self.fetch_keys_to_pin(target)).await,
+            DeviceProbeKind::Discover(credentials) => {
                 Box::pin(self.discover_bmc_credential(target, credentials)).await
             }
         }
     }
 
     /// Queries the BMC. The check `bmc` in the report says whether the session itself succeeded.
-    async fn query_bmc(&self, target: &ProbeTarget, operation: BmcOperation<'_>) -> DeviceReport {
+    async fn query_bmc(
+        &self,
+        target: &ProbeTarget,
+        operation: BmcOperation<'_>,
+    ) -> DeviceCheckReport {
         if target.bmc.is_none() {
-            return DeviceReport::default();
+            return DeviceCheckReport::default();
         }
         let report =
             self.with_deadline(bmc::run_operation(target, &self.survey.logins, operation)).await;
         let cells =
             [(DeviceCheck::Bmc, report.clone().and(check_result::ok_check_result()))].into();
         let bmc::BmcOperationReport { pins, systems, firmware, .. } = report.unwrap_or_default();
-        DeviceReport { cells, pins, systems, firmware, ..DeviceReport::default() }
+        DeviceCheckReport { cells, pins, systems, firmware, ..DeviceCheckReport::default() }
     }
 
-    async fn fetch_keys_to_pin(&self, target: &ProbeTarget) -> DeviceReport {
+    async fn fetch_keys_to_pin(&self, target: &ProbeTarget) -> DeviceCheckReport {
         let host_key = async {
             target.ssh.as_ref()?;
             Some(self.with_deadline(ssh::fetch_host_key(target)).await)
@@ -116,12 +126,12 @@ impl SurveyContext {
         &self,
         target: &ProbeTarget,
         credentials: &[String],
-    ) -> DeviceReport {
-        let (mut target, mut finding) = (target.clone(), DeviceReport::default());
+    ) -> DeviceCheckReport {
+        let (mut target, mut finding) = (target.clone(), DeviceCheckReport::default());
         for name in credentials {
             let credential = Some(name.clone());
             target.bmc.iter_mut().for_each(|bmc| bmc.credential.clone_from(&credential));
-            finding = DeviceReport {
+            finding = DeviceCheckReport {
                 credential,
                 ..self.query_bmc(&target, BmcOperation::Discover).await
             };

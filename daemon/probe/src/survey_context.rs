@@ -4,12 +4,12 @@ use crate::result_cache::ProbeCacheFreshness;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SiteProgramGrant};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, SiteProgramGrant};
 use tokio::time::timeout_at;
 
-pub struct SurveyContext {
+pub struct DevicePollContext {
     /// The probe request, without its target devices.
-    pub survey: DeviceSurvey,
+    pub survey: DevicePollRequest,
     /// For each site program, this node's permission to execute it, or the reason for the denial.
     pub grants: BTreeMap<String, Result<SiteProgramGrant, String>>,
     pub fresh: ProbeCacheFreshness,
@@ -20,7 +20,7 @@ pub fn deadline_failure() -> DeviceCheckFailure {
     DeviceCheckFailureKind::Late.into_failure("no time; ask for fewer devices, or raise timeout_s")
 }
 
-impl SurveyContext {
+impl DevicePollContext {
     /// Runs `work`, and fails if the probe request's deadline passes first.
     pub async fn with_deadline<T>(
         &self,

@@ -96,9 +96,10 @@ impl CompactionPlanner {
 
     /// Whether a majority of voters has the history records up to `position`.
     ///
-    /// Only a snapshot install leaves a gap, so all gaps of this node lie before its first log
-    /// entry. A member therefore need not have records that are older than this node's newest
-    /// contiguous range, since the log prefix could not supply them.
+    /// A voter only needs the records from the start of this node's newest contiguous range of
+    /// records. Older records do not matter, because keeping the log could not restore them. Gaps
+    /// come only from installing a snapshot, so all gaps of this node lie before its first log
+    /// entry.
     fn is_durable_on_majority(&self, position: &SnapshotPosition, voters: &BTreeSet<u64>) -> bool {
         let own_from = self.durable_ranges.get(&self.own_id).map(|held| held.from);
         let has = |voter: &&u64| {

@@ -101,5 +101,5 @@ mod test_driver;
 pub use log_types::{EntryKind, HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 pub use raft_node::{
     OutgoingRaftMessage, RaftHaltReason, RaftNode, RaftNodeInput, RaftNodeOutput, RaftNodeSettings,
-    RaftRefusalReason, Role, RoleReport,
+    RaftRefusalReason, RaftRoleTermAndLeader, Role,
 };

@@ -27,13 +27,13 @@ use crate::log_types::{HardState, LogPosition, RaftLogEntry, RaftLogWriteBatch};
 pub use error::{CorruptionReason, LogCorruption, LogError, RaftLogFinding, RaftLogFindingKind};
 use segment_allocator::{PreparedSegment, RaftSegmentAllocator};
 use segment_format::{
-    HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RaftLogRecordKind,
-    RaftSegmentHeader, RaftSegmentLink, RecordEncoder,
+    HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RaftLogRecordEncoder,
+    RaftLogRecordKind, RaftSegmentHeader, RaftSegmentLink,
 };
 use segment_scan::{LogScan, ScannedSegment};
 use std::collections::VecDeque;
 
-/// Sizes of the log.
+/// Settings of the raft log: the segment sizes, and how often a segment's header is updated.
 #[derive(Debug, Clone)]
 pub struct RaftLogSettings {
     /// Size of a segment. The default of 64 MiB is large enough that rolls are rare, and small
@@ -112,7 +112,7 @@ struct SealedRaftLogSegment {
 }
 
 #[derive(Debug)]
-struct ActiveSegment {
+struct ActiveRaftLogSegment {
     file: OpenFileHandle,
     path: String,
     sequence: u64,
@@ -135,7 +135,7 @@ pub struct RaftLogWriter<D> {
     rng: Box<dyn Rng>,
     settings: RaftLogSettings,
     sealed: VecDeque<SealedRaftLogSegment>,
-    current: ActiveSegment,
+    current: ActiveRaftLogSegment,
     /// End offset and last checksum of the previous segment.
     previous: (u64, u32),
     allocator: RaftSegmentAllocator,
@@ -187,7 +187,8 @@ impl<D: Disk> RaftLogWriter<D> {
         mut found: LogScan,
         recovered: &RecoveredLog,
     ) -> Result<Self, DiskError> {
-        // Names and records that survived a process kill may not be durable yet.
+        // Sync before continuing, because the file names and log records that a killed process left
+        // behind may not be on disk yet.
         disk.sync_folder(folder)?;
         let next_sequence = found.segments.last().map_or(1, |last| last.sequence + 1);
         let mut allocator =
@@ -197,14 +198,14 @@ impl<D: Disk> RaftLogWriter<D> {
         let after = found.segments.split_off(open_at.min(found.segments.len()));
         let mut after = after.into_iter();
         let current = match after.next() {
-            Some(open) => ActiveSegment::reopen(&mut disk, open, &settings)?,
+            Some(open) => ActiveRaftLogSegment::reopen(&mut disk, open, &settings)?,
             None => {
                 let first = allocator.create_first_segment(
                     &mut disk,
                     rng.as_mut(),
                     settings.first_segment_bytes,
                 )?;
-                ActiveSegment::from_prepared(first, settings.first_segment_bytes)
+                ActiveRaftLogSegment::from_prepared(first, settings.first_segment_bytes)
             }
         };
         for empty in after {
@@ -372,7 +373,7 @@ impl<D: Disk> RaftLogWriter<D> {
         self.buffer.reserve(bytes);
         let current = &mut self.current;
         let (generation, chain) = (current.head.generation, current.chain);
-        let mut encoder = RecordEncoder { buffer: &mut self.buffer, generation, chain };
+        let mut encoder = RaftLogRecordEncoder { buffer: &mut self.buffer, generation, chain };
         if !current.linked {
             let (previous_end, previous_chain) = self.previous;
             let nonce = self.rng.next_u64();
@@ -457,20 +458,20 @@ impl<D: Disk> RaftLogWriter<D> {
         }
         let next = self.allocator.take_next_segment(&mut self.disk, self.rng.as_mut())?;
         self.previous = (self.current.offset, self.current.chain);
-        let next = ActiveSegment::from_prepared(next, self.settings.segment_bytes);
+        let next = ActiveRaftLogSegment::from_prepared(next, self.settings.segment_bytes);
         let full = std::mem::replace(&mut self.current, next);
         self.disk.close(full.file);
-        let ActiveSegment { path, sequence, file_len, max_index, .. } = full;
+        let ActiveRaftLogSegment { path, sequence, file_len, max_index, .. } = full;
         self.sealed.push_back(SealedRaftLogSegment { path, sequence, file_len, max_index });
         self.counters.rolls += 1;
         Ok(())
     }
 }
 
-impl ActiveSegment {
-    fn from_prepared(segment: PreparedSegment, capacity: u64) -> ActiveSegment {
+impl ActiveRaftLogSegment {
+    fn from_prepared(segment: PreparedSegment, capacity: u64) -> ActiveRaftLogSegment {
         let PreparedSegment { file, path, sequence, file_len, head, head_slot } = segment;
-        ActiveSegment {
+        ActiveRaftLogSegment {
             file,
             path,
             sequence,
@@ -490,13 +491,13 @@ impl ActiveSegment {
         disk: &mut D,
         found: ScannedSegment,
         settings: &RaftLogSettings,
-    ) -> Result<ActiveSegment, DiskError> {
+    ) -> Result<ActiveRaftLogSegment, DiskError> {
         let (end, chain, max_index, linked) =
             (found.end, found.chain, found.max_index, found.linked);
         let filled = found.file_len >= settings.first_segment_bytes;
         let capacity = if filled { found.file_len } else { settings.segment_bytes };
         let mut current =
-            ActiveSegment::from_prepared(open_scanned_segment(disk, found)?, capacity);
+            ActiveRaftLogSegment::from_prepared(open_scanned_segment(disk, found)?, capacity);
         (current.offset, current.chain) = (end, chain);
         (current.max_index, current.linked) = (max_index, linked);
         Ok(current)

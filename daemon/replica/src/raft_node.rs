@@ -41,7 +41,7 @@ use crate::slog_bridge::new_raft_logger;
 use bytes::Bytes;
 pub use input_output::{
     OutgoingRaftMessage, RaftHaltReason, RaftNodeInput, RaftNodeOutput, RaftNodeStatus,
-    RaftPeerProgress, RaftRefusalReason, Role, RoleReport,
+    RaftPeerProgress, RaftRefusalReason, RaftRoleTermAndLeader, Role,
 };
 use memory_storage::MemStorage;
 use protobuf::Message as _;
@@ -89,7 +89,7 @@ pub struct RaftNode {
     ticks: u64,
     /// Number of elections that this node has started.
     elections: u64,
-    role: RoleReport,
+    role: RaftRoleTermAndLeader,
     electable: bool,
     priority: u32,
     /// Index of the newest entry that was proposed here.
@@ -140,7 +140,7 @@ impl RaftNode {
                 2 * settings.heartbeat_tick as u64,
                 5 * election,
             ),
-            role: RoleReport { role: Role::Follower, term: raw.raft.term, leader: None },
+            role: RaftRoleTermAndLeader { role: Role::Follower, term: raw.raft.term, leader: None },
             settings,
             raw,
             membership,
@@ -277,7 +277,8 @@ impl RaftNode {
         self.ticks += 1;
         self.check_disk_stall();
         if self.membership.is_only_voter(self.settings.raft_id) && !self.is_leader() {
-            // Raft's own election would assert that the whole log is persisted.
+            // Do not tick raft here. The election that a tick starts would panic unless the whole
+            // log is persisted.
             self.campaign_if_only_voter();
         } else {
             self.tick_raft();

@@ -7,12 +7,12 @@ use std::fmt::Write as _;
 
 /// The logger for one raft node.
 pub(crate) fn new_raft_logger() -> slog::Logger {
-    slog::Logger::root(TracingDrain, slog::o!())
+    slog::Logger::root(SlogToTracingDrain, slog::o!())
 }
 
-struct TracingDrain;
+struct SlogToTracingDrain;
 
-impl Drain for TracingDrain {
+impl Drain for SlogToTracingDrain {
     type Ok = ();
     type Err = Never;
 

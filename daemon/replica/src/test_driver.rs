@@ -40,7 +40,7 @@ pub trait TestStateMachine {
 pub enum RaftTestDriverResponse {
     /// The proposal took effect at `index`.
     Applied {
-        /// Index of its entry.
+        /// The log index of the proposal's entry.
         index: u64,
         /// The reply of [`TestStateMachine::apply_entries`].
         reply: Bytes,
@@ -49,7 +49,8 @@ pub enum RaftTestDriverResponse {
     Superseded,
     /// Nothing was proposed.
     Refused(RaftRefusalReason),
-    /// The state reflects everything that was acknowledged before the read was asked.
+    /// The read succeeded. The state includes every write that was acknowledged before the read was
+    /// requested.
     Read {
         /// The read index.
         index: u64,

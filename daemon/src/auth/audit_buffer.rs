@@ -24,15 +24,16 @@ pub const OPEN_MAX: usize = 1000;
 const OBJECTS_MAX: usize = 32;
 /// The placeholder for the name of the denied job or method, once `OBJECTS_MAX` is exceeded.
 const OTHER_OBJECTS: &str = "other calls";
-/// The time over which sources are counted, in milliseconds.
+/// The period to which the limit `SOURCES_MAX` applies, in milliseconds.
 const MINUTE_MS: u64 = 60_000;
-/// The placeholder for sources that do not get their own records.
+/// The placeholder that replaces the source address in an audit record that combines the events of
+/// several sources.
 const OTHER_SOURCES: &str = "other sources";
 /// Maximum number of characters stored for a source address, or for the name of a job or method.
 const TEXT_CHARS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AuditKind {
+pub enum AccessAuditEventKind {
     /// A successful login.
     Login,
     /// A failed login.
@@ -43,25 +44,25 @@ pub enum AuditKind {
     AuditorRead,
 }
 
-impl AuditKind {
+impl AccessAuditEventKind {
     /// The value of the record's `audit` field.
     pub const fn as_str(self) -> &'static str {
         match self {
-            AuditKind::Login => "login",
-            AuditKind::LoginFailed => "login_failed",
-            AuditKind::Denied => "denied",
-            AuditKind::AuditorRead => "auditor_read",
+            AccessAuditEventKind::Login => "login",
+            AccessAuditEventKind::LoginFailed => "login_failed",
+            AccessAuditEventKind::Denied => "denied",
+            AccessAuditEventKind::AuditorRead => "auditor_read",
         }
     }
 }
 
 /// The event's kind, source address, user, and the name of the denied job or method.
-type AuditKey = (AuditKind, String, Option<String>, Option<String>);
+type AuditKey = (AccessAuditEventKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditBufferingHints {
-    /// The last applied log index. Set only if the cluster's feature level allows the first of
-    /// several identical audit events to be recorded immediately.
+    /// The last applied log index. If it is set, the first of several identical audit events is
+    /// recorded immediately. It is `None` if the cluster's feature level does not allow that.
     pub after: Option<u64>,
     /// Whether the name belongs to an existing user. A flood from other sources must not hide
     /// attempts on a real user.
@@ -82,26 +83,27 @@ struct PendingAuditRecord {
 #[derive(Default)]
 pub struct AuditBuffer {
     open: BTreeMap<AuditKey, PendingAuditRecord>,
-    /// The sources that have their own records in the current minute.
+    /// The client addresses whose events get separate audit records in the current minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
-    /// The events that got no record of their own: their count, and the time and applied index of
-    /// the first.
+    /// A summary of the events that got no audit record of their own: their number, the time of the
+    /// first one, and the log index that was applied at that time.
     suppressed: Option<(u64, Time, Option<u64>)>,
 }
 
 impl AuditBuffer {
     /// Adds an audit event. `object` is the requested job or method. Each denied job or method gets
-    /// its own record. For other event kinds, the record stores the first `object`.
+    /// its own record. For other event kinds, identical events share a record, which stores the
+    /// `object` of the first event.
     ///
-    /// If `after` is set, the first of several identical events is returned as a record
-    /// immediately, and only the repeats are counted.
+    /// `after` is the last applied log index. If it is set, the first of several identical events
+    /// is returned as a record immediately, and only the repeats are counted.
     ///
     /// `now_ms` is monotonic, and `time` is the record's timestamp. `source` is `unix:…` or an
     /// address. A port is ignored, because it would make each connection a separate source.
     pub fn add_event(
         &mut self,
-        kind: AuditKind,
+        kind: AccessAuditEventKind,
         user: &str,
         source: &str,
         object: Option<&str>,
@@ -111,7 +113,7 @@ impl AuditBuffer {
         let user = is_user_name(user).then(|| user.to_owned());
         let mut key = (kind, without_port(source), user, None);
         let mut object = object.map(sanitize_and_truncate);
-        if kind == AuditKind::Denied {
+        if kind == AccessAuditEventKind::Denied {
             if self.has_too_many_objects(&key, object.as_ref()) {
                 object = Some(OTHER_OBJECTS.to_owned());
             }
@@ -154,13 +156,16 @@ impl AuditBuffer {
         objects.len() >= OBJECTS_MAX && !objects.contains(&object)
     }
 
-    /// Takes the counted login failures that precede a successful login. They are taken at most
-    /// once in 10 s, so that alternating failed and successful logins cannot flood the history.
+    /// Removes and returns the failed logins that were counted for this user and source before a
+    /// successful login. Returns `None` if there were none, or if they were already taken in the
+    /// current 10 s window. That limit keeps alternating failed and successful logins from flooding
+    /// the history.
     pub fn take_login_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
         if self.open.is_empty() {
             return None;
         }
-        let key = (AuditKind::LoginFailed, without_port(source), Some(user.to_owned()), None);
+        let key =
+            (AccessAuditEventKind::LoginFailed, without_port(source), Some(user.to_owned()), None);
         let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
         open.is_followed = true;
         let counted = (open.count > 0).then(|| build_record(&key, open));
@@ -170,13 +175,19 @@ impl AuditBuffer {
 
     /// Ends the aggregation window for this kind, user and source early, and returns its record.
     /// The next such event starts a new window.
-    pub fn close_window(&mut self, kind: AuditKind, user: &str, source: &str) -> Vec<AuditRecord> {
+    pub fn close_window(
+        &mut self,
+        kind: AccessAuditEventKind,
+        user: &str,
+        source: &str,
+    ) -> Vec<AuditRecord> {
         let key = (kind, without_port(source), Some(user.to_owned()), None);
         let counted = self.open.remove(&key).filter(|open| open.count > 0);
         counted.map(|open| build_record(&key, &open)).into_iter().collect()
     }
 
-    /// Whether `source` may open another record. If so, it is counted against the limit of sources.
+    /// Whether the buffer has room to start another pending audit record for `source`. If so,
+    /// `source` is counted towards the limit of distinct sources per minute.
     fn admit_source(&mut self, source: &str, now_ms: u64) -> bool {
         if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
             self.minute_since_ms = now_ms;
@@ -255,7 +266,7 @@ mod tests {
     fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
         let time = Time(i64::try_from(now_ms).expect("small"));
         collection.add_event(
-            AuditKind::LoginFailed,
+            AccessAuditEventKind::LoginFailed,
             user,
             source,
             None,
@@ -277,7 +288,7 @@ mod tests {
         fail(&mut collection, "alice", "10.0.0.7:1", 600);
         let (object, at) = (Some("user_create"), (700, Time(700)));
         collection.add_event(
-            AuditKind::Denied,
+            AccessAuditEventKind::Denied,
             "admin",
             "10.0.0.7:1",
             object,
@@ -301,14 +312,21 @@ mod tests {
         let mut collection = AuditBuffer::default();
         let mut failed = |now_ms| {
             let at = (now_ms, Time(now_ms as i64));
-            collection.add_event(AuditKind::LoginFailed, "root", "10.0.0.7:1", None, at, AT_ONCE)
+            collection.add_event(
+                AccessAuditEventKind::LoginFailed,
+                "root",
+                "10.0.0.7:1",
+                None,
+                at,
+                AT_ONCE,
+            )
         };
         assert_eq!(failed(5).map(|first| (first.count, first.time)), Some((1, Time(5))));
         assert!((6..42).all(|now_ms| failed(now_ms).is_none()));
         let rest = collection.drain_due_records(20_000);
         assert_eq!((rest.len(), rest[0].count, rest[0].time), (1, 36, Time(6)));
         collection.add_event(
-            AuditKind::Login,
+            AccessAuditEventKind::Login,
             "root",
             "10.0.0.7:1",
             None,
@@ -353,7 +371,7 @@ mod tests {
         let mut collection = AuditBuffer::default();
         let mut denied = |job: &str| {
             let first = collection.add_event(
-                AuditKind::Denied,
+                AccessAuditEventKind::Denied,
                 "eve",
                 "a:1",
                 Some(job),
@@ -376,7 +394,7 @@ mod tests {
         assert!(collection.take_login_failures("root", "10.0.0.7:2").is_none());
         for _ in 0..3 {
             collection.add_event(
-                AuditKind::LoginFailed,
+                AccessAuditEventKind::LoginFailed,
                 "root",
                 "10.0.0.7:1",
                 None,

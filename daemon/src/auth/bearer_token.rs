@@ -41,7 +41,7 @@ pub struct BearerTokenClaims {
     pub id: String,
     /// Set only for a console session. Older versions reject a token with this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bound: Option<BrowserBinding>,
+    pub bound: Option<BearerTokenBrowserBinding>,
     /// Wall-clock time minus cluster time when the token was issued. Versions before feature level
     /// 9 reject this field.
     #[serde(default, rename = "wall", skip_serializing_if = "Option::is_none")]
@@ -50,16 +50,16 @@ pub struct BearerTokenClaims {
 
 /// Binds a token to one browser.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BrowserBinding {
+pub struct BearerTokenBrowserBinding {
     key_hash: String,
     /// Cluster time at which the session ends unless it is renewed.
     idle_us: u64,
 }
 
-impl BrowserBinding {
+impl BearerTokenBrowserBinding {
     /// Creates a binding to the browser page that holds the session key `key`.
-    pub fn new(key: &str, idle_us: u64) -> BrowserBinding {
-        BrowserBinding { key_hash: hash_one_time_secret(key), idle_us }
+    pub fn new(key: &str, idle_us: u64) -> BearerTokenBrowserBinding {
+        BearerTokenBrowserBinding { key_hash: hash_one_time_secret(key), idle_us }
     }
 }
 
@@ -89,8 +89,8 @@ impl BearerTokenClaims {
         })
     }
 
-    /// The cluster time for this token's expiry check, including the time during which the cluster
-    /// was off.
+    /// The current time for this token's expiry check. This is the cluster time, advanced by the
+    /// wall clock to include periods in which the cluster was shut down.
     fn effective_clock_us(&self, now: ClusterAndWallTime) -> u64 {
         let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
         now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
@@ -287,7 +287,7 @@ mod tests {
         assert!(after(9_999_999).is_ok());
         assert!(matches!(after(10_000_000), Err(BearerTokenError::Expired)));
         assert_eq!(claims.expiry_us(at(NOW, 4_000_000)), NOW + 6_000_000);
-        claims.bound = Some(BrowserBinding::new("key", NOW + 1_000_000));
+        claims.bound = Some(BearerTokenBrowserBinding::new("key", NOW + 1_000_000));
         assert!(claims.accepts_session_key(Some("key"), at(NOW, 999_999)));
         assert!(!claims.accepts_session_key(Some("key"), at(NOW, 1_000_000)));
     }

@@ -43,7 +43,7 @@ pub enum LoginVerificationResult {
 }
 
 /// A cache of successfully verified credentials.
-pub struct LoginCache {
+pub struct VerifiedCredentialCache {
     secret: hmac::Key,
     entries_max: usize,
     inner: Mutex<LoginCacheState>,
@@ -59,14 +59,14 @@ struct LoginCacheState {
     in_flight: HashMap<CacheKey, Arc<OnceCell<LoginVerificationResult>>>,
 }
 
-impl LoginCache {
+impl VerifiedCredentialCache {
     /// Creates an empty cache with a new random HMAC key.
     ///
     /// # Errors
     /// The system's random source failed.
-    pub fn new(entries_max: usize) -> Result<LoginCache, NodeKeyError> {
+    pub fn new(entries_max: usize) -> Result<VerifiedCredentialCache, NodeKeyError> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
-        Ok(LoginCache { secret, entries_max, inner: Mutex::default() })
+        Ok(VerifiedCredentialCache { secret, entries_max, inner: Mutex::default() })
     }
 
     /// Derives the cache key for a set of credentials.
@@ -116,7 +116,7 @@ impl LoginCache {
             return SharedLoginVerification::Cached;
         }
         let cell = Arc::clone(self.lock().in_flight.entry(key).or_default());
-        let guard = LoginVerificationGuard { cache: self, key, cell };
+        let guard = LoginCacheCleanupGuard { cache: self, key, cell };
         let result = *guard.cell.get_or_init(verify).await;
         if result == LoginVerificationResult::Right {
             self.insert(key, now_ms);
@@ -153,18 +153,19 @@ impl LoginCacheState {
 }
 
 /// Cleans up the entry of an in-flight verification when a call finishes or is cancelled.
-struct LoginVerificationGuard<'a> {
-    cache: &'a LoginCache,
+struct LoginCacheCleanupGuard<'a> {
+    cache: &'a VerifiedCredentialCache,
     key: CacheKey,
     cell: Arc<OnceCell<LoginVerificationResult>>,
 }
 
-impl Drop for LoginVerificationGuard<'_> {
+impl Drop for LoginCacheCleanupGuard<'_> {
     fn drop(&mut self) {
         let mut inner = self.cache.lock();
         let ours = inner.in_flight.get(&self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
-        // The table and this call each hold the cell. The last caller clears the entry, so that no
-        // later call joins a finished verification.
+        // Remove the `in_flight` entry if the verification has finished or this is its last caller,
+        // so that no later call joins a finished verification. A reference count of 2 means that
+        // only `in_flight` and this guard hold the cell.
         if ours && (self.cell.initialized() || Arc::strong_count(&self.cell) == 2) {
             inner.in_flight.remove(&self.key);
         }
@@ -176,8 +177,8 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    fn cache(entries: usize) -> LoginCache {
-        LoginCache::new(entries).unwrap_or_else(|e| panic!("{e}"))
+    fn cache(entries: usize) -> VerifiedCredentialCache {
+        VerifiedCredentialCache::new(entries).unwrap_or_else(|e| panic!("{e}"))
     }
 
     #[tokio::test]

@@ -58,7 +58,7 @@ impl SourceNetwork {
 type ThrottleKey = (String, SourceNetwork);
 
 #[derive(Clone, Copy)]
-struct FailureStreak {
+struct LoginFailureStreak {
     count: u32,
     last_ms: u64,
     sequence: u64,
@@ -67,7 +67,7 @@ struct FailureStreak {
 /// Recent failures, and the verifications in progress.
 #[derive(Default)]
 pub struct LoginThrottle {
-    failures: HashMap<ThrottleKey, FailureStreak>,
+    failures: HashMap<ThrottleKey, LoginFailureStreak>,
     /// The keys, oldest first. A sequence number orders the failures within one millisecond.
     order: BTreeMap<(u64, u64), ThrottleKey>,
     sequence: u64,
@@ -110,7 +110,7 @@ impl LoginThrottle {
         self.sequence = self.sequence.wrapping_add(1);
         self.order.insert((now_ms, self.sequence), pair.clone());
         self.failures
-            .insert(pair, FailureStreak { count, last_ms: now_ms, sequence: self.sequence });
+            .insert(pair, LoginFailureStreak { count, last_ms: now_ms, sequence: self.sequence });
         while self.failures.len() > PAIRS_MAX {
             let Some((_, oldest)) = self.order.pop_first() else { break };
             self.failures.remove(&oldest);

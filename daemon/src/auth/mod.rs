@@ -14,7 +14,7 @@ pub mod login_cache;
 pub mod login_throttle;
 pub mod password;
 
-pub use audit_buffer::AuditKind;
+pub use audit_buffer::AccessAuditEventKind;
 pub use password::{PasswordError, check_imported_hash};
 
 use crate::local::certificate::is_user_name;
@@ -23,7 +23,7 @@ use crate::local::observation_spool::ObservationSpool;
 use crate::local::secret_wrapper::Secret;
 use audit_buffer::AuditBuffer;
 use bearer_token::{BearerTokenClaims, BearerTokenError};
-use login_cache::{LoginCache, LoginVerificationResult, SharedLoginVerification};
+use login_cache::{LoginVerificationResult, SharedLoginVerification, VerifiedCredentialCache};
 use login_throttle::{LoginThrottle, SourceNetwork};
 use password::{PasswordService, PasswordVerdict};
 use std::{
@@ -87,8 +87,9 @@ pub trait UserAccountLookup: Send + Sync {
     fn now(&self) -> ClusterAndWallTime;
     /// The cluster's feature level.
     fn feature_level(&self) -> u32;
-    /// The last applied log index. `None` unless the cluster's feature level allows the first of
-    /// several identical audit events to be recorded immediately.
+    /// The last applied log index, for an audit event that is recorded immediately because it is
+    /// the first of several identical ones. `None` if the cluster's feature level does not support
+    /// such immediate records.
     fn index_for_immediate_audit(&self) -> Option<u64>;
 }
 
@@ -125,16 +126,16 @@ pub struct Authenticator {
     keys: Arc<ClusterKeys>,
     passwords: PasswordService,
     /// Successful password verifications.
-    cache: LoginCache,
+    cache: VerifiedCredentialCache,
     /// Logins by certificate or socket that are already in the audit trail. This is separate from
     /// `cache`, so that an entry can never count as a verified password.
-    audited: LoginCache,
+    audited: VerifiedCredentialCache,
     throttle: Mutex<LoginThrottle>,
     /// Failed logins and denials.
     failures: Mutex<AuditBuffer>,
     /// Successful logins. They have their own buffer, so that failures cannot displace them.
     logins: Mutex<AuditBuffer>,
-    /// The destination of complete audit records.
+    /// The spool that stores finished audit records until they are in the raft log.
     observations: Arc<ObservationSpool>,
     started: Instant,
     os_name: fn(u32) -> Option<String>,
@@ -156,8 +157,8 @@ impl Authenticator {
             keys,
             passwords: PasswordService::new()
                 .map_err(|_| NodeKeyError::Crypto("hash a password"))?,
-            cache: LoginCache::new(login_cache::ENTRIES_MAX)?,
-            audited: LoginCache::new(login_cache::ENTRIES_MAX)?,
+            cache: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
+            audited: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
             failures: Mutex::default(),
             logins: Mutex::default(),
@@ -236,7 +237,9 @@ impl Authenticator {
         let verify = || async {
             // If too many attempts are in progress, return `Busy`. An unverified password must not
             // count as wrong.
-            let Some(_attempt) = LoginAttempt::begin(&self.throttle, user, &network).await else {
+            let Some(_attempt) =
+                LoginThrottleSlotGuard::begin(&self.throttle, user, &network).await
+            else {
                 return LoginVerificationResult::Busy;
             };
             match self.passwords.verify(Arc::clone(&password), hash).await {
@@ -265,21 +268,27 @@ impl Authenticator {
         let follows_failures = self.record_preceding_failures(user, source);
         if verification != SharedLoginVerification::Cached || follows_failures {
             lock(&self.throttle).clear_failures(user, &network);
-            self.record_audit_event(AuditKind::Login, user, source, Some(AuthMethod::Basic.name()));
+            self.record_audit_event(
+                AccessAuditEventKind::Login,
+                user,
+                source,
+                Some(AuthMethod::Basic.name()),
+            );
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
         Ok(Login { rehash: rehash.map(Secret::new), ..new_login(account, AuthMethod::Basic) })
     }
 
-    /// Returns whether this is the first login after failed ones. If so, records the failures
-    /// immediately and ensures that the login gets its own record, because it may be a successful
-    /// guess.
+    /// Returns whether this successful login directly follows failed logins by the same user from
+    /// the same source. If so, writes the audit records of those failures immediately, and ensures
+    /// that this login gets a separate audit record, because the password may have been guessed.
     fn record_preceding_failures(&self, user: &str, source: &str) -> bool {
         let Some(failures) = lock(&self.failures).take_login_failures(user, source) else {
             return false;
         };
         self.spool_audit_records(failures);
-        let earlier_logins = lock(&self.logins).close_window(AuditKind::Login, user, source);
+        let earlier_logins =
+            lock(&self.logins).close_window(AccessAuditEventKind::Login, user, source);
         self.spool_audit_records(earlier_logins);
         true
     }
@@ -292,7 +301,7 @@ impl Authenticator {
         source: &str,
         began: Instant,
     ) -> LoginDenied {
-        self.record_audit_event(AuditKind::LoginFailed, user, source, None);
+        self.record_audit_event(AccessAuditEventKind::LoginFailed, user, source, None);
         let delay = lock(&self.throttle).record_failure(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
         LoginDenied::Credentials
@@ -331,7 +340,12 @@ impl Authenticator {
                 .await),
             (_, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
-                self.record_audit_event(AuditKind::LoginFailed, &user, source, Some(BEARER));
+                self.record_audit_event(
+                    AccessAuditEventKind::LoginFailed,
+                    &user,
+                    source,
+                    Some(BEARER),
+                );
                 Err(LoginDenied::Credentials)
             }
         }
@@ -348,7 +362,12 @@ impl Authenticator {
         let via = AuthMethod::Certificate { subject: certificate.subject.clone() };
         let account = self.users.account_by_name(&user).filter(|account| account.enabled);
         let Some(account) = account else {
-            self.record_audit_event(AuditKind::LoginFailed, &user, source, Some(via.name()));
+            self.record_audit_event(
+                AccessAuditEventKind::LoginFailed,
+                &user,
+                source,
+                Some(via.name()),
+            );
             return Err(LoginDenied::Credentials);
         };
         self.audit_login_once(&account, &via, source);
@@ -375,7 +394,7 @@ impl Authenticator {
             }
         };
         let Some(account) = account else {
-            self.record_audit_event(AuditKind::Denied, "", source, Some(via.name()));
+            self.record_audit_event(AccessAuditEventKind::Denied, "", source, Some(via.name()));
             return Err(LoginDenied::NoUser);
         };
         self.audit_login_once(&account, &via, source);
@@ -426,25 +445,29 @@ impl Authenticator {
 
     /// Audits a denied call. `object` is the method, job or path.
     pub fn audit_denial(&self, user: &str, source: &str, object: &str) {
-        self.record_audit_event(AuditKind::Denied, user, source, Some(object));
+        self.record_audit_event(AccessAuditEventKind::Denied, user, source, Some(object));
     }
 
     /// Audits a login that failed outside [`Authenticator::login`], with a wrong one-time secret.
     pub fn audit_failed_login(&self, user: &str, source: &str) {
-        self.record_audit_event(AuditKind::LoginFailed, user, source, None);
+        self.record_audit_event(AccessAuditEventKind::LoginFailed, user, source, None);
     }
 
     /// Audits a login with a one-time code for the web console. `user` is `None` if the code was
     /// wrong.
     pub async fn audit_code_login(&self, user: Option<&str>, source: &str) {
-        let kind = if user.is_some() { AuditKind::Login } else { AuditKind::LoginFailed };
+        let kind = if user.is_some() {
+            AccessAuditEventKind::Login
+        } else {
+            AccessAuditEventKind::LoginFailed
+        };
         self.record_audit_event(kind, user.unwrap_or_default(), source, Some("code"));
         self.wait_for_audit_sync().await;
     }
 
     /// Audits a join attempt with a wrong token, and delays it like a wrong password.
     pub async fn reject_join(&self, source: &str) {
-        self.record_audit_event(AuditKind::LoginFailed, "", source, Some("join"));
+        self.record_audit_event(AccessAuditEventKind::LoginFailed, "", source, Some("join"));
         let delay = lock(&self.throttle).record_failure(
             "",
             &SourceNetwork::from_source(source),
@@ -455,11 +478,12 @@ impl Authenticator {
 
     /// Audits an auditor's read of the record of another user's job.
     pub fn audit_record_read(&self, user: &str, source: &str, job: &str) {
-        self.record_audit_event(AuditKind::AuditorRead, user, source, Some(job));
+        self.record_audit_event(AccessAuditEventKind::AuditorRead, user, source, Some(job));
     }
 
-    /// Moves the audit records whose window has ended to the observation spool. At shutdown, `all`
-    /// also moves the open ones.
+    /// Moves the audit records whose aggregation period has ended to the observation spool, the
+    /// local queue of records to be proposed. If `all` is set, as at shutdown, also moves the
+    /// records that are still aggregating events.
     pub fn flush_audit(&self, all: bool) {
         let now_ms = self.now_ms();
         for collection in [&self.logins, &self.failures] {
@@ -473,8 +497,8 @@ impl Authenticator {
 
     fn spool_audit_records(&self, records: Vec<AuditRecord>) {
         for mut record in records {
-            // Move the log index `after` from the record to its row in the spool, because a record
-            // must not have this field below feature level 3.
+            // Store the log index `record.after` in the spool's row instead of in the record,
+            // because a record must not have this field below feature level 3.
             let after = record.after.take().unwrap_or_default();
             drop(self.observations.append_observations(
                 after,
@@ -483,8 +507,15 @@ impl Authenticator {
         }
     }
 
-    fn record_audit_event(&self, kind: AuditKind, user: &str, source: &str, object: Option<&str>) {
-        let collection = if kind == AuditKind::Login { &self.logins } else { &self.failures };
+    fn record_audit_event(
+        &self,
+        kind: AccessAuditEventKind,
+        user: &str,
+        source: &str,
+        object: Option<&str>,
+    ) {
+        let collection =
+            if kind == AccessAuditEventKind::Login { &self.logins } else { &self.failures };
         let (after, is_user) =
             (self.users.index_for_immediate_audit(), self.users.account_by_name(user).is_some());
         let (at, context) =
@@ -496,7 +527,8 @@ impl Authenticator {
     /// Audits a login by certificate or unix socket at most once per cache lifetime, because those
     /// credentials accompany every request.
     fn audit_login_once(&self, account: &Account, via: &AuthMethod, source: &str) {
-        // A local source includes the pid, so each process would otherwise count as a new source.
+        // Treat all callers on the unix socket as one source. Their source strings include the pid,
+        // so each process would otherwise be audited separately.
         let is_local = matches!(via, AuthMethod::Unix { .. });
         let network = if is_local {
             SourceNetwork::from_source("unix")
@@ -509,7 +541,12 @@ impl Authenticator {
         let now_ms = self.now_ms();
         if !self.audited.contains(&key, now_ms) {
             self.audited.insert(key, now_ms);
-            self.record_audit_event(AuditKind::Login, &account.name, source, Some(via.name()));
+            self.record_audit_event(
+                AccessAuditEventKind::Login,
+                &account.name,
+                source,
+                Some(via.name()),
+            );
         }
     }
 
@@ -527,22 +564,23 @@ fn new_login(account: Account, via: AuthMethod) -> Login {
 
 /// A login attempt in progress. Dropping it releases its slot in the throttle, even if the caller
 /// disconnects.
-struct LoginAttempt<'a> {
+struct LoginThrottleSlotGuard<'a> {
     throttle: &'a Mutex<LoginThrottle>,
     user: &'a str,
     network: &'a SourceNetwork,
 }
 
-impl<'a> LoginAttempt<'a> {
-    /// Waits for a free attempt slot for this user and source. Returns `None` on timeout.
+impl<'a> LoginThrottleSlotGuard<'a> {
+    /// Starts a login attempt, and first waits if too many are in progress for this user and
+    /// source. Returns `None` on timeout.
     async fn begin(
         throttle: &'a Mutex<LoginThrottle>,
         user: &'a str,
         network: &'a SourceNetwork,
-    ) -> Option<LoginAttempt<'a>> {
+    ) -> Option<LoginThrottleSlotGuard<'a>> {
         for _ in 0..SLOT_RETRIES {
             if lock(throttle).begin_attempt(user, network) {
-                return Some(LoginAttempt { throttle, user, network });
+                return Some(LoginThrottleSlotGuard { throttle, user, network });
             }
             tokio::time::sleep(SLOT_RETRY_DELAY).await;
         }
@@ -550,7 +588,7 @@ impl<'a> LoginAttempt<'a> {
     }
 }
 
-impl Drop for LoginAttempt<'_> {
+impl Drop for LoginThrottleSlotGuard<'_> {
     fn drop(&mut self) {
         lock(self.throttle).end_attempt(self.user, self.network);
     }

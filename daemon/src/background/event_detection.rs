@@ -9,11 +9,11 @@ use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tiebeam_core::node_observation::{CLOCK_SLACK_US, ObservedEvent};
+use tiebeam_core::node_observation::{CLOCK_SLACK_US, NodeObservedClusterEvent};
 use tiebeam_proto::time::Time;
 
-/// The normal poll interval, and the shorter interval between winning an election and becoming the
-/// master.
+/// The normal poll interval. The shorter `POLL_SOON` applies while this node has won an election
+/// but is not the master yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_SOON: Duration = Duration::from_millis(2);
 /// The interval at which this process records on disk that it is still running.
@@ -35,19 +35,21 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
             observation_sender::spool_event(&engine, clock_step_event(&engine, step_us));
         }
         leadership.poll_and_record_events(&engine).await;
-        // A hung disk must not block this task, or tie up more than one thread.
+        // Record that this node is alive on a blocking thread, one write at a time, so that a hung
+        // disk neither blocks this task nor ties up more threads.
         if touched.elapsed() >= TOUCH_EVERY && touching.is_finished() {
             (touched, touching) =
                 (Instant::now(), tokio::task::spawn_blocking(last_run::record_still_alive));
         }
-        // Unresponsive members are reported by separate events.
+        // Skip the problem `silent` (unresponsive members), because separate events report those
+        // members. Only the master reports cluster-wide problems.
         let is_own =
             |one: &Problem| one.key != "silent" && (engine.is_master() || !one.is_cluster_wide);
         let current = collect_health_problems(&engine).into_iter().filter(is_own);
         for event in tracker.detect_problem_events(Instant::now(), current.collect()) {
             observation_sender::spool_event(
                 &engine,
-                ObservedEvent { node: Some(engine.identity.node_id), ..event },
+                NodeObservedClusterEvent { node: Some(engine.identity.node_id), ..event },
             );
         }
         let is_about_to_lead = leadership.is_becoming_master();
@@ -72,8 +74,8 @@ impl ClockStepDetector {
         ClockStepDetector { wall: wall_now(), at: Instant::now() }
     }
 
-    /// Returns the step of the wall clock since the last call in microseconds, if it exceeds the
-    /// tolerance.
+    /// Returns how far the wall clock has jumped since the last call, in microseconds, or `None` if
+    /// the jump is within `CLOCK_SLACK_US`.
     fn detect_step(&mut self) -> Option<i64> {
         let before = std::mem::replace(self, ClockStepDetector::new());
         let passed_us = i64::try_from((self.at - before.at).as_micros()).unwrap_or(i64::MAX);
@@ -102,12 +104,18 @@ impl ProblemTracker {
         &mut self,
         now: Instant,
         problems: Vec<Problem>,
-    ) -> Vec<ObservedEvent> {
+    ) -> Vec<NodeObservedClusterEvent> {
         let mut events = Vec::new();
         let mut emit = |event: &str, key: &str, text: &str| {
             let (event, reason, text) = (event.to_owned(), Some(key.to_owned()), text.to_owned());
             let (text, time) = (Some(text), wall_now());
-            events.push(ObservedEvent { event, reason, text, time, ..ObservedEvent::default() });
+            events.push(NodeObservedClusterEvent {
+                event,
+                reason,
+                text,
+                time,
+                ..NodeObservedClusterEvent::default()
+            });
         };
         for Problem { key, text, .. } in problems {
             let new = TrackedHealthProblem {
@@ -124,7 +132,8 @@ impl ProblemTracker {
             }
         }
         self.0.retain(|key, trouble| {
-            // A problem that was never recorded is dropped at once.
+            // If no `problem` event was recorded for a problem, forget the problem as soon as it
+            // disappears, without waiting for `SOLVED_AFTER`.
             let is_over = now > trouble.last_present
                 && (!trouble.is_reported || now - trouble.last_present >= SOLVED_AFTER);
             if is_over && trouble.is_reported {

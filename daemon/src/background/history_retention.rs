@@ -14,7 +14,8 @@ use tiebeam_core::raft_proposal::{Body, TruncateHistoryProposal};
 use tiebeam_proto::chain::{self, Hash};
 use tiebeam_proto::report;
 
-/// The interval for measuring the history. A segment of 64 MiB takes longer to fill.
+/// The interval for measuring the history's size. It is shorter than the time needed to fill one 64
+/// MiB segment.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The percentage of `history.bytes_max` at which the warning starts.
@@ -66,7 +67,8 @@ async fn propose_history_truncation(engine: &Arc<Engine>, bytes_max: u64) {
     let Some((floor_index, floor_previous)) = engine.history.floor_for_size(bytes_max) else {
         return;
     };
-    // Truncated records still count until their files are deleted.
+    // Do not propose the same truncation again. Truncated records still count toward the history's
+    // size until their files are deleted.
     if floor_index <= engine.applied.state().chain.floor_index {
         return;
     }
@@ -84,8 +86,9 @@ async fn propose_history_truncation(engine: &Arc<Engine>, bytes_max: u64) {
     }
 }
 
-/// Returns the value of the second hash chain (over record digests) just before the new retention
-/// floor. The value is computed from all dropped records, which is one segment per truncation.
+/// Returns the value of the second hash chain (over record digests) just before `floor`, the oldest
+/// record to retain. Computing it reads all records that are being dropped, which amount to one
+/// segment per truncation.
 async fn digest_chain_hash_before_floor(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
     let history = engine.history.clone();
     let link = tokio::task::spawn_blocking(move || history.digest_chain_link_before(floor)).await;
@@ -111,7 +114,8 @@ async fn prune_read_records(engine: &Engine) {
 }
 
 /// Returns a warning if the history has reached 80 % of its size limit and has never been
-/// truncated. After the first truncation, a history at its limit works as configured.
+/// truncated. After the first truncation there is no warning, because it is then normal for the
+/// history to stay near its limit.
 pub fn size_warning(engine: &Engine) -> Option<String> {
     let (bytes, bytes_max) = (engine.history.disk_bytes(), history_size_limit(engine));
     let uncut = engine.applied.state().chain.floor_index <= 1;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tiebeam_devices::firmware::image::{ImageFile, images_from_config};
+use tiebeam_devices::firmware::image::{FirmwareFileNameSizeHash, images_from_config};
 use tiebeam_proto::canonical::hex;
 use tiebeamd_store::firmware_images::{FirmwareStagingDir, ImageStore};
 use tokio::io::AsyncWriteExt;
@@ -37,7 +37,7 @@ pub async fn new_staging_dir(engine: &Engine) -> io::Result<FirmwareStagingDir> 
 
 /// Ensures that this node has a complete copy of `file`, and fetches it from another member if
 /// necessary.
-pub async fn ensure_local_copy(engine: &Engine, file: &ImageFile) -> io::Result<()> {
+pub async fn ensure_local_copy(engine: &Engine, file: &FirmwareFileNameSizeHash) -> io::Result<()> {
     let (_guard, digest) = (FETCH_LOCK.lock().await, file.sha256.clone());
     if with_image_store(engine, move |image_store| Ok(image_store.has_intact_image(&digest)))
         .await?
@@ -64,7 +64,11 @@ pub async fn ensure_local_copy(engine: &Engine, file: &ImageFile) -> io::Result<
     fetched
 }
 
-async fn fetch_image(engine: &Engine, member: u64, file: &ImageFile) -> io::Result<()> {
+async fn fetch_image(
+    engine: &Engine,
+    member: u64,
+    file: &FirmwareFileNameSizeHash,
+) -> io::Result<()> {
     let (staging, digest) = (new_staging_dir(engine).await?, file.sha256.clone());
     if !tiebeamd_store::blobs::is_digest(&digest) {
         return Err(io::ErrorKind::InvalidInput.into());

@@ -8,7 +8,7 @@ use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tiebeam_core::membership::RaftId;
-use tiebeam_core::node_observation::{CLOCK_SLACK_US, ObservedEvent};
+use tiebeam_core::node_observation::{CLOCK_SLACK_US, NodeObservedClusterEvent};
 use tiebeam_proto::time::{Time, rounded_s};
 
 /// Time without contact after which a member is reported as `silent`.
@@ -29,7 +29,7 @@ struct MemberOutage {
 /// This node's view of leaders and member outages, from which it derives events.
 #[derive(Default)]
 pub struct LeadershipTracker {
-    /// The term whose election this node has recorded.
+    /// The last term for which this node has recorded an election event.
     term: u64,
     /// The time at which this node won an election that it has not recorded yet.
     elected: Option<Time>,
@@ -42,9 +42,14 @@ pub struct LeadershipTracker {
     outages: BTreeMap<u64, MemberOutage>,
 }
 
-fn new_member_event(kind: &str, member: u64, reason: impl ToString, text: String) -> ObservedEvent {
+fn new_member_event(
+    kind: &str,
+    member: u64,
+    reason: impl ToString,
+    text: String,
+) -> NodeObservedClusterEvent {
     let (node, reason) = (Some(RaftId(member).node()), Some(reason.to_string()));
-    ObservedEvent {
+    NodeObservedClusterEvent {
         event: kind.to_owned(),
         node,
         reason,
@@ -55,7 +60,7 @@ fn new_member_event(kind: &str, member: u64, reason: impl ToString, text: String
 }
 
 /// Builds the event for a step of the master's wall clock.
-pub fn clock_step_event(engine: &Engine, step_us: i64) -> ObservedEvent {
+pub fn clock_step_event(engine: &Engine, step_us: i64) -> NodeObservedClusterEvent {
     let (direction, seconds) =
         (if step_us > 0 { "ahead" } else { "back" }, rounded_s(step_us).abs());
     let text = format!("the master's clock was set {direction} by {seconds} s");
@@ -93,7 +98,7 @@ impl LeadershipTracker {
                 observation_sender::spool_event_after_index(
                     engine,
                     self.last_applied,
-                    ObservedEvent { time: stop_reason.time, ..stopped },
+                    NodeObservedClusterEvent { time: stop_reason.time, ..stopped },
                 );
             }
         }
@@ -109,7 +114,7 @@ impl LeadershipTracker {
         let (reason, text) = self.election_reason(engine, was_handed);
         let before = self.last_leader.filter(|before| *before != cluster.raft_id);
         let other = before.map(|before| RaftId(before).node());
-        let master = ObservedEvent {
+        let master = NodeObservedClusterEvent {
             other,
             time,
             ..new_member_event("master", cluster.raft_id, reason, text)
@@ -135,7 +140,7 @@ impl LeadershipTracker {
             observation_sender::spool_event_after_index(
                 engine,
                 applied,
-                ObservedEvent { time, ..clock_step_event(engine, step_us) },
+                NodeObservedClusterEvent { time, ..clock_step_event(engine, step_us) },
             );
         }
     }
@@ -171,7 +176,7 @@ impl LeadershipTracker {
 
     /// Returns an event for each member that became unresponsive (`silent`) or responsive again
     /// (`back`) since the last poll.
-    fn outage_events(&mut self, engine: &Engine) -> Vec<ObservedEvent> {
+    fn outage_events(&mut self, engine: &Engine) -> Vec<NodeObservedClusterEvent> {
         let (state, cluster, mut events) = (engine.applied.state(), &engine.cluster, Vec::new());
         self.outages.retain(|member, _| state.member_by_raft_id(*member).is_some());
         let members = state.members.values().filter(|member| !member.joining);

@@ -26,8 +26,8 @@ pub async fn report_clock_status(engine: &Engine) {
     }
     let off_s = clocks.suspect_offset_us(&state).map(|off_us| off_us / 1_000_000);
     let known = state.clocks.get(&own).copied().unwrap_or_default();
-    // An operator's acceptance of a clock offset ends once the clock is correct. The same offset is
-    // then suspect if it occurs again.
+    // If an operator accepted this clock's offset, the acceptance ends once the clock is correct.
+    // Should the same offset occur again, the clock is suspect again.
     let is_corrected = known.accepted_us.is_some() && clocks.is_accurate(&state);
     if known.suspect_s.is_some() != off_s.is_some() || is_corrected {
         propose_via_master(

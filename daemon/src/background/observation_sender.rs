@@ -9,7 +9,7 @@ use crate::engine::propose_to_master::propose_via_master;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::feature_level;
-use tiebeam_core::node_observation::{AuditObservation, ObservedEvent};
+use tiebeam_core::node_observation::{AuditObservation, NodeObservedClusterEvent};
 use tiebeam_core::raft_proposal::Body;
 
 /// Interval for collecting the counts of repeated logins and denials.
@@ -22,13 +22,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const APPLY_WAIT: Duration = Duration::from_secs(5);
 
 /// Spools an event that this node observes now, and wakes the sender.
-pub fn spool_event(engine: &Engine, event: ObservedEvent) {
+pub fn spool_event(engine: &Engine, event: NodeObservedClusterEvent) {
     spool_event_after_index(engine, engine.applied.state().applied, event);
 }
 
 /// Spools an event that happened after this node had applied the log index `after`. Below feature
 /// level 3, events stay in the spool file and are not sent.
-pub fn spool_event_after_index(engine: &Engine, after: u64, event: ObservedEvent) {
+pub fn spool_event_after_index(engine: &Engine, after: u64, event: NodeObservedClusterEvent) {
     drop(engine.observations.append_observations(after, vec![AuditObservation::Event(event)]));
 }
 

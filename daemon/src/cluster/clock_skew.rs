@@ -59,14 +59,15 @@ impl ClockSkewMonitor {
     }
 
     /// The suspect clocks, given that this node's wall clock reads `wall_us`.
-    fn suspect_clocks(&self, state: &State, wall_us: i64) -> Vec<SuspectClock> {
+    fn suspect_clocks(&self, state: &State, wall_us: i64) -> Vec<NodeWithSuspectClock> {
         let own_us = wall_us.saturating_sub(self.monotonic_us());
         let stepped_us = own_us.saturating_sub(self.started_us);
         find_suspect_clocks(state, self.own, &self.member_offsets_us(state, own_us), stepped_us)
     }
 
     /// Estimates how far this node's clock is ahead of the true time, in microseconds, even if the
-    /// offset is too small to be suspect. An accepted clock counts as correct.
+    /// offset is too small to mark the clock as suspect. A clock whose offset was accepted with
+    /// `clock_accept` counts as correct.
     pub fn own_clock_error_us(&self, state: &State) -> i64 {
         let is_accepted =
             state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
@@ -77,9 +78,9 @@ impl ClockSkewMonitor {
         self.suspect_offset_us(state).or(error).unwrap_or(0)
     }
 
-    /// This node's wall clock, capped at the voters' median, so that one fast clock cannot expire
-    /// all tokens. Without a median, a forward step is trusted, because the machine may have been
-    /// suspended.
+    /// This node's wall clock, capped at the median of the voters' clocks, so that one fast clock
+    /// cannot expire all tokens. If no median is available, the local clock is trusted even after a
+    /// forward jump, because the machine may have been suspended.
     pub fn wall_for_expiry(&self, state: &State) -> Time {
         let wall_us = wall_now().0;
         let others = self.member_offsets_us(state, wall_us.saturating_sub(self.monotonic_us()));
@@ -147,7 +148,7 @@ impl ClockSkewMonitor {
     }
 }
 
-struct SuspectClock {
+struct NodeWithSuspectClock {
     node: u32,
     off_us: i64,
     text: String,
@@ -160,7 +161,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether a clock's offset exceeds the tolerance, both from zero and from any accepted offset.
+/// Whether a node's clock offset differs by more than the tolerance both from zero and from the
+/// offset that an operator accepted for the node, if there is one.
 fn exceeds_tolerance(state: &State, node: u32, off_us: i64) -> bool {
     let accepted = state.clocks.get(&node).and_then(|note| note.accepted_us);
     let far = |from: i64| off_us.saturating_sub(from).saturating_abs() > SUSPECT_US;
@@ -182,10 +184,10 @@ fn find_suspect_clocks(
     own: u32,
     ahead_us: &BTreeMap<u32, i64>,
     stepped_us: i64,
-) -> Vec<SuspectClock> {
+) -> Vec<NodeWithSuspectClock> {
     let Some(median) = median_voter_offset(state, ahead_us) else {
         let text = format!("{OWN_PREFIX} stepped by {} s", stepped_us / 1_000_000);
-        let own = SuspectClock { node: own, off_us: stepped_us, text };
+        let own = NodeWithSuspectClock { node: own, off_us: stepped_us, text };
         return Vec::from_iter(exceeds_tolerance(state, own.node, stepped_us).then_some(own));
     };
     let mut found = Vec::new();
@@ -200,11 +202,11 @@ fn find_suspect_clocks(
         if *node == own {
             found.insert(
                 0,
-                SuspectClock { node: own, off_us, text: format!("{OWN_PREFIX} {rest}") },
+                NodeWithSuspectClock { node: own, off_us, text: format!("{OWN_PREFIX} {rest}") },
             );
         } else {
             let text = format!("clock: the wall clock of node {node} {rest}");
-            found.push(SuspectClock { node: *node, off_us, text });
+            found.push(NodeWithSuspectClock { node: *node, off_us, text });
         }
     }
     found
@@ -216,7 +218,7 @@ mod tests {
     use tiebeam_core::node_notice::SuspectClockOffsets;
     use tiebeam_core::replicated_state::Member;
 
-    fn texts(found: Vec<SuspectClock>) -> Vec<String> {
+    fn texts(found: Vec<NodeWithSuspectClock>) -> Vec<String> {
         found.into_iter().map(|one| one.text).collect()
     }
 

@@ -30,8 +30,8 @@ impl CommitWaiters {
         receiver
     }
 
-    /// Wakes the waiters up to the index that `reached` returns. `reached` is called only if there
-    /// are waiters.
+    /// Wakes every waiter whose log index is at or below the result of the closure `reached`. The
+    /// closure is called only if there are waiters.
     pub fn wake_up_to(&self, reached: impl FnOnce() -> u64) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.by_index.is_empty() {

@@ -20,8 +20,8 @@ pub mod stop_notice;
 
 use crate::cluster::clock_skew::ClockSkewMonitor;
 use crate::cluster::peer::{PeerAddress, PeerDirectory, Peers};
-use crate::state::applied_state::AppliedState;
-use crate::state::raft_role::RaftRole;
+use crate::state::applied_state::AppliedStatePublisher;
+use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftPeerSender;
 use commit_waiters::CommitWaiters;
 use forwarded_call_registry::ForwardedCalls;
@@ -33,11 +33,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberProgress};
+use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::membership::RaftId;
-use tiebeam_executor::commit_wait::{self, CommitWait, MemberProgressSource};
+use tiebeam_executor::commit_wait::{self, MemberProgressSource, WaitForMembersToApply};
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::compaction::DurableHistoryRange;
 use tokio::sync::{Notify, watch};
@@ -58,12 +58,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct ClusterHandle {
     /// This node's raft id.
     pub raft_id: u64,
-    applied: Arc<AppliedState>,
+    applied: Arc<AppliedStatePublisher>,
     cluster_id: String,
     election_timeout: Duration,
     /// Member addresses from this node's settings. They override those in the configuration.
     addresses: BTreeMap<u32, String>,
-    role: watch::Receiver<RaftRole>,
+    role: watch::Receiver<RaftLeadershipView>,
     peers: OnceLock<Arc<Peers>>,
     reports: Mutex<BTreeMap<u64, MemberReport>>,
     commits: CommitWaiters,
@@ -92,9 +92,9 @@ pub struct ClusterHandle {
 }
 
 /// Lets the raft thread send to peers, without giving that thread access to the rest of `Cluster`.
-pub struct ClusterOutbox(pub Arc<ClusterHandle>);
+pub struct ClusterRaftSender(pub Arc<ClusterHandle>);
 
-impl RaftPeerSender for ClusterOutbox {
+impl RaftPeerSender for ClusterRaftSender {
     fn send(&self, to: u64, message: Vec<u8>) -> bool {
         self.0.peers.get().is_some_and(|peers| peers.send(to, FRAME_RAFT, message))
     }
@@ -144,18 +144,19 @@ pub fn member_address(state: &State, raft_id: u64) -> Option<String> {
     entry["address"].as_str().map(str::to_owned)
 }
 
-/// Counts a call as waiting for the members until it is dropped.
-pub struct CommitWaitGuard(Arc<ClusterHandle>);
+/// A guard that counts one call as waiting for the members to apply a change, until the guard is
+/// dropped.
+pub struct MemberWaitCountGuard(Arc<ClusterHandle>);
 
-impl CommitWaitGuard {
+impl MemberWaitCountGuard {
     /// Increments the number of waiting calls.
-    pub fn begin(cluster: &Arc<ClusterHandle>) -> CommitWaitGuard {
+    pub fn begin(cluster: &Arc<ClusterHandle>) -> MemberWaitCountGuard {
         cluster.waiting_calls.fetch_add(1, Ordering::Relaxed);
-        CommitWaitGuard(cluster.clone())
+        MemberWaitCountGuard(cluster.clone())
     }
 }
 
-impl Drop for CommitWaitGuard {
+impl Drop for MemberWaitCountGuard {
     fn drop(&mut self) {
         self.0.waiting_calls.fetch_sub(1, Ordering::Relaxed);
     }
@@ -176,8 +177,8 @@ impl ClusterHandle {
     pub fn new(
         raft_id: u64,
         cluster_id: String,
-        applied: Arc<AppliedState>,
-        role: watch::Receiver<RaftRole>,
+        applied: Arc<AppliedStatePublisher>,
+        role: watch::Receiver<RaftLeadershipView>,
         election_timeout: Duration,
         addresses: BTreeMap<u32, String>,
     ) -> ClusterHandle {
@@ -238,8 +239,8 @@ impl ClusterHandle {
         (is_member && self.is_online(leader)).then_some(leader)
     }
 
-    /// Records that everything committed before this process started is applied. The node may then
-    /// publish, send reports and serve reads.
+    /// Records that this node has applied every entry that was committed before this process
+    /// started. The node may then write `cluster.yaml`, send reports and serve reads.
     pub fn note_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
     }
@@ -270,16 +271,16 @@ impl ClusterHandle {
     /// Whether a node is a member that does not answer.
     pub fn is_offline(&self, node: u32) -> bool {
         self.applied.state().members.contains_key(&node)
-            && self.node_liveness(node) == NodeState::Offline
+            && self.node_liveness(node) == MemberLiveness::Offline
     }
 
     /// The node's liveness. A node that is not a member counts as offline.
-    pub fn node_liveness(&self, node: u32) -> NodeState {
+    pub fn node_liveness(&self, node: u32) -> MemberLiveness {
         let state = self.applied.state();
         match state.members.get(&node) {
-            Some(member) if member.joining => NodeState::Joining,
-            Some(member) if self.is_online(member.raft_id) => NodeState::Online,
-            _ => NodeState::Offline,
+            Some(member) if member.joining => MemberLiveness::Joining,
+            Some(member) if self.is_online(member.raft_id) => MemberLiveness::Online,
+            _ => MemberLiveness::Offline,
         }
     }
 
@@ -296,9 +297,9 @@ impl ClusterHandle {
     }
 
     /// A member's progress as the master knows it in this term.
-    fn member_progress(&self, raft_id: u64, term: u64) -> MemberProgress {
+    fn member_progress(&self, raft_id: u64, term: u64) -> MemberApplyProgress {
         let report = self.last_member_report(raft_id).filter(|report| report.term == term);
-        MemberProgress {
+        MemberApplyProgress {
             applied: report.map_or(0, |report| report.applied),
             online: self.is_online(raft_id) && !report.is_some_and(|report| report.log_stalls),
         }
@@ -356,8 +357,9 @@ impl ClusterHandle {
         move |raft_id| self.member_progress(raft_id, term)
     }
 
-    /// The highest index that needs no more waiting. Either every online member has applied it, or
-    /// it was reported as committed after `commit_wait_ms`.
+    /// The highest log index that callers no longer have to wait for. Either every online member
+    /// has applied that index, or the index was reported as committed after the timeout
+    /// `commit_wait_ms`.
     fn cluster_wide_committed_index(&self) -> u64 {
         match self.min_applied_index() {
             0 => 0,
@@ -365,7 +367,8 @@ impl ClusterHandle {
         }
     }
 
-    /// The index that every awaited member which is online has applied.
+    /// The highest log index that all other online members have applied, ignoring members that are
+    /// still joining. Returns 0 without a quorum.
     fn min_applied_index(&self) -> u64 {
         let term = self.role.borrow().term;
         commit_wait::lowest_applied_index(
@@ -375,8 +378,8 @@ impl ClusterHandle {
         )
     }
 
-    /// Whether the change at `index` counts as committed now. The answer then stays the same for
-    /// later callers.
+    /// Whether the change at `index` needs no more waiting, because every online member has applied
+    /// it or it was already reported as committed. Later callers get the same answer.
     pub fn is_committed(&self, index: u64) -> bool {
         self.cluster_wide_committed_index() >= index
     }
@@ -387,7 +390,7 @@ impl ClusterHandle {
         let begin = tokio::time::Instant::now();
         let elapsed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
         let state = self.applied.state();
-        let wait = CommitWait::begin(&state, self.role.borrow().leadership(), index, 0);
+        let wait = WaitForMembersToApply::begin(&state, self.role.borrow().leadership(), index, 0);
         let until = begin + Duration::from_micros(wait.deadline_us());
         if !wait.is_over(self.cluster_wide_committed_index(), 0) {
             let mut wakeup = self.commits.wait(index);
@@ -429,7 +432,8 @@ impl ClusterHandle {
     /// versions ignore the `leaving` flag and keep waiting.
     pub fn announce_shutdown(&self, report: MemberReport) {
         let Some(peers) = self.peers.get() else { return };
-        // The applied index counts only once this node has caught up after its start.
+        // Until this node has caught up after its start, send term 0, so that the master ignores
+        // the report's applied index.
         let term = if self.is_caught_up() { self.role.borrow().term } else { 0 };
         let last = MemberReport { term, leaving: true, ..report }.encode();
         for member in self.other_members() {
@@ -481,7 +485,7 @@ impl ClusterHandle {
         let Some(peers) = self.peers.get() else { return };
         let frame = histories.encode();
         for member in self.other_members() {
-            // A lost frame is harmless, because it is sent periodically.
+            // A lost frame is harmless, because this report is broadcast periodically.
             peers.send(member, FRAME_HISTORIES, frame.clone());
         }
     }

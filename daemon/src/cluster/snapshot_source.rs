@@ -2,7 +2,7 @@
 //! snapshots have replaced the file.
 
 use super::lock;
-use crate::local::raft_disk::DataDisk;
+use crate::local::raft_disk::FilesystemRaftDisk;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -48,14 +48,16 @@ impl OpenSnapshots {
 /// Whether the raft snapshot at `index` exists but is corrupt or unreadable. Without this check, a
 /// peer that fetches such a snapshot would fail and retry forever.
 pub fn is_snapshot_corrupt(data: &Path, index: u64) -> bool {
-    let read =
-        snapshot::read_and_verify(&mut DataDisk::new(data), &snapshot_path(SNAPSHOT_FOLDER, index));
+    let read = snapshot::read_and_verify(
+        &mut FilesystemRaftDisk::new(data),
+        &snapshot_path(SNAPSHOT_FOLDER, index),
+    );
     read.is_err_and(|error| error.to_finding().is_some())
 }
 
 /// Whether there is no newer snapshot than the one at `index`.
 pub fn is_newest_snapshot(data: &Path, index: u64) -> bool {
-    let all = snapshot::list_indices(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
+    let all = snapshot::list_indices(&mut FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER);
     all.is_ok_and(|all| all.last() == Some(&index))
 }
 
@@ -72,7 +74,7 @@ mod tests {
         let (folder, mark) = (ScratchFolder::new(), LogPosition { index: 7, term: 1 });
         let (data, meta) =
             (folder.path(), SnapshotMeta { position: mark, ..SnapshotMeta::default() });
-        snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta.clone(), b"state")
+        snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta.clone(), b"state")
             .expect("saved");
         assert!(!is_snapshot_corrupt(data, 7));
         let path = data.join(snapshot_path(SNAPSHOT_FOLDER, 7));
@@ -85,8 +87,10 @@ mod tests {
         // A directory in place of the file simulates a read error such as a bad sector.
         std::fs::create_dir(data.join(snapshot_path(SNAPSHOT_FOLDER, 9))).expect("made");
         assert!(is_snapshot_corrupt(data, 9));
-        snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, b"state").expect("saved");
-        let load = || snapshot::load_newest_intact(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
+        snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta, b"state")
+            .expect("saved");
+        let load =
+            || snapshot::load_newest_intact(&mut FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER);
         let loaded = load().expect("an older one serves");
         assert_eq!(
             (loaded.snapshot.map(|one| one.meta.position), loaded.findings.len()),

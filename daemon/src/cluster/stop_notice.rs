@@ -7,8 +7,8 @@ use tiebeam_proto::time::Time;
 
 /// The notice of a fatal error is valid for this long.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
-/// The notice of a normal shutdown is valid for this long. By then the member has either exited or
-/// restarted.
+/// The time for which a member's notice of a normal shutdown stays valid. After this time, the
+/// member has either exited or restarted.
 const SHUTDOWN_TTL: Duration = Duration::from_millis(1_500);
 /// The size limit of a reason, which is stored in a history record.
 const TEXT_BYTES_MAX: usize = 300;

@@ -1,7 +1,7 @@
 //! Returns a device to service after the job that has a hold (reservation) on the device has ended,
 //! whatever the job's outcome.
 
-use super::root_job_runner::ControllerJobRequest;
+use super::root_job_runner::AutomaticRootJobRequest;
 use serde_json::json;
 use tiebeam_core::State;
 
@@ -25,8 +25,8 @@ impl DeviceReservedByJob {
         state.live_job(&self.job).is_none_or(|job| job.has_ended())
     }
 
-    pub fn to_return_job(&self) -> ControllerJobRequest {
-        ControllerJobRequest {
+    pub fn to_return_job(&self) -> AutomaticRootJobRequest {
+        AutomaticRootJobRequest {
             name: "device_return",
             params: json!({"device": self.device, "after": self.job}),
             reason: format!("after job {}", self.job),

@@ -1,32 +1,32 @@
 //! Deletes a firmware snapshot when its `expires` has passed.
 
-use super::root_job_runner::ControllerJobRequest;
+use super::root_job_runner::AutomaticRootJobRequest;
 use serde_json::json;
 use tiebeam_core::State;
 use tiebeam_proto::time::Time;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ExpiringFirmwareSnapshot {
+pub(super) struct FirmwareSnapshotExpiry {
     name: String,
     expires: Time,
 }
 
-pub(super) fn expiring_snapshots(state: &State) -> impl Iterator<Item = ExpiringFirmwareSnapshot> {
+pub(super) fn expiring_snapshots(state: &State) -> impl Iterator<Item = FirmwareSnapshotExpiry> {
     let snapshots =
         state.config.get_by_segments(&["firmware", "snapshots"]).and_then(|node| node.as_map());
     snapshots.into_iter().flat_map(|map| map.iter()).filter_map(|(name, entry)| {
         let expires = Time::parse(entry.string_field("expires")?)?;
-        Some(ExpiringFirmwareSnapshot { name: name.to_string(), expires })
+        Some(FirmwareSnapshotExpiry { name: name.to_string(), expires })
     })
 }
 
-impl ExpiringFirmwareSnapshot {
+impl FirmwareSnapshotExpiry {
     pub fn has_expired(&self, now: Time) -> bool {
         now >= self.expires
     }
 
-    pub fn to_delete_job(&self) -> ControllerJobRequest {
-        ControllerJobRequest {
+    pub fn to_delete_job(&self) -> AutomaticRootJobRequest {
+        AutomaticRootJobRequest {
             name: "firmware_snapshot_delete",
             params: json!({"name": self.name}),
             reason: "expired".to_owned(),

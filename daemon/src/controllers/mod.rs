@@ -10,8 +10,8 @@ mod root_job_runner;
 
 use crate::engine::Engine;
 use device_return::DeviceReservedByJob;
-use firmware_snapshot_expiry::ExpiringFirmwareSnapshot;
-use root_job_runner::ControllerJobRequest;
+use firmware_snapshot_expiry::FirmwareSnapshotExpiry;
+use root_job_runner::AutomaticRootJobRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,16 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A job that the configuration requires, either immediately or at a later time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum ControllerJob {
+enum AutoStartedJob {
     Return(DeviceReservedByJob),
-    Expiry(ExpiringFirmwareSnapshot),
+    Expiry(FirmwareSnapshotExpiry),
 }
 
-impl ControllerJob {
-    fn all_from_state(state: &State) -> BTreeSet<ControllerJob> {
-        let returns = device_return::held_devices(state).map(ControllerJob::Return);
+impl AutoStartedJob {
+    fn all_from_state(state: &State) -> BTreeSet<AutoStartedJob> {
+        let returns = device_return::held_devices(state).map(AutoStartedJob::Return);
         let expiries =
-            firmware_snapshot_expiry::expiring_snapshots(state).map(ControllerJob::Expiry);
+            firmware_snapshot_expiry::expiring_snapshots(state).map(AutoStartedJob::Expiry);
         returns.chain(expiries).collect()
     }
 
@@ -40,15 +40,15 @@ impl ControllerJob {
     /// suspected to be wrong.
     fn is_due(&self, state: &State, now: Option<Time>) -> bool {
         match self {
-            ControllerJob::Return(device) => device.is_due_for_return(state),
-            ControllerJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
+            AutoStartedJob::Return(device) => device.is_due_for_return(state),
+            AutoStartedJob::Expiry(snapshot) => now.is_some_and(|now| snapshot.has_expired(now)),
         }
     }
 
-    fn to_root_job(&self) -> ControllerJobRequest {
+    fn to_root_job(&self) -> AutomaticRootJobRequest {
         match self {
-            ControllerJob::Return(device) => device.to_return_job(),
-            ControllerJob::Expiry(snapshot) => snapshot.to_delete_job(),
+            AutoStartedJob::Return(device) => device.to_return_job(),
+            AutoStartedJob::Expiry(snapshot) => snapshot.to_delete_job(),
         }
     }
 }
@@ -57,7 +57,7 @@ impl ControllerJob {
 pub async fn run_controllers(engine: Arc<Engine>) {
     let mut due_jobs = BTreeSet::new();
     let mut last_revisions = [None; 2];
-    let mut tasks: BTreeMap<ControllerJob, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut tasks: BTreeMap<AutoStartedJob, AbortOnDropHandle<()>> = BTreeMap::new();
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         let state = engine.applied.state();
         if !engine.is_master() {
@@ -73,9 +73,10 @@ pub async fn run_controllers(engine: Arc<Engine>) {
             .map(|name| state.config.get_by_segments(&[name]).map(|node| node.revision()));
         if last_revisions != revisions {
             last_revisions = revisions;
-            due_jobs = ControllerJob::all_from_state(&state);
+            due_jobs = AutoStartedJob::all_from_state(&state);
         }
-        // A task ends only by a panic, and is started again below.
+        // Drop the tasks that are no longer needed or have ended. A task ends only if it panics,
+        // and the loop below then starts it again.
         tasks.retain(|due_job, task| due_jobs.contains(due_job) && !task.is_finished());
         for due_job in due_jobs.iter().filter(|due_job| due_job.is_due(&state, now)) {
             tasks.entry(due_job.clone()).or_insert_with(|| {

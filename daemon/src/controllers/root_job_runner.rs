@@ -1,5 +1,5 @@
-//! Runs a job as the user root on behalf of a controller, and retries the job for as long as State
-//! requires it.
+//! Runs a job as the user root on behalf of a controller. The job is repeated until the replicated
+//! state shows that it is no longer needed.
 
 use super::POLL_INTERVAL;
 use crate::engine::Engine;
@@ -13,17 +13,18 @@ use tiebeam_proto::Outcome;
 const FIRST_RETRY: Duration = Duration::from_secs(60);
 const LONGEST_RETRY: Duration = Duration::from_secs(3600);
 
-pub(super) struct ControllerJobRequest {
+pub(super) struct AutomaticRootJobRequest {
     pub name: &'static str,
     pub params: Value,
     pub reason: String,
-    /// The device under which the `problems` job lists a failed attempt of this job.
+    /// The reserved device that this job returns to service, if any. If an attempt fails, the
+    /// `problems` job reports the error for this device.
     pub held_device: Option<String>,
 }
 
 /// Runs the job repeatedly, with exponential backoff, and never returns. The controller aborts this
 /// task once the job has had its effect.
-pub(super) async fn retry_until_aborted(engine: Arc<Engine>, job: ControllerJobRequest) {
+pub(super) async fn retry_until_aborted(engine: Arc<Engine>, job: AutomaticRootJobRequest) {
     let mut pause = FIRST_RETRY;
     let mut retry_error = None;
     loop {

@@ -1,7 +1,7 @@
 //! Event subscriptions for clients that poll, each with its filter and cursor.
 //!
-//! The events are stored in `AppliedState`. `rpc_methods/event_subscriptions.rs` matches them to
-//! subscriptions.
+//! The events are stored in `AppliedStatePublisher`. `rpc_methods/event_subscriptions.rs` matches
+//! them to subscriptions.
 
 use crate::state::job_progress::ProgressUpdate;
 use serde_json::Value;
@@ -25,16 +25,17 @@ const JOBS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct SubscriptionFilter {
-    jobs: JobSelector,
+    jobs: SubscriptionJobFilter,
     kinds: BTreeSet<String>,
     /// Events are delivered after this cursor. `None` means only future events.
     pub since: Option<(u64, u32)>,
-    /// Whether events name their job's parent, and a job in the filter includes its child jobs.
+    /// Whether child jobs are reported. If so, each event of a child job names the parent job, and
+    /// selecting a job in the filter also selects its children.
     pub parts: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum JobSelector {
+enum SubscriptionJobFilter {
     All,
     Mine,
     Named(BTreeSet<String>),
@@ -49,7 +50,7 @@ impl SubscriptionFilter {
     /// A key is unknown or its value is invalid. The error names the key.
     pub fn parse(value: &Value) -> Result<SubscriptionFilter, RpcError> {
         let mut filter = SubscriptionFilter {
-            jobs: JobSelector::Mine,
+            jobs: SubscriptionJobFilter::Mine,
             kinds: BTreeSet::new(),
             since: None,
             parts: false,
@@ -100,17 +101,18 @@ impl SubscriptionFilter {
     /// Whether `user`'s filter selects this job, which belongs to `owner`.
     fn matches_job(&self, user: &str, owner: &str, job: &str) -> bool {
         match &self.jobs {
-            JobSelector::All => true,
-            JobSelector::Mine => owner == user,
-            JobSelector::Named(ids) => self.parts || ids.contains(job),
+            SubscriptionJobFilter::All => true,
+            SubscriptionJobFilter::Mine => owner == user,
+            SubscriptionJobFilter::Named(ids) => self.parts || ids.contains(job),
         }
     }
 
-    /// Returns true if the filter lists one of `jobs`, or does not select jobs by id. If the filter
-    /// includes child jobs (`parts`), this is the only check of the job ids.
+    /// Returns true if the filter lists one of `jobs`, or does not select jobs by id. For a filter
+    /// that includes child jobs (`parts`), `matches_event` accepts every job id, so the caller must
+    /// check the job and its ancestors with this method.
     pub fn matches_any_job(&self, jobs: &[String]) -> bool {
         match &self.jobs {
-            JobSelector::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
+            SubscriptionJobFilter::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
             _ => true,
         }
     }
@@ -138,15 +140,15 @@ impl SubscriptionFilter {
 /// The maximum length of a job id.
 const ID_BYTES_MAX: usize = 64;
 
-fn parse_jobs(value: &Value) -> Option<JobSelector> {
+fn parse_jobs(value: &Value) -> Option<SubscriptionJobFilter> {
     match value {
-        Value::Null => Some(JobSelector::Mine),
-        Value::String(word) if word == "mine" => Some(JobSelector::Mine),
-        Value::String(word) if word == "all" => Some(JobSelector::All),
+        Value::Null => Some(SubscriptionJobFilter::Mine),
+        Value::String(word) if word == "mine" => Some(SubscriptionJobFilter::Mine),
+        Value::String(word) if word == "all" => Some(SubscriptionJobFilter::All),
         Value::Array(ids) if ids.len() <= JOBS_MAX => {
             let ids = ids.iter().map(|id| id.as_str().filter(|id| id.len() <= ID_BYTES_MAX));
             let ids = ids.map(|id| id.map(str::to_owned));
-            ids.collect::<Option<BTreeSet<_>>>().map(JobSelector::Named)
+            ids.collect::<Option<BTreeSet<_>>>().map(SubscriptionJobFilter::Named)
         }
         _ => None,
     }
@@ -174,8 +176,8 @@ pub fn format_cursor(cursor: (u64, u32)) -> String {
 pub struct SubscriberCursor {
     /// The position of the last delivered event.
     pub cursor: (u64, u32),
-    /// The number of progress updates that had been published at this position. Those updates are
-    /// not delivered.
+    /// The total number of progress updates published when the subscriber reached this position.
+    /// Only later updates are delivered.
     pub progress_count: u64,
 }
 

@@ -22,16 +22,18 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{Outcome, canonical, report};
 use tiebeamd_store::history::{
-    HistoryError, HistoryFilter, IndexFields, PAGE_RECORDS_MAX, RecordSelection, changes_path,
+    HistoryError, HistoryFilter, HistoryRecordTypeFilter, IndexFields, PAGE_RECORDS_MAX,
+    changes_path,
 };
 
-/// The maximum difference between the time under which a record is indexed and the time that the
-/// record reports. The two differ because a config change is indexed by its commit timestamp, and
-/// an event that a node observed is indexed among its neighbouring records.
+/// The maximum difference between a record's time in the index and the time in the record itself. A
+/// config change is indexed by its commit timestamp, and an event that a node observed is indexed
+/// by the times of the records around it.
 const MARGIN_US: i64 = 60_000_000;
 /// Clock offsets up to this size are not corrected.
 const TOLERANCE_US: i64 = 1_000_000;
-/// The maximum number of clock steps that are used to correct times.
+/// The maximum number of `clock_step` events (jumps of the master's wall clock) that are used to
+/// correct the times of records.
 const STEPS_MAX: usize = 1000;
 /// The maximum number of config changes that are buffered for sorting by revision. Sorting is
 /// needed because one log entry can archive many changes, in job id order.
@@ -39,7 +41,7 @@ const UNSORTED_MAX: usize = 20_000;
 /// The maximum number of pages of same-named jobs that are searched for a successful one.
 const SEARCH_PAGES_MAX: usize = 20;
 
-/// Scans the history up to the last record that a fixed State knows.
+/// Scans the history, but only up to the newest record as of the given replicated state.
 pub struct HistoryScanner<'a> {
     engine: &'a Engine,
     state: Arc<State>,
@@ -48,12 +50,13 @@ pub struct HistoryScanner<'a> {
     steps: OnceCell<Vec<(u64, Seen)>>,
 }
 
-/// The records between two steps of the clock.
+/// A range of history records between two jumps of the master's wall clock.
 struct RecordsBetweenClockSteps {
     first: u64,
     last: u64,
     off_us: i64,
-    /// The time of the clock step that ends this span, and the offset after that step.
+    /// The time of the clock jump that follows these records, and the clock's offset after that
+    /// jump.
     next: Option<(Time, i64)>,
 }
 
@@ -83,8 +86,8 @@ impl RecordsBetweenClockSteps {
             since: query.since.map(|since| shifted(since, self.off_us.min(next_us) - MARGIN_US)),
             until: query.until.map(|until| shifted(until, self.off_us.max(next_us) + MARGIN_US)),
             subjects: match query.events {
-                [] => RecordSelection::Notable,
-                words => RecordSelection::Events(words),
+                [] => HistoryRecordTypeFilter::Notable,
+                words => HistoryRecordTypeFilter::Events(words),
             },
             name: query.name.map(str::to_owned),
             node: query.node,
@@ -130,8 +133,8 @@ impl<'a> HistoryScanner<'a> {
         Ok(Continue(()))
     }
 
-    /// Like `visit_index_backwards`, but also visits config changes whose commit timestamp is after
-    /// the filter's end.
+    /// Like `visit_index_backwards`, but also visits config changes that were committed after
+    /// `filter.until`.
     fn visit_period_backwards<T>(
         &self,
         filter: HistoryFilter,
@@ -139,7 +142,8 @@ impl<'a> HistoryScanner<'a> {
         last: u64,
         mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
-        let until = filter.until.filter(|_| !matches!(filter.subjects, RecordSelection::Events(_)));
+        let until =
+            filter.until.filter(|_| !matches!(filter.subjects, HistoryRecordTypeFilter::Events(_)));
         for (index, facts) in self.late_committed_changes(until, owner, last)? {
             let fits = index >= filter.first_record
                 && filter.name.as_ref().is_none_or(|name| *name == facts.name);
@@ -166,8 +170,9 @@ impl<'a> HistoryScanner<'a> {
         numbered.filter(|(_, record)| is_visible(record)).collect()
     }
 
-    /// The config changes that ended by `until` but are indexed under a later time, newest first.
-    /// The last changes before an outage get their commit timestamp only when the cluster is back.
+    /// The config changes whose jobs ended by `until`, but which the history index lists under a
+    /// later time, newest first. This happens to the last changes before an outage, which get their
+    /// commit timestamp only when the cluster is back.
     fn late_committed_changes(
         &self,
         until: Option<Time>,
@@ -177,7 +182,7 @@ impl<'a> HistoryScanner<'a> {
         let Some(until) = until else { return Ok(Vec::new()) };
         let history = &self.engine.history;
         let filter = HistoryFilter {
-            subjects: RecordSelection::Changes,
+            subjects: HistoryRecordTypeFilter::Changes,
             until: Some(until),
             ..HistoryFilter::default()
         };
@@ -202,7 +207,8 @@ impl<'a> HistoryScanner<'a> {
         Ok(late)
     }
 
-    /// Splits the history at the clock steps. The newest span comes first.
+    /// Splits the history into spans at the points where the master's wall clock jumped. The newest
+    /// span comes first.
     fn clock_spans(&self) -> Result<Vec<RecordsBetweenClockSteps>, JobError> {
         let mut spans = Vec::new();
         let mut span = RecordsBetweenClockSteps {
@@ -321,8 +327,11 @@ impl HistoryReader for HistoryScanner<'_> {
             Ok::<_, JobError>(canonical.map_or(Continue(()), |bytes| offer(index, &bytes)))
         };
         let until = query.until.map(|until| Time(until.0.saturating_add(MARGIN_US)));
-        let filter =
-            HistoryFilter { subjects: RecordSelection::Changes, until, ..HistoryFilter::default() };
+        let filter = HistoryFilter {
+            subjects: HistoryRecordTypeFilter::Changes,
+            until,
+            ..HistoryFilter::default()
+        };
         let mut unsorted: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
         let mut expected = last.min(self.state.revision - self.state.uncommitted.len() as u64);
         let end =
@@ -355,12 +364,14 @@ impl HistoryReader for HistoryScanner<'_> {
         }
         let mut steps = Vec::new();
         let filter = HistoryFilter {
-            subjects: RecordSelection::Events(&["clock_step"]),
+            subjects: HistoryRecordTypeFilter::Events(&["clock_step"]),
             ..HistoryFilter::default()
         };
         let _ =
             self.visit_index_backwards(filter, None, self.state.chain.index, |index, facts| {
-                // An old index lacks the event's name, and stores the size of the step in `note`.
+                // An index from an older version lacks event names, so other events can match the
+                // filter too. Read only the records whose `note` is a number, because a
+                // `clock_step` event stores the size of the clock's jump there.
                 if facts.note.parse::<i64>().is_ok() {
                     let seen = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
                     steps.extend(

@@ -8,10 +8,10 @@ const WINDOW: Duration = Duration::from_secs(3600);
 
 /// Tracks each user's usage in the current hour.
 #[derive(Default)]
-pub struct PerUserHourlyQuota(Mutex<QuotaWindow>);
+pub struct PerUserHourlyQuota(Mutex<HourlyUserQuotaUsage>);
 
 #[derive(Default)]
-struct QuotaWindow {
+struct HourlyUserQuotaUsage {
     began: Option<Instant>,
     used: HashMap<String, usize>,
 }
@@ -25,7 +25,7 @@ impl PerUserHourlyQuota {
     fn try_consume_at(&self, now: Instant, user: &str, amount: usize, limit: usize) -> bool {
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if window.began.is_none_or(|began| now - began >= WINDOW) {
-            *window = QuotaWindow { began: Some(now), used: HashMap::new() };
+            *window = HourlyUserQuotaUsage { began: Some(now), used: HashMap::new() };
         }
         let used = window.used.entry(user.to_owned()).or_default();
         let fits = *used + amount <= limit;

@@ -1,8 +1,8 @@
 //! Distinguishes an account's jobs from those of a deleted account with the same name.
 //!
-//! Records contain only the user name, so an account owns the jobs with its name from a certain job
-//! sequence number on. From feature level 9 on, State stores that number. For an older account, the
-//! number is that of the job that created the account.
+//! Records contain only the user name. Each account therefore has a first job sequence number, and
+//! does not own earlier jobs with the same user name. From feature level 9 on, State stores that
+//! number. For an older account, the sequence number of the job that created the account is used.
 
 use super::{Engine, record_lookup};
 use std::collections::HashMap;
@@ -45,10 +45,12 @@ impl Engine {
         let is_final = has_no_gaps || self.is_master();
         let first = match record_lookup::find_revision_record(self, revision) {
             Ok(Some(record)) => parse_job_id(&record.job).map_or(u64::MAX, |(_, number)| number),
-            // The record that created the account was deleted by retention, and so were the older
-            // records of any former account with this name.
+            // Retention deleted the record that created the account, and also the older records of
+            // any former account with this name. So all remaining jobs under this name are the
+            // user's own.
             Ok(None) if is_final => 0,
-            // Until the record is available, no earlier job counts as the user's own.
+            // The record that created the account cannot be read yet. Until it can, treat none of
+            // the existing jobs as this user's.
             Ok(None) | Err(_) => return state.last_job,
         };
         let mut cache = cache();

@@ -13,7 +13,7 @@ use tiebeamd_front::service_trait::RpcCallContext;
 const LIFETIMES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(120));
 const PER_USER_MAX: usize = 64;
 
-pub struct LoginCodeGrant {
+pub struct LoginOrDownloadCodeGrant {
     /// The call that asked for the code.
     pub call: RpcCallContext,
     /// The job id and command key of the output that the code may download, or `None` for a login
@@ -23,21 +23,24 @@ pub struct LoginCodeGrant {
 
 /// The issued one-time codes, as a map from a code's hash to its expiry and grant.
 #[derive(Default)]
-pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, LoginCodeGrant)>>);
+pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, LoginOrDownloadCodeGrant)>>);
 
 impl LoginCodes {
-    fn lock_and_prune(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, LoginCodeGrant)>> {
+    fn lock_and_prune(
+        &self,
+    ) -> MutexGuard<'_, BTreeMap<String, (Instant, LoginOrDownloadCodeGrant)>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, (end, _)| Instant::now() < *end);
         all
     }
 
     /// Issues a new code, unless the user has too many.
-    pub fn issue(&self, grant: LoginCodeGrant) -> Option<String> {
+    pub fn issue(&self, grant: LoginOrDownloadCodeGrant) -> Option<String> {
         let (mut all, code) =
             (self.lock_and_prune(), tiebeam_proto::canonical::hex(&random_bytes::<16>().ok()?));
-        let user =
-            |grant: &LoginCodeGrant| grant.call.caller.as_ref().map(|caller| caller.user.clone());
+        let user = |grant: &LoginOrDownloadCodeGrant| {
+            grant.call.caller.as_ref().map(|caller| caller.user.clone())
+        };
         if all.values().filter(|(_, other)| user(other) == user(&grant)).count() >= PER_USER_MAX {
             return None;
         }
@@ -47,7 +50,7 @@ impl LoginCodes {
     }
 
     /// Consumes a code and returns its grant.
-    pub fn redeem(&self, code: &str) -> Option<LoginCodeGrant> {
+    pub fn redeem(&self, code: &str) -> Option<LoginOrDownloadCodeGrant> {
         self.lock_and_prune().remove(&hash_one_time_secret(code)).map(|(_, grant)| grant)
     }
 }

@@ -6,7 +6,7 @@ use crate::auth;
 use std::sync::Arc;
 use tiebeam_core::raft_proposal::{Body, PasswordRehashProposal};
 use tiebeam_core::{State, general_settings};
-use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, LoginStatus};
+use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, WebSocketLoginValidity};
 
 /// Builds the caller for a user who authenticated with a one-time secret. Returns `None` if there
 /// is no such user.
@@ -46,13 +46,17 @@ pub fn accepts_client_certs(state: &State) -> bool {
 }
 
 /// Whether a login is valid, revoked or expired, according to this node's State.
-pub fn login_status(engine: &Engine, caller: &AuthenticatedCaller) -> LoginStatus {
+pub fn login_status(engine: &Engine, caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
     login_status_at(&engine.applied.state(), engine.applied.cluster_time_us(), caller)
 }
 
 /// Checks whether a login is valid, revoked or expired. Expiry uses cluster time, as it did when
 /// the user logged in, because the wall clocks of two nodes may be years apart.
-fn login_status_at(state: &State, clock_us: u64, caller: &AuthenticatedCaller) -> LoginStatus {
+fn login_status_at(
+    state: &State,
+    clock_us: u64,
+    caller: &AuthenticatedCaller,
+) -> WebSocketLoginValidity {
     let revoked = match &caller.via {
         AuthMethod::Bearer { token_id } => auth::bearer_token::is_revoked(state, token_id),
         AuthMethod::Certificate { .. } => !accepts_client_certs(state),
@@ -60,18 +64,18 @@ fn login_status_at(state: &State, clock_us: u64, caller: &AuthenticatedCaller) -
     };
     let same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);
     if revoked || !same || !state.is_user_enabled(&caller.user) {
-        return LoginStatus::Revoked;
+        return WebSocketLoginValidity::Revoked;
     }
     if caller.expires_us.is_some_and(|end_us| end_us <= clock_us) {
-        return LoginStatus::Expired;
+        return WebSocketLoginValidity::Expired;
     }
-    LoginStatus::Valid
+    WebSocketLoginValidity::Valid
 }
 
 /// Resolves only when the login is revoked.
 pub async fn wait_until_login_revoked(engine: &Engine, caller: &AuthenticatedCaller) {
     let mut changes = engine.applied.watch_cluster_changes();
-    while login_status(engine, caller) != LoginStatus::Revoked {
+    while login_status(engine, caller) != WebSocketLoginValidity::Revoked {
         if changes.changed().await.is_err() {
             return std::future::pending().await;
         }
@@ -112,10 +116,10 @@ mod tests {
             expires_us: Some(5_000),
             credential_revision: state.user_entry_revision("admin").expect("there is an admin"),
         };
-        assert_eq!(login_status_at(&state, 4_999, &caller), LoginStatus::Valid);
-        assert_eq!(login_status_at(&state, 5_000, &caller), LoginStatus::Expired);
+        assert_eq!(login_status_at(&state, 4_999, &caller), WebSocketLoginValidity::Valid);
+        assert_eq!(login_status_at(&state, 5_000, &caller), WebSocketLoginValidity::Expired);
         let mut ended = state;
         ended.revoked.insert(Arc::from("t"), 5_000);
-        assert_eq!(login_status_at(&ended, 4_999, &caller), LoginStatus::Revoked);
+        assert_eq!(login_status_at(&ended, 4_999, &caller), WebSocketLoginValidity::Revoked);
     }
 }

@@ -23,25 +23,25 @@ pub mod wait_limits;
 
 use crate::auth::Authenticator;
 use crate::engine::inflight_locks::InflightJobLockTable;
-use crate::engine::published_revision::PublishedRevision;
+use crate::engine::published_revision::ClusterYamlRevisionWatch;
 use crate::engine::unrecorded_read_results::VolatileResults;
 use crate::engine::wait_limits::WaitingCallLimiter;
-use crate::local::disk_space::DiskSpace;
+use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::Identity;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
-use crate::state::applied_state::AppliedState;
+use crate::state::applied_state::AppliedStatePublisher;
 use crate::state::metrics::Metrics;
 use crate::state::proposer::Proposer;
-use crate::state::raft_role::RaftRole;
+use crate::state::raft_role::RaftLeadershipView;
 use arc_swap::ArcSwap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeamd_front::tls_config::ClientListenerTlsConfig;
 use tiebeamd_host::CommandHost;
-use tiebeamd_store::history::{History, HistoryHandle};
+use tiebeamd_store::history::{History, HistoryWriterHandle};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -55,7 +55,7 @@ pub struct Engine {
     /// The node's keys.
     pub keys: Arc<NodeKeys>,
     /// The replicated State as of the last applied entry.
-    pub applied: Arc<AppliedState>,
+    pub applied: Arc<AppliedStatePublisher>,
     /// Proposes entries to the raft log.
     pub proposer: Proposer,
     /// This node's view of the other members, and its connections to them.
@@ -63,16 +63,16 @@ pub struct Engine {
     /// The information that each other member last reported about itself, by node id.
     pub members_facts: ArcSwap<std::collections::BTreeMap<u32, serde_json::Value>>,
     /// This node's raft role.
-    pub role: watch::Receiver<RaftRole>,
+    pub role: watch::Receiver<RaftLeadershipView>,
     /// Read access to the history.
     pub history: History,
     /// The handle of the thread that writes the history.
-    pub history_thread: HistoryHandle,
+    pub history_thread: HistoryWriterHandle,
     pub job_files: Arc<tiebeamd_store::job_yaml::JobFileMetrics>,
     /// Runs processes on this node.
     pub host: CommandHost,
     /// The child process that polls devices.
-    pub probe: probe_process::ProbeHandle,
+    pub probe: probe_process::DeviceProbeProcessHandle,
     /// This member's firmware files.
     pub image_store: Arc<tiebeamd_store::firmware_images::ImageStore>,
     /// The last errors of the background work that this master is retrying.
@@ -96,9 +96,9 @@ pub struct Engine {
     pub read_parameters: hourly_quota::PerUserHourlyQuota,
     /// Per-user quota for logouts. It applies while State is near its limit of revoked tokens.
     pub logouts: hourly_quota::PerUserHourlyQuota,
-    pub published: PublishedRevision,
+    pub published: ClusterYamlRevisionWatch,
     /// Monitors the free disk space.
-    pub space: Arc<DiskSpace>,
+    pub space: Arc<DiskSpaceMonitor>,
     pub metrics: Arc<Metrics>,
     /// The certificate that clients see.
     pub tls: Arc<ClientListenerTlsConfig>,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{ProbeRequest, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollProbeMessage, SurveyResult};
 use tiebeamd_probe::{INHERITED_ENV, PAUSE_AFTER_DENIAL, SUBCOMMAND, SURVEY};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -29,7 +29,7 @@ pub const TIMEOUT_MARGIN: Duration = Duration::from_secs(4);
 type PendingRequest = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
 
 /// A handle for sending read-only device requests to the probe process.
-pub struct ProbeHandle {
+pub struct DeviceProbeProcessHandle {
     requests: mpsc::Sender<PendingRequest>,
     /// Notified when a probe request exceeds its timeout, so that the hung probe process is
     /// replaced.
@@ -55,14 +55,14 @@ pub async fn create_device_action_dir(data: &Path) -> PathBuf {
     folder
 }
 
-impl ProbeHandle {
+impl DeviceProbeProcessHandle {
     /// Creates the handle without starting a process. `program` is the daemon's executable.
-    pub fn new(program: PathBuf, data: &Path) -> ProbeHandle {
+    pub fn new(program: PathBuf, data: &Path) -> DeviceProbeProcessHandle {
         let (requests, receiver) = mpsc::channel(1);
         let is_stuck = Arc::new(Notify::new());
         let task = supervise_probe(program, data.join(FOLDER), receiver, is_stuck.clone());
         tokio::spawn(crate::state::task_supervisor::stop_on_panic("probe", task));
-        ProbeHandle {
+        DeviceProbeProcessHandle {
             requests,
             is_stuck,
             permits: Semaphore::new(SURVEYS_MAX),
@@ -74,7 +74,7 @@ impl ProbeHandle {
     ///
     /// # Errors
     /// The probe cannot be started, has exited, or does not respond.
-    pub async fn request(&self, mut request: ProbeRequest) -> SurveyResult {
+    pub async fn request(&self, mut request: DevicePollProbeMessage) -> SurveyResult {
         let failed = |why: &str| {
             DeviceCheckFailureKind::Failed.into_failure(format!("the node's probe process {why}"))
         };

@@ -2,17 +2,17 @@
 
 use tokio::sync::watch;
 
-pub struct PublishedRevision {
+pub struct ClusterYamlRevisionWatch {
     revision: watch::Sender<u64>,
 }
 
-impl Default for PublishedRevision {
-    fn default() -> PublishedRevision {
-        PublishedRevision { revision: watch::Sender::new(0) }
+impl Default for ClusterYamlRevisionWatch {
+    fn default() -> ClusterYamlRevisionWatch {
+        ClusterYamlRevisionWatch { revision: watch::Sender::new(0) }
     }
 }
 
-impl PublishedRevision {
+impl ClusterYamlRevisionWatch {
     /// Records that this config revision has been written to `cluster.yaml`.
     pub fn set(&self, revision: u64) {
         self.revision.send_replace(revision);

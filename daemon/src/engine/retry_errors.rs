@@ -11,7 +11,8 @@ type Reasons = BTreeMap<(&'static str, String), String>;
 #[derive(Clone, Default)]
 pub struct LastErrorByTask(Arc<Mutex<Reasons>>);
 
-/// The entry for one subject's last error. It is removed when the retrying task drops this value.
+/// A handle through which a retrying task records its last error. Dropping the handle removes the
+/// error.
 pub struct RetryErrorSlot(LastErrorByTask, (&'static str, String));
 
 impl LastErrorByTask {
@@ -19,7 +20,8 @@ impl LastErrorByTask {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Creates the slot for a subject. No error is recorded yet.
+    /// Creates the handle through which a retrying task records its last error, under the key
+    /// `kind` and `subject`. No error is recorded yet.
     pub fn create_slot(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
         RetryErrorSlot(self.clone(), (kind, subject))
     }

@@ -46,8 +46,9 @@ struct UnrecordedReadResult {
 }
 
 impl VolatileResults {
-    /// Creates an empty store for a node that started in raft term `term`. Only a leader issues job
-    /// ids, so each restart has a later term, and no id is reused.
+    /// Creates an empty store whose job ids are derived from `term`, the raft term in which this
+    /// node started. Only a leader issues job ids, so a node that has issued any restarts in a
+    /// later term and never reuses an id.
     pub fn new(node: u32, term: u64) -> VolatileResults {
         let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
         VolatileResults {

@@ -4,7 +4,7 @@ use crate::auth::{Account, UserAccountLookup};
 use crate::cluster::ClusterHandle;
 use crate::engine::login_validity::accepts_client_certs;
 use crate::local::certificate::is_user_name;
-use crate::state::applied_state::AppliedState;
+use crate::state::applied_state::AppliedStatePublisher;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
@@ -14,14 +14,14 @@ use tiebeamd_front::service_trait::ClientCertificate;
 
 /// The users of the applied State.
 pub struct AppliedUserDirectory {
-    applied: Arc<AppliedState>,
+    applied: Arc<AppliedStatePublisher>,
     cluster: Arc<ClusterHandle>,
     cluster_id: String,
 }
 
 impl AppliedUserDirectory {
     pub fn new(
-        applied: Arc<AppliedState>,
+        applied: Arc<AppliedStatePublisher>,
         cluster: Arc<ClusterHandle>,
         cluster_id: String,
     ) -> AppliedUserDirectory {

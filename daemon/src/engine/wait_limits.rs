@@ -18,7 +18,7 @@ struct WaitingCallCounts {
 }
 
 /// Counts one waiting call until it is dropped.
-pub struct WaitPermit {
+pub struct WaitingCallPermit {
     waiting: Arc<WaitingCallLimiter>,
     user: String,
 }
@@ -32,7 +32,10 @@ impl WaitingCallLimiter {
     ///
     /// # Errors
     /// `too_busy` if the user's or the node's limit is reached.
-    pub fn acquire(self: &Arc<WaitingCallLimiter>, user: &str) -> Result<WaitPermit, RpcError> {
+    pub fn acquire(
+        self: &Arc<WaitingCallLimiter>,
+        user: &str,
+    ) -> Result<WaitingCallPermit, RpcError> {
         let mut counts = self.lock_counts();
         let of_user = counts.by_user.get(user).copied().unwrap_or(0);
         if of_user >= WAITING_PER_USER_MAX || counts.all >= WAITING_PER_NODE_MAX {
@@ -45,7 +48,7 @@ impl WaitingCallLimiter {
         }
         counts.all += 1;
         *counts.by_user.entry(user.to_owned()).or_default() += 1;
-        Ok(WaitPermit { waiting: self.clone(), user: user.to_owned() })
+        Ok(WaitingCallPermit { waiting: self.clone(), user: user.to_owned() })
     }
 
     /// The number of waiting calls.
@@ -54,7 +57,7 @@ impl WaitingCallLimiter {
     }
 }
 
-impl Drop for WaitPermit {
+impl Drop for WaitingCallPermit {
     fn drop(&mut self) {
         let mut counts = self.waiting.lock_counts();
         counts.all -= 1;
@@ -77,7 +80,7 @@ mod tests {
         let refused = |user: &str| waiting.acquire(user).map(drop).map_err(|error| error.message);
         let begin = |user: String| (0..WAITING_PER_USER_MAX).map(move |_| user.clone());
         let users = WAITING_PER_NODE_MAX / WAITING_PER_USER_MAX;
-        let calls: Vec<WaitPermit> = (0..users)
+        let calls: Vec<WaitingCallPermit> = (0..users)
             .flat_map(|nth| begin(format!("user{nth}")))
             .map(|user| waiting.acquire(&user).expect("there is room"))
             .collect();

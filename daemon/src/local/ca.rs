@@ -29,9 +29,10 @@ pub const CA_DAYS: u64 = 20 * 365;
 pub const LEAF_DAYS: u64 = 365;
 /// Certificates are backdated by this many days, because machines' clocks differ.
 const BACKDATED_DAYS: u64 = 1;
-/// The CA certificate is backdated further, because it is never renewed automatically and the clock
-/// may have been ahead at `init`. The value is below a year, so that a node certificate issued at
-/// the CA's start date has not expired yet.
+/// The additional days by which the CA certificate is backdated. It is never renewed automatically,
+/// so it must stay valid even if the clock was ahead at `init`. The value is less than a node
+/// certificate's lifetime of one year, so that a node certificate dated at the CA's start is still
+/// valid.
 const CA_BACKDATED_DAYS: u32 = 300;
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -123,7 +124,8 @@ impl CertificateAuthority {
     ) -> Result<String, CaError> {
         let uri = certificate::node_uri(&node.cluster_id, node.node_id, node.incarnation);
         let mut sans = vec![uri_san(uri)?];
-        // A set, because listen, advertise and name are often the same.
+        // Remove duplicates, because the listen address, the advertised address and the node's name
+        // are often the same.
         let hosts: BTreeSet<&str> =
             hosts.iter().map(String::as_str).chain([node.name.as_str()]).collect();
         for host in hosts {

@@ -74,7 +74,7 @@ pub enum CertError {
     /// The certificates do not lead to the CA.
     #[error("the chain does not lead to `{anchor}`: {reason}")]
     Chain {
-        /// `ca`, or `cert` if the chain itself is broken.
+        /// The parameter to blame: `cert` if the chain itself is broken, and otherwise `ca`.
         anchor: &'static str,
         reason: String,
     },
@@ -125,8 +125,8 @@ pub enum CertSubjectIdentity {
     Node { node_id: u32, incarnation: u32 },
     /// A user. The caller must check in State whether the user exists.
     User(String),
-    /// No holder in this cluster: the certificate is another cluster's, names several, or has no
-    /// usable name.
+    /// The certificate identifies no node or user of this cluster. It belongs to another cluster,
+    /// names several identities, or has no usable name.
     Nobody,
 }
 

@@ -8,7 +8,7 @@
 //! then truncate the log and the history. The node stops only if a write still fails.
 
 use crate::local::disk_reserve::DiskReserve;
-use crate::local::settings::DiskSettings;
+use crate::local::settings::FreeDiskSpaceSettings;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -21,7 +21,7 @@ const HEADROOM_FACTOR: u64 = 4;
 /// The reserve is at most the disk's size divided by this, so that it also fits on a small disk.
 const RESERVE_SHARE: u64 = 8;
 
-pub struct DiskSpace {
+pub struct DiskSpaceMonitor {
     data: PathBuf,
     enough: AtomicBool,
     exhausted: AtomicBool,
@@ -31,17 +31,18 @@ pub struct DiskSpace {
     reserve: Mutex<DiskReserveState>,
 }
 
-/// The reserve, and the size that last failed to allocate. That size is not retried.
+/// The emergency reserve file, and the last size for which allocating that file failed. Allocation
+/// is not retried with that size.
 struct DiskReserveState {
     reserve: DiskReserve,
     failed_size: Option<u64>,
 }
 
-impl DiskSpace {
+impl DiskSpaceMonitor {
     /// Creates the monitor for a data directory, without measuring yet.
-    pub fn new(data: &Path) -> DiskSpace {
+    pub fn new(data: &Path) -> DiskSpaceMonitor {
         let reserve = DiskReserve::open(data);
-        DiskSpace {
+        DiskSpaceMonitor {
             data: data.to_owned(),
             enough: AtomicBool::new(true),
             exhausted: AtomicBool::new(false),
@@ -54,14 +55,14 @@ impl DiskSpace {
 
     /// Measures the free space, and creates or releases the reserve. Returns true if the disk has
     /// just become exhausted. The caller should then truncate the log and transfer leadership.
-    pub fn measure_and_adjust_reserve(&self, disk: &DiskSettings) -> bool {
+    pub fn measure_and_adjust_reserve(&self, disk: &FreeDiskSpaceSettings) -> bool {
         let Ok(room) = rustix::fs::statvfs(&self.data) else { return false };
         let free = room.f_bavail.saturating_mul(room.f_frsize);
         let all = room.f_blocks.saturating_mul(room.f_frsize);
         self.apply_measurement(free, all, disk)
     }
 
-    fn apply_measurement(&self, free: u64, all: u64, disk: &DiskSettings) -> bool {
+    fn apply_measurement(&self, free: u64, all: u64, disk: &FreeDiskSpaceSettings) -> bool {
         self.free_bytes.store(free, Ordering::Relaxed);
         self.total_bytes.store(all, Ordering::Relaxed);
         let bound = disk.free_bytes_min.0.max(all / 100 * u64::from(disk.free_percent_min));
@@ -149,15 +150,15 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn disk(reserve_bytes: u64) -> DiskSettings {
+    fn disk(reserve_bytes: u64) -> FreeDiskSpaceSettings {
         let (free_bytes_min, reserve_bytes) = (ByteSize(20 * MIB), ByteSize(reserve_bytes));
-        DiskSettings { free_bytes_min, free_percent_min: 1, reserve_bytes }
+        FreeDiskSpaceSettings { free_bytes_min, free_percent_min: 1, reserve_bytes }
     }
 
     #[test]
     fn reserve_is_released_on_a_full_disk_and_recreated_later() {
         let folder = ScratchFolder::new();
-        let space = DiskSpace::new(folder.path());
+        let space = DiskSpaceMonitor::new(folder.path());
         let all = 1_000 * MIB;
         let measure = |free: u64, reserve: u64| {
             let given_back = space.apply_measurement(free * MIB, all, &disk(reserve * MIB));

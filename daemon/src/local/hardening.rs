@@ -128,7 +128,8 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataDirLock, HardeningError> {
         }
         Err(TryLockError::Error(source)) => return Err(failed(source)),
     }
-    // The holder's id only serves an error message, so a failed write on a full disk is ignored.
+    // Ignore a failed write, as on a full disk. The pid in the lock file is used only in the error
+    // message of another process that finds the directory locked.
     let _ = write_pid(&mut file);
     Ok(DataDirLock { _file: file })
 }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use tiebeam_core::node_observation::{
-    AuditObservation, ObservationBatch, ObservationCursor, ObservationRow,
+    AuditObservation, AuditObservationBatch, AuditObservationRow, ObservationCursor,
 };
 use tiebeam_proto::record::AuditRecord;
 use tiebeamd_store::durable_file;
@@ -47,7 +47,7 @@ struct ObservationSpoolHeader {
 /// propose.
 pub struct ObservationSpool {
     pending: Mutex<PendingObservations>,
-    writer: mpsc::Sender<SpoolWrite>,
+    writer: mpsc::Sender<ObservationSpoolWrite>,
     /// Whether the last write failed.
     failed: Arc<AtomicBool>,
     /// Notified when an event is added, which should be proposed promptly.
@@ -59,14 +59,15 @@ pub struct ObservationSpool {
 struct PendingObservations {
     file: String,
     next: u64,
-    rows: VecDeque<ObservationRow>,
-    /// Logins and denied calls that did not fit into the spool, as one count for each kind.
+    rows: VecDeque<AuditObservationRow>,
+    /// Logins and denied calls that did not fit into the spool. Only their number is kept, in one
+    /// record for each kind of audit event.
     counts: BTreeMap<String, AuditRecord>,
     /// Bytes in the file.
     bytes: usize,
 }
 
-enum SpoolWrite {
+enum ObservationSpoolWrite {
     /// Append these lines, and signal the sender when they are durable.
     Append(String, oneshot::Sender<()>),
     /// Replace the file's content with this string.
@@ -85,9 +86,10 @@ impl ObservationSpool {
             let name = random_bytes::<8>().unwrap_or_default();
             (pending.file, pending.next) = (tiebeam_proto::canonical::hex(&name), 1);
         } else {
-            // On a full disk, the previous run may have reported rows that it could not write, and
-            // their numbers must not be reused. The wall clock in microseconds exceeds those
-            // numbers, because no run creates one row per microsecond.
+            // If the disk was full, the previous daemon process may have reported rows that it
+            // could not write to the spool file. Their row numbers must not be reused, so continue
+            // at the wall-clock time in microseconds. That number is higher, because rows are
+            // created more slowly than one per microsecond.
             pending.next = pending.next.max(wall_now().0.unsigned_abs());
         }
         let (writer, writes) = mpsc::channel();
@@ -127,7 +129,7 @@ impl ObservationSpool {
             facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
         pending.bytes += lines.len();
         // The writer thread runs until the spool is dropped.
-        let _ = self.writer.send(SpoolWrite::Append(lines, sender));
+        let _ = self.writer.send(ObservationSpoolWrite::Append(lines, sender));
         drop(pending);
         if has_event {
             self.event_added.notify_one();
@@ -168,8 +170,9 @@ impl ObservationSpool {
         pending.rows.len() + pending.counts.len()
     }
 
-    /// The next batch of rows to propose for this node, or `None` if no rows are pending.
-    pub fn next_batch(&self, node: u32, after: u64) -> Option<ObservationBatch> {
+    /// The next batch of this node's spooled logins and events to propose to the raft log, or
+    /// `None` if none are pending.
+    pub fn next_batch(&self, node: u32, after: u64) -> Option<AuditObservationBatch> {
         let mut pending = self.lock_pending();
         if pending.rows.is_empty() {
             let counts = std::mem::take(&mut pending.counts).into_values();
@@ -178,8 +181,8 @@ impl ObservationSpool {
                 pending.push(after, fact);
             }
         }
-        let rows: Vec<ObservationRow> = pending.rows.iter().take(BATCH_MAX).cloned().collect();
-        (!rows.is_empty()).then(|| ObservationBatch {
+        let rows: Vec<AuditObservationRow> = pending.rows.iter().take(BATCH_MAX).cloned().collect();
+        (!rows.is_empty()).then(|| AuditObservationBatch {
             node,
             file: pending.file.clone(),
             rows,
@@ -187,7 +190,8 @@ impl ObservationSpool {
         })
     }
 
-    /// Drops the rows that State has recorded.
+    /// Removes from the spool the observations that the replicated state has already recorded,
+    /// according to `cursor`.
     pub fn drop_replicated_rows(&self, cursor: Option<&ObservationCursor>) {
         let mut pending = self.lock_pending();
         let known = cursor.filter(|mark| mark.file == pending.file).map_or(0, |mark| mark.number);
@@ -208,8 +212,8 @@ impl ObservationSpool {
         access.take(BATCH_MAX).collect()
     }
 
-    /// Drops rows from `next_access_batch` once the cluster has recorded them. The caller must pass
-    /// the rows, because the cluster does not store their row numbers.
+    /// Removes the rows that `next_access_batch` returned, once the cluster has recorded them. The
+    /// caller must pass the rows, because the cluster does not store their row numbers.
     pub fn drop_reported_access_rows(&self, reported: &[(u64, AuditRecord)]) {
         let mut pending = self.lock_pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());
@@ -219,7 +223,7 @@ impl ObservationSpool {
     fn rewrite_file(&self, pending: &mut PendingObservations) {
         let text = pending.serialize();
         pending.bytes = text.len();
-        let _ = self.writer.send(SpoolWrite::Replace(text));
+        let _ = self.writer.send(ObservationSpoolWrite::Replace(text));
     }
 }
 
@@ -228,8 +232,8 @@ impl PendingObservations {
     fn parse(text: &str) -> Option<PendingObservations> {
         let mut lines = text.lines();
         let head: ObservationSpoolHeader = serde_json::from_str(lines.next()?).ok()?;
-        let rows = lines.filter_map(|line| serde_json::from_str::<ObservationRow>(line).ok());
-        let rows: VecDeque<ObservationRow> = rows.collect();
+        let rows = lines.filter_map(|line| serde_json::from_str::<AuditObservationRow>(line).ok());
+        let rows: VecDeque<AuditObservationRow> = rows.collect();
         let next = rows.back().map_or(head.next, |row| row.number + 1);
         Some(PendingObservations { file: head.file, next, rows, ..PendingObservations::default() })
     }
@@ -254,7 +258,7 @@ impl PendingObservations {
         if self.rows.len() >= 2 * ROWS_MAX {
             return None;
         }
-        let row = ObservationRow { number: self.next, after, fact };
+        let row = AuditObservationRow { number: self.next, after, fact };
         self.next += 1;
         let text = json_line(&row);
         self.rows.push_back(row);
@@ -270,7 +274,7 @@ fn json_line<T: serde::Serialize>(value: &T) -> String {
 }
 
 /// The writer thread's loop. It ends when the channel is closed.
-fn run_writer(path: &Path, writes: &mpsc::Receiver<SpoolWrite>, failed: &AtomicBool) {
+fn run_writer(path: &Path, writes: &mpsc::Receiver<ObservationSpoolWrite>, failed: &AtomicBool) {
     let mut file: Option<File> = None;
     while let Ok(request) = writes.recv() {
         let (mut text, mut waiters) = (String::new(), Vec::new());
@@ -279,11 +283,11 @@ fn run_writer(path: &Path, writes: &mpsc::Receiver<SpoolWrite>, failed: &AtomicB
         // Batch all queued requests into one write and one sync.
         while let Some(request) = next {
             match request {
-                SpoolWrite::Append(lines, waiter) => {
+                ObservationSpoolWrite::Append(lines, waiter) => {
                     text.push_str(&lines);
                     waiters.push(waiter);
                 }
-                SpoolWrite::Replace(all) => {
+                ObservationSpoolWrite::Replace(all) => {
                     replacement = Some(all);
                     text.clear();
                 }
@@ -321,7 +325,8 @@ fn write_batch(
         return Ok(());
     }
     if file.is_none() {
-        // A write that failed may have left half a line.
+        // Write a newline after opening the file, because an earlier failed write may have left an
+        // incomplete line.
         file.insert(OpenOptions::new().append(true).mode(0o600).open(path)?).write_all(b"\n")?;
     }
     let Some(file) = file else { return Ok(()) };
@@ -332,11 +337,14 @@ fn write_batch(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::node_observation::ObservedEvent;
+    use tiebeam_core::node_observation::NodeObservedClusterEvent;
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     fn event(name: &str) -> AuditObservation {
-        AuditObservation::Event(ObservedEvent { event: name.into(), ..ObservedEvent::default() })
+        AuditObservation::Event(NodeObservedClusterEvent {
+            event: name.into(),
+            ..NodeObservedClusterEvent::default()
+        })
     }
 
     fn login_failed(nth: u64) -> AuditObservation {

@@ -18,24 +18,24 @@ const DISK_FULL_WAIT: Duration = Duration::from_secs(3);
 const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
 
 /// A `Disk` that is backed by the files under one directory.
-pub struct DataDisk {
+pub struct FilesystemRaftDisk {
     root: PathBuf,
     open: BTreeMap<OpenFileHandle, (String, File)>,
     last_id: u64,
 }
 
-impl Clone for DataDisk {
+impl Clone for FilesystemRaftDisk {
     /// Clones the root path but not the open files, because handles belong to the disk that opened
     /// them.
-    fn clone(&self) -> DataDisk {
-        DataDisk::new(&self.root)
+    fn clone(&self) -> FilesystemRaftDisk {
+        FilesystemRaftDisk::new(&self.root)
     }
 }
 
-impl DataDisk {
+impl FilesystemRaftDisk {
     /// Creates a disk whose paths are relative to the directory `root`.
-    pub fn new(root: &Path) -> DataDisk {
-        DataDisk { root: root.to_owned(), open: BTreeMap::new(), last_id: 0 }
+    pub fn new(root: &Path) -> FilesystemRaftDisk {
+        FilesystemRaftDisk { root: root.to_owned(), open: BTreeMap::new(), last_id: 0 }
     }
 
     fn file_by_id(&self, id: OpenFileHandle) -> &(String, File) {
@@ -52,7 +52,7 @@ fn disk_error(operation: &'static str, path: &str, source: io::Error) -> DiskErr
     }
 }
 
-impl Disk for DataDisk {
+impl Disk for FilesystemRaftDisk {
     fn list_files(&mut self, folder: &str) -> Result<Vec<String>, DiskError> {
         let entries = match std::fs::read_dir(self.root.join(folder)) {
             Ok(entries) => entries,

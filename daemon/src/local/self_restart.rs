@@ -30,7 +30,7 @@ pub fn is_binary_replaced_in_systemd() -> bool {
 /// Starts a graceful shutdown for a restart, if `run` is this run's id. Repeated calls do nothing.
 pub fn request_restart(run: &str) {
     if run == run_id() && is_run_by_systemd() && !IS_REQUESTED.swap(true, SeqCst) {
-        // A process may always signal itself.
+        // Ignore the result, because a process is always allowed to signal itself.
         let _ =
             rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
     }

@@ -94,7 +94,7 @@ pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedCall) -> Resul
         }
     }
     let (user_max, all_max) = WAITING_JOBS_BYTES_MAX;
-    // One user's share of the total is reserved for administrators.
+    // Reserve `user_max` bytes of the total limit for administrators.
     let capacity = if state.may_issue_permits(&call.user) { all_max } else { all_max - user_max };
     let (whose, limit) = match (own > user_max, all > capacity) {
         (true, _) => ("your", user_max),

@@ -1,7 +1,7 @@
 //! Enforces `base_revision`, so that a change applies only to the configuration that its preview
 //! showed.
 
-use super::job_environment::{JobRunContext, JobWorld};
+use super::job_environment::{JobNonceAndLiveJob, JobWorld};
 use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{ConfigPath, State};
@@ -25,7 +25,8 @@ pub(super) fn check_base_revision(
     if has_conflict {
         return Err(stale_revision_error("another job is changing the same place".to_owned()));
     }
-    let world = JobWorld::new(engine.clone(), JobRunContext { nonce: String::new(), live: None });
+    let world =
+        JobWorld::new(engine.clone(), JobNonceAndLiveJob { nonce: String::new(), live: None });
     let base_tree =
         world.config_at_revision(base).map_err(|error| stale_revision_error(error.to_string()))?;
     let mut paths = call.locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());

@@ -17,14 +17,14 @@ use tiebeam_core::feature_level;
 use tiebeam_core::live_job::{JobNodeCommand, parse_job_id};
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_executor::command_agent::{
-    AgentAction, CommandAgentActionResult, CommandTracker, TrackedNodeCommands,
+    CommandAgentAction, CommandAgentActionResult, NodeCommandStateMachine, TrackedNodeCommands,
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver;
 use tiebeam_jobs::CommandRequest;
 use tiebeamd_host::{
-    CommandEnd, CommandFenceResult, CommandHostError, CommandProgramOrigin, CommandSpec,
-    CommandStart,
+    CommandFenceResult, CommandHostError, CommandProgramOrigin, CommandResultAndOutput,
+    CommandSpec, CommandStartRequest,
 };
 
 /// The interval for polling whether this node has caught up.
@@ -59,10 +59,14 @@ pub async fn run_command_agent(engine: Arc<Engine>) {
     }
 }
 
-async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: CommandTracker) {
+async fn track_command(
+    engine: Arc<Engine>,
+    agent: SharedAgent,
+    mut tracker: NodeCommandStateMachine,
+) {
     loop {
         let next = tracker.next_action(&engine.applied.state());
-        if next == AgentAction::Leave {
+        if next == CommandAgentAction::Leave {
             break;
         }
         let result = tokio::select! {
@@ -81,8 +85,8 @@ async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: Com
     }
     lock(&agent).untrack(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
-        // The command's outcome became indeterminate while the command was tracked, so wake the
-        // agent to check the command again.
+        // The job ended without a known result for some command while this tracker was active. Wake
+        // the agent, so that it checks this command again.
         engine.applied.notify_work_due();
     }
 }
@@ -90,8 +94,8 @@ async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: Com
 /// Performs one action for a command and returns its result.
 async fn perform_agent_action(
     engine: &Engine,
-    tracker: &CommandTracker,
-    next: AgentAction,
+    tracker: &NodeCommandStateMachine,
+    next: CommandAgentAction,
 ) -> CommandAgentActionResult {
     let (id, (_, key)) = (tracker.job_id(), tracker.command_id());
     let failed =
@@ -101,30 +105,30 @@ async fn perform_agent_action(
         CommandAgentActionResult::Failed(error.format_with_sources())
     };
     match next {
-        AgentAction::Query => {
+        CommandAgentAction::Query => {
             engine.host.status(id, key).await.map_or_else(failed, CommandAgentActionResult::State)
         }
-        AgentAction::Start => match tracker.command() {
+        CommandAgentAction::Start => match tracker.command() {
             Some(command) => start_command(engine, tracker, command).await,
             None => CommandAgentActionResult::Sealed,
         },
-        AgentAction::Wait => match engine.host.wait(id, key).await {
+        CommandAgentAction::Wait => match engine.host.wait(id, key).await {
             Ok(end) => CommandAgentActionResult::Ended(Box::new(
                 replicate_output(engine, tracker, end).await,
             )),
             Err(error) => failed(error),
         },
-        AgentAction::Fence(why) => {
+        CommandAgentAction::Fence(why) => {
             let fenced = engine.host.fence(id, key, tracker.epoch(), &why).await;
             let never =
                 |fence| CommandAgentActionResult::Fenced(fence == CommandFenceResult::Refused);
             fenced.map_or_else(|error| warned("fence", error), never)
         }
-        AgentAction::Stop => {
+        CommandAgentAction::Stop => {
             let stopped = engine.host.stop(id, key).await;
             stopped.map_or_else(|error| warned("stop", error), |()| CommandAgentActionResult::Done)
         }
-        AgentAction::Report(mut ended) => {
+        CommandAgentAction::Report(mut ended) => {
             let ran = ended.record.started.is_some();
             ended.record.clock_offset_us = ran.then(|| clock_offset_from_master(engine)).flatten();
             if !ended.record.output.is_empty() {
@@ -134,11 +138,11 @@ async fn perform_agent_action(
                 propose_via_master(engine, Body::CommandEnded(ended)).await,
             )
         }
-        AgentAction::Sleep(us) => {
+        CommandAgentAction::Sleep(us) => {
             tokio::time::sleep(Duration::from_micros(us)).await;
             CommandAgentActionResult::Done
         }
-        AgentAction::Leave => CommandAgentActionResult::Done,
+        CommandAgentAction::Leave => CommandAgentActionResult::Done,
     }
 }
 
@@ -163,9 +167,9 @@ fn clock_offset_from_master(engine: &Engine) -> Option<i64> {
 /// reported as ended.
 async fn replicate_output(
     engine: &Engine,
-    tracker: &CommandTracker,
-    end: CommandEnd,
-) -> CommandEnd {
+    tracker: &NodeCommandStateMachine,
+    end: CommandResultAndOutput,
+) -> CommandResultAndOutput {
     let sequence = tracker.command_id().0;
     let is_stopping = job_function_driver::should_stop_commands(
         &engine.applied.state(),
@@ -184,12 +188,12 @@ async fn replicate_output(
         }
         None => Vec::new(),
     };
-    CommandEnd { holders, ..end }
+    CommandResultAndOutput { holders, ..end }
 }
 
 async fn start_command(
     engine: &Engine,
-    tracker: &CommandTracker,
+    tracker: &NodeCommandStateMachine,
     command: &JobNodeCommand,
 ) -> CommandAgentActionResult {
     wait_for_cluster_key(&engine.keys.cluster, &command.spec).await;
@@ -216,7 +220,7 @@ async fn build_command_start(
     engine: &Engine,
     id: &str,
     command: &JobNodeCommand,
-) -> Option<CommandStart> {
+) -> Option<CommandStartRequest> {
     let opened = engine.keys.cluster.open(&command.spec).ok()?;
     let request: CommandRequest = serde_json::from_slice(opened.expose()).ok()?;
     let mut spec = CommandSpec::new(request.argv.iter().map(String::as_str));
@@ -239,7 +243,7 @@ async fn build_command_start(
         None if request.own => CommandProgramOrigin::Declared,
         None => CommandProgramOrigin::Caller,
     };
-    Some(CommandStart {
+    Some(CommandStartRequest {
         job: id.to_owned(),
         key: command.key.clone(),
         epoch: command.epoch,
@@ -281,7 +285,8 @@ fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
         return None;
     }
     let Some(archived) = engine.history.job_record(job).ok()? else {
-        // A record can be pruned or truncated before its journals are old enough to delete.
+        // The job's history record may have been pruned or truncated before its command journals
+        // are old enough to delete. Use the time of the last journal write instead.
         return engine.host.last_journal_write_us(job);
     };
     let record: tiebeam_proto::record::JobRecord =

@@ -6,8 +6,8 @@ use crate::engine::Engine;
 use crate::local::self_restart;
 use tiebeam_jobs::world_traits::DaemonInstance;
 
-/// Queries a node's daemon instance, and restarts that daemon if its run id equals the argument
-/// `ending`. Returns `None` if the node does not respond.
+/// Returns a description of the daemon that runs on `node`, or `None` if the node does not respond.
+/// If that daemon's run id equals `ending`, the daemon is also restarted.
 pub async fn query_or_restart_daemon(
     engine: &Engine,
     node: u32,

@@ -9,12 +9,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::firmware::image_store_protocol::{
-    FirmwareImageStoreRequest, FirmwareImportResult, ImageServedExtent, ImageTransferId,
-    ImportRequest, LOAD_S,
+    FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult, ImageServedExtent,
+    ImageTransferId, LOAD_S,
 };
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::report;
-use tiebeamd_store::firmware_images::ImageTransferStage;
+use tiebeamd_store::firmware_images::ImageTransferMarkerKind;
 use tokio::io::AsyncWriteExt;
 
 /// Sends a request to a member's image store.
@@ -96,12 +96,12 @@ async fn query_or_close_transfer(
     let name = transfer_mark_name(engine, attempt);
     with_image_store(engine, move |image_store| {
         if closes {
-            image_store.write_transfer_mark(&name, ImageTransferStage::Closed)?;
+            image_store.write_transfer_mark(&name, ImageTransferMarkerKind::Closed)?;
         }
         Ok(
             match (
-                image_store.has_transfer_mark(&name, ImageTransferStage::Asked)?,
-                image_store.has_transfer_mark(&name, ImageTransferStage::Whole)?,
+                image_store.has_transfer_mark(&name, ImageTransferMarkerKind::Asked)?,
+                image_store.has_transfer_mark(&name, ImageTransferMarkerKind::Whole)?,
             ) {
                 (_, true) => ImageServedExtent::Whole,
                 (true, _) => ImageServedExtent::Part,
@@ -132,7 +132,7 @@ async fn address_for_bmc(engine: &Engine, bmc: &ValidatedNetworkAddress) -> io::
 
 async fn import_images(
     engine: &Engine,
-    mut request: ImportRequest,
+    mut request: FirmwareImportRequest,
 ) -> io::Result<FirmwareImportResult> {
     super::probe_dispatch::decrypt_credentials(engine, &mut request.logins).await;
     request.folder.clone_from(&engine.settings.load().images.folder);

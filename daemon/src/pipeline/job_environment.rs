@@ -20,13 +20,13 @@ use std::time::Duration;
 use tiebeam_core::apply::cluster_recovery::GAP;
 use tiebeam_core::apply::history_truncation::TREE_EVERY;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{Body, LateJobLockProposal};
 use tiebeam_core::{ConfigPath, ConfigTree, State, tree_diff};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, SurveyResult};
 use tiebeam_executor::node_command_steps::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::HistoryReadFn;
@@ -60,21 +60,21 @@ static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new((cores / 2).clamp(2, 4))
 });
 
-/// A member has an election timeout and this margin to take over leadership.
+/// The time that the master waits for a leadership transfer, in addition to one election timeout.
 const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
-pub struct JobRunContext {
+pub struct JobNonceAndLiveJob {
     /// The seed for the salts of the hash commitments that replace secrets in the job's record.
     pub nonce: String,
     /// Present for a job that is in State and may run commands.
-    pub live: Option<LiveJob>,
+    pub live: Option<LiveJobHandle>,
 }
 
 /// A job that is stored in the replicated State while it runs, and so may run commands and child
 /// jobs.
 #[derive(Clone, Debug)]
-pub struct LiveJob {
+pub struct LiveJobHandle {
     pub sequence: u64,
     pub id: String,
     /// Becomes true when the scheduler stops waiting for the job's commands.
@@ -84,17 +84,17 @@ pub struct LiveJob {
 /// The `World` through which one run of a job function reaches the daemon.
 pub struct JobWorld {
     engine: Arc<Engine>,
-    facts: JobRunContext,
+    facts: JobNonceAndLiveJob,
 }
 
 impl JobWorld {
-    pub fn new(engine: Arc<Engine>, facts: JobRunContext) -> JobWorld {
+    pub fn new(engine: Arc<Engine>, facts: JobNonceAndLiveJob) -> JobWorld {
         JobWorld { engine, facts }
     }
 
     /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
     /// that a dry run has no side effects, whatever its job function requests.
-    fn require_live_non_dry_run_job(&self) -> Result<LiveJob, JobError> {
+    fn require_live_non_dry_run_job(&self) -> Result<LiveJobHandle, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no child jobs"));
         }
@@ -112,12 +112,13 @@ impl JobWorld {
     ) -> BoxFuture<'static, Option<T>> {
         let (engine, live) = (self.engine.clone(), self.facts.live.clone());
         Box::pin(async move {
-            let Some(LiveJob { sequence, .. }) = live else { return Some(wait.await) };
+            let Some(LiveJobHandle { sequence, .. }) = live else { return Some(wait.await) };
             tokio::select! {
                 done = wait => Some(done),
                 () = wait_for_job_stop(&engine, sequence) => {
-                    // Yield, because all further sleeps return at once. A job function that sleeps
-                    // in a loop would otherwise run through the whole loop without yielding.
+                    // Once the job is being stopped, every sleep returns immediately. Yield here,
+                    // so that a job function that sleeps in a loop does not block the runtime's
+                    // thread.
                     tokio::task::yield_now().await;
                     None
                 }
@@ -203,7 +204,7 @@ impl World for JobWorld {
     }
 
     fn report_progress(&self, percent: u8, text: &str) {
-        let Some(LiveJob { id, .. }) = &self.facts.live else { return };
+        let Some(LiveJobHandle { id, .. }) = &self.facts.live else { return };
         let state = self.engine.applied.state();
         let Some(job) = state.live_job(id) else { return };
         let (job, user) = (id.clone(), job.record.user.to_string());
@@ -403,7 +404,7 @@ impl ClusterAccess for JobWorld {
         health::node_facts(&self.engine, node)
     }
 
-    fn node_state(&self, node: u32) -> NodeState {
+    fn node_state(&self, node: u32) -> MemberLiveness {
         self.engine.cluster.node_liveness(node)
     }
 
@@ -502,7 +503,7 @@ impl DeviceAccess for JobWorld {
     fn send_probe_request(
         &self,
         node: u32,
-        survey: DeviceSurvey,
+        survey: DevicePollRequest,
     ) -> BoxFuture<'static, SurveyResult> {
         let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
         let pending = self.await_unless_stopped(async move {
@@ -510,8 +511,9 @@ impl DeviceAccess for JobWorld {
                 found = super::probe_dispatch::probe_from_node(&engine, node, survey) => {
                     Some(found)
                 }
-                // On shutdown, abort the probe request only if the job is not stored in State and
-                // its caller is waiting. A job in State continues under the next master instead.
+                // On shutdown, abort the probe request only for a job that is not in the replicated
+                // state, because a caller is waiting for that job. A job in the replicated state
+                // continues under the next master instead.
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
@@ -533,15 +535,15 @@ impl DeviceAccess for JobWorld {
 }
 
 impl JobWorld {
-    /// The nearest complete configuration at or above a revision: a stored full tree, or the
-    /// current configuration.
+    /// Returns the first full configuration that is available at or after `revision`, with its
+    /// revision. That is either a copy stored in the history or the current configuration.
     fn nearest_full_config(
         &self,
         state: &State,
         revision: u64,
     ) -> Result<(ConfigTree, u64), JobError> {
-        // The history also stores a full configuration for the first revision of a new cluster
-        // incarnation.
+        // The history stores a full configuration at every multiple of `TREE_EVERY`, and also for
+        // the first revision after a restore or recovery, which is a multiple of `GAP`.
         for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
             if full >= state.revision {
                 continue;
@@ -572,8 +574,9 @@ async fn run_blocking_with_permit<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await
 }
 
-/// Returns the config revision that precedes `revision`, which `record` created. That is not always
-/// `revision - 1`, because a new cluster incarnation skips numbers.
+/// Returns the config revision before `revision`. `record` is the job that created `revision`. The
+/// result is not always `revision - 1`, because revision numbers jump when a restore or recovery
+/// starts a new incarnation of the cluster.
 fn previous_revision(revision: u64, record: &JobRecord) -> u64 {
     if revision.is_multiple_of(GAP) { record.scheduling.base_revision } else { revision - 1 }
 }

@@ -3,7 +3,7 @@
 
 use super::job_environment::JobWorld;
 use crate::engine::Engine;
-use crate::pipeline::job_environment::JobRunContext;
+use crate::pipeline::job_environment::JobNonceAndLiveJob;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub async fn run_job_function(
     user: &str,
     params: &Params,
     state: Arc<State>,
-    facts: JobRunContext,
+    facts: JobNonceAndLiveJob,
     dry_run: bool,
 ) -> JobPlan {
     let world = Arc::new(JobWorld::new(engine.clone(), facts));

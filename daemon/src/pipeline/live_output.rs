@@ -24,7 +24,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 const NODE_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LiveOutputRequest {
+pub struct CommandOutputTailRequest {
     /// The job's id.
     pub job: String,
     /// The command's key.
@@ -35,7 +35,7 @@ pub struct LiveOutputRequest {
 
 /// The newest output of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LiveOutput {
+pub struct CommandOutputTail {
     /// The number of bytes that the command has printed and the journal has stored so far.
     pub output_bytes: u64,
     /// The tail of the output, starting at a character boundary.
@@ -55,7 +55,7 @@ pub async fn job_output_tails(engine: &Engine, id: &str) -> Map<String, Value> {
         requests.push(fetch_output_tail(
             engine,
             node,
-            LiveOutputRequest { job: id.to_owned(), key, bytes_max },
+            CommandOutputTailRequest { job: id.to_owned(), key, bytes_max },
         ));
     }
     futures_util::future::join_all(requests).await.into_iter().flatten().collect()
@@ -65,7 +65,7 @@ pub async fn job_output_tails(engine: &Engine, id: &str) -> Map<String, Value> {
 async fn fetch_output_tail(
     engine: &Engine,
     node: u32,
-    wanted: LiveOutputRequest,
+    wanted: CommandOutputTailRequest,
 ) -> Option<(String, Value)> {
     let live = if node == engine.identity.node_id {
         read_local_tail(engine, &wanted).await?
@@ -76,14 +76,17 @@ async fn fetch_output_tail(
         }
         request_remote_tail(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
     };
-    let LiveOutput { output_bytes, output } = live;
+    let CommandOutputTail { output_bytes, output } = live;
     let entry = json!({"node": node, "output_bytes": output_bytes, "output": output});
     (output_bytes > 0).then_some((wanted.key, entry))
 }
 
 /// The output tail of a local command. Returns `None` unless State has the command running on this
 /// node.
-pub async fn read_local_tail(engine: &Engine, wanted: &LiveOutputRequest) -> Option<LiveOutput> {
+pub async fn read_local_tail(
+    engine: &Engine,
+    wanted: &CommandOutputTailRequest,
+) -> Option<CommandOutputTail> {
     let (_, sequence) = parse_job_id(&wanted.job)?;
     let state = engine.applied.state();
     let command = state.jobs.get(&sequence)?.command_by_key(&wanted.key)?;
@@ -92,7 +95,7 @@ pub async fn read_local_tail(engine: &Engine, wanted: &LiveOutputRequest) -> Opt
     }
     let bytes_max = wanted.bytes_max.min(COMMAND_BYTES_MAX);
     let tail = engine.host.latest_output(&wanted.job, &wanted.key, bytes_max).await.ok()?;
-    Some(LiveOutput { output_bytes: tail.offset, output: decode_utf8_fragment(&tail.bytes) })
+    Some(CommandOutputTail { output_bytes: tail.offset, output: decode_utf8_fragment(&tail.bytes) })
 }
 
 /// A running command's output from an offset on; `None` if its node does not respond.
@@ -139,9 +142,9 @@ fn decode_utf8_fragment(bytes: &[u8]) -> String {
 async fn request_remote_tail(
     cluster: &ClusterHandle,
     member: u64,
-    wanted: &LiveOutputRequest,
+    wanted: &CommandOutputTailRequest,
     limit: Duration,
-) -> Result<LiveOutput, PeerRpcError> {
+) -> Result<CommandOutputTail, PeerRpcError> {
     let body = serde_json::to_vec(wanted).unwrap_or_default();
     let request = peer_rpc::post_request("/output".to_owned(), body);
     let response = cluster.request_peer(member, request, limit).await?;

@@ -4,7 +4,7 @@
 //! [`tiebeam_executor::command`] makes the decisions. This module provides the clock, the log and
 //! the waiting.
 
-use super::job_environment::LiveJob;
+use super::job_environment::LiveJobHandle;
 use super::job_log_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
 use serde_json::Value;
@@ -20,14 +20,16 @@ use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
 use tokio::time::Instant;
 
-/// The interval for polling a node's liveness and capacity, and the expiry of a device request.
+/// The interval between checks of whether a node is online, whether it can take another device
+/// request, and whether a device request has expired.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs a command of a live job: proposes the command's intent entry, and awaits the result. Once
-/// the scheduler has abandoned the job's commands, only an already known result is returned.
+/// Runs a command of a live job. Proposes a log entry that announces the command (its intent
+/// entry), and awaits the result. If the scheduler has stopped waiting for the job's commands,
+/// returns a result only if one is already known.
 pub async fn run_node_command(
     engine: &Arc<Engine>,
-    LiveJob { sequence, mut given_up, .. }: LiveJob,
+    LiveJobHandle { sequence, mut given_up, .. }: LiveJobHandle,
     request: CommandRequest,
 ) -> Result<CommandRecord, JobError> {
     let plain = serde_json::to_value(&request)
@@ -105,9 +107,9 @@ async fn expire_request_if_due(
     Ok(())
 }
 
-/// Determines whether the command's node is online, is still being waited for, or has timed out.
+/// Determines whether the command's node is online, is offline and still awaited, or has timed out.
 /// The wait started at `begun`. If the job is being stopped, the node counts as online, because the
-/// command's intent entry will be refused anyway.
+/// log entry that would start the command will be refused anyway.
 fn node_presence(
     engine: &Engine,
     job: u64,

@@ -10,7 +10,7 @@ use tiebeam_devices::action_request::{
 };
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{
-    DeviceCredentials, DeviceSurvey, ProbeRequest, SiteProgramGrant, SurveyResult,
+    DeviceCredentials, DevicePollProbeMessage, DevicePollRequest, SiteProgramGrant, SurveyResult,
 };
 use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
 use tiebeam_proto::report;
@@ -21,7 +21,11 @@ use zeroize::Zeroizing;
 ///
 /// # Errors
 /// The node is unreachable or could not run the probe request.
-pub async fn probe_from_node(engine: &Engine, node: u32, survey: DeviceSurvey) -> SurveyResult {
+pub async fn probe_from_node(
+    engine: &Engine,
+    node: u32,
+    survey: DevicePollRequest,
+) -> SurveyResult {
     if node == engine.identity.node_id {
         return probe_from_local_node(engine, survey).await;
     }
@@ -45,12 +49,12 @@ pub async fn probe_from_node(engine: &Engine, node: u32, survey: DeviceSurvey) -
 ///
 /// # Errors
 /// The probe process could not run the request.
-pub async fn probe_from_local_node(engine: &Engine, mut survey: DeviceSurvey) -> SurveyResult {
+pub async fn probe_from_local_node(engine: &Engine, mut survey: DevicePollRequest) -> SurveyResult {
     decrypt_credentials(engine, &mut survey.logins).await;
     let grants =
         survey.programs.iter().map(|(name, one)| (name.clone(), authorize_program(engine, one)));
     let grants = grants.collect();
-    engine.probe.request(ProbeRequest { number: 0, survey, grants }).await
+    engine.probe.request(DevicePollProbeMessage { number: 0, survey, grants }).await
 }
 
 /// Decrypts device credentials in place. A secret that cannot be decrypted becomes empty, so only

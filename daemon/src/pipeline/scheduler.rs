@@ -4,7 +4,7 @@
 use super::job_function;
 use crate::engine::Engine;
 use crate::local::keys::ClusterKeys;
-use crate::pipeline::job_environment::{JobRunContext, LiveJob};
+use crate::pipeline::job_environment::{JobNonceAndLiveJob, LiveJobHandle};
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::pipeline::stop_and_key_waits::wait_for_cluster_key;
 use crate::state::proposer::ProposeError;
@@ -73,8 +73,8 @@ fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutp
     lock(scheduler).next_actions(input, &engine.cluster.member_progress_view(leadership.term))
 }
 
-/// Proposes a scheduler action. The proposal's result is ignored, because the scheduler's next step
-/// sees the effect in State.
+/// Proposes a scheduler action. The proposal's result is ignored, because the scheduler sees the
+/// effect in the replicated state when it next runs.
 async fn propose_action(engine: &Engine, act: &SchedulerAction) {
     if let Some(body) = act.proposal_body(engine.proposer.wall_now()) {
         let _ = engine.proposer.propose(body).await;
@@ -135,9 +135,13 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
         return indeterminate("this version has no such job any more");
     };
     let (give_up, given_up) = watch::channel(false);
-    let facts = JobRunContext {
+    let facts = JobNonceAndLiveJob {
         nonce: job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine)),
-        live: Some(LiveJob { sequence: job.sequence, id: job.record.job.to_string(), given_up }),
+        live: Some(LiveJobHandle {
+            sequence: job.sequence,
+            id: job.record.job.to_string(),
+            given_up,
+        }),
     };
     let dry_run = job.record.mode == tiebeam_proto::record::Mode::DryRun;
     let user = &job.record.user;
@@ -158,8 +162,8 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
             biased;
             plan = &mut function => {
                 let (state, now_us) = (engine.applied.state(), now_us(engine));
-                // The function may have ended because of a cancel or deadline that this driver has
-                // not seen yet.
+                // Check for a stop request again. The job function may have ended because of a
+                // cancellation or deadline that this loop has not noticed yet.
                 run.check_stop_requested(&state, now_us);
                 return run.final_job_result(&state, now_us, plan);
             }
@@ -168,8 +172,9 @@ async fn run_job_function_to_plan(engine: &Arc<Engine>, run: &mut JobFunctionDri
                 if run.extend_grace_period(&engine.applied.state(), now_us(engine)) {
                     continue;
                 }
-                // First abandon only the commands, so that the job function can return the results
-                // that are already known. Abandon the job function itself on the next timeout.
+                // On the first timeout of a stopping job, only stop waiting for its commands, so
+                // that the job function can return the results that are already known. On the
+                // second timeout, abandon the job function too.
                 if stopping && give_up.send_replace(true) {
                     return run.abandoned_job_result(&engine.applied.state());
                 }

@@ -8,7 +8,7 @@
 
 use super::{admission_limits, job_function};
 use crate::engine::Engine;
-use crate::pipeline::job_environment::JobRunContext;
+use crate::pipeline::job_environment::JobNonceAndLiveJob;
 use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Params, Princ
 use tiebeam_core::raft_proposal::{Body, Submission};
 pub use tiebeam_executor::call_admission::StartedJob;
 use tiebeam_executor::call_admission::{
-    self, AdmissionError, JobCallContext, JobConflictRetryDecision, PlanAttempts, SubmitOutcome,
+    self, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision, JobReplanCounter,
+    SubmitOutcome,
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_jobs::world_traits::ChildJobOptions;
@@ -176,14 +177,14 @@ pub async fn run_unrecorded_read(
     }
     let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
     if !engine.role.borrow().leadership().is_master(&state) {
-        // This State may contain changes by a newer master that the newer master does not serve
-        // yet. A client must not read such a change from this node and then fail to find it on the
-        // new master.
+        // Refuse the read, because this node is not the master. Its State may contain changes that
+        // a newer master has made but does not serve yet. A client must not read such a change from
+        // this node and then fail to find it on the new master.
         return Err(ProposeError::NotMaster.to_rpc_error(true));
     }
     let call_admission::AdmittedCall { user, params, nonce, .. } = admitted.call;
     (job.declaration.state_check)(&state, principal_for_user(engine, &user), &params)?;
-    let facts = JobRunContext { nonce, live: None };
+    let facts = JobNonceAndLiveJob { nonce, live: None };
     let plan =
         job_function::run_job_function(engine, job, &user, &params, state, facts, false).await;
     let id = engine.volatile.next_id();
@@ -255,8 +256,8 @@ fn admit_job_call(
     let admission = call_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
     match admission {
         Ok(call) => Ok(AdmittedJobCall { job, call }),
-        Err(AdmissionError::Malformed(error)) => Err(error),
-        Err(AdmissionError::Denied(why)) => {
+        Err(JobCallAdmissionError::Malformed(error)) => Err(error),
+        Err(JobCallAdmissionError::Denied(why)) => {
             engine.auth.audit_denial(&user, &submitter.source, declaration.name);
             Err(RpcError::new(ErrorCode::Forbidden, why).hint("right_check shows who is allowed"))
         }
@@ -335,14 +336,14 @@ async fn run_single_entry_job(
     mut state: Arc<State>,
 ) -> Result<StartedJob, RpcError> {
     let AdmittedJobCall { job, call } = admitted;
-    let mut attempts = PlanAttempts::default();
+    let mut attempts = JobReplanCounter::default();
     loop {
         super::base_revision_check::check_base_revision(engine, call, &state, false)?;
         let scheduled = engine.proposer.wall_now();
         let plan = match attempts.replans_exhausted_result(state.revision) {
             Some(ended) => ended,
             None => {
-                let facts = JobRunContext { nonce: call.nonce.clone(), live: None };
+                let facts = JobNonceAndLiveJob { nonce: call.nonce.clone(), live: None };
                 let (view, dry_run) = (state.clone(), call.kwargs.dry_run);
                 job_function::run_job_function(
                     engine,

@@ -6,11 +6,11 @@ use crate::local::ca;
 use crate::local::hardening::{self, HardeningError};
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::{Identity, IdentityError};
-use crate::local::raft_disk::DataDisk;
-use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError, ReplayedState};
+use crate::local::raft_disk::FilesystemRaftDisk;
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
 use std::path::Path;
 use tiebeam_core::State;
-use tiebeam_core::replicated_state::HistoryChain;
+use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{canonical::hex, chain};
 use tiebeam_replica::io_traits::Disk;
@@ -37,10 +37,10 @@ pub enum DataDirCheckError {
     History(#[source] HistoryError),
     /// The snapshot and the log are intact, but replaying them fails.
     #[error("snapshot and log do not lead to a State")]
-    Replay(#[source] OfflineStateError),
+    Replay(#[source] OfflineStateLoadError),
     /// State cannot be reconstructed at the requested index.
     #[error("there is no digest of this node's State")]
-    Digest(#[source] OfflineStateError),
+    Digest(#[source] OfflineStateLoadError),
 }
 
 /// Prints the hashes of the replicated state, the configuration and the history's hash chain. These
@@ -118,7 +118,7 @@ fn check_keys(data: &Path) -> bool {
 struct NewestSnapshot {
     meta: SnapshotMeta,
     /// The position of the history's hash chain, as recorded in the snapshot.
-    chain: HistoryChain,
+    chain: HistoryChainEnds,
 }
 
 impl NewestSnapshot {
@@ -130,7 +130,7 @@ impl NewestSnapshot {
 
 /// Returns whether all snapshots are intact, and the newest intact one.
 fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), DataDirCheckError> {
-    let mut disk = DataDisk::new(data);
+    let mut disk = FilesystemRaftDisk::new(data);
     let mut sound = true;
     let names = disk.list_files(SNAPSHOT_FOLDER).unwrap_or_default();
     let mut newest: Option<NewestSnapshot> = None;
@@ -179,7 +179,7 @@ fn is_empty_dir(folder: &Path) -> bool {
 }
 
 fn check_log(data: &Path) -> Result<bool, DataDirCheckError> {
-    let mut disk = DataDisk::new(data);
+    let mut disk = FilesystemRaftDisk::new(data);
     let findings = raft_log::verify(&mut disk, LOG_FOLDER).map_err(DataDirCheckError::Log)?;
     // `init` makes the first segment, and compaction never drops the last one.
     let mut sound = !is_empty_dir(&data.join(LOG_FOLDER));
@@ -209,7 +209,7 @@ fn check_log(data: &Path) -> Result<bool, DataDirCheckError> {
 /// the hashes on both sides of the gap authenticate them.
 fn check_history(
     data: &Path,
-    chain: Option<HistoryChain>,
+    chain: Option<HistoryChainEnds>,
     alone: bool,
 ) -> Result<(bool, Option<HistoryVerifyReport>), DataDirCheckError> {
     let folder = data.join("history");
@@ -218,7 +218,7 @@ fn check_history(
         println!("history: no records yet");
         return Ok((true, None));
     }
-    let HistoryChain { floor_index, floor_previous, index, .. } = chain.unwrap_or_default();
+    let HistoryChainEnds { floor_index, floor_previous, index, .. } = chain.unwrap_or_default();
     let begin = Head { index: floor_index.max(1) - 1, hash: floor_previous };
     let report = match &chain {
         Some(chain) => verify_against_state(&folder, begin, expected_digest_chain(chain)),
@@ -273,7 +273,7 @@ fn check_truncation(
     newest: Option<&NewestSnapshot>,
     history: Option<&HistoryVerifyReport>,
 ) -> Result<bool, DataDirCheckError> {
-    let (log, _) = raft_log::read_intact_prefix(&mut DataDisk::new(data), LOG_FOLDER)
+    let (log, _) = raft_log::read_intact_prefix(&mut FilesystemRaftDisk::new(data), LOG_FOLDER)
         .map_err(DataDirCheckError::Log)?;
     let (last, snapshot_index) =
         (log.last_position().index, newest.map_or(0, |newest| newest.meta.position.index));
@@ -385,7 +385,8 @@ mod tests {
         };
         write(&HistoryOptions::in_data_dir(folder.path(), None), 0..10);
         write(&HistoryOptions::for_recovery(folder.path(), head(20)), 20..30);
-        let chain = HistoryChain { index: 30, head: head(30).hash, ..HistoryChain::default() };
+        let chain =
+            HistoryChainEnds { index: 30, head: head(30).hash, ..HistoryChainEnds::default() };
         let run_check = |alone: bool| check_history(folder.path(), Some(chain), alone).unwrap();
         let (sound, report) = run_check(false);
         assert_eq!((sound, report.unwrap().gaps), (true, vec![(11, 20)]));

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
     AuthMethod, AuthenticatedCaller, CallDestination, DaemonApiService, Events, LoginError,
-    LoginStatus, MasterInfo, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    MasterHostAndName, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    WebSocketLoginValidity,
 };
 
 /// The only RPC method that a damaged node serves. The method reports the corruption.
@@ -97,8 +98,8 @@ impl DaemonApiService for DamagedNodeService {
         Box::pin(async { caller })
     }
 
-    fn login_status(&self, _caller: &AuthenticatedCaller) -> LoginStatus {
-        LoginStatus::Valid
+    fn login_status(&self, _caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
+        WebSocketLoginValidity::Valid
     }
 
     fn wait_until_revoked(&self, _caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
@@ -128,7 +129,7 @@ impl DaemonApiService for DamagedNodeService {
         Box::pin(async { Err(refusal) })
     }
 
-    fn master(&self) -> Option<MasterInfo> {
+    fn master(&self) -> Option<MasterHostAndName> {
         None
     }
 

@@ -12,10 +12,10 @@ mod simulator;
 use crate::local::ca;
 use crate::local::keys;
 use crate::local::node_identity::{self, Identity};
-use admin_client::{AdminClient, DevAdminCallError};
+use admin_client::{DevAdminCallError, DevClusterAdminClient};
 use demo::DevDemoEnvironment;
 use nix::sys::signal::Signal;
-use node_process::{NodeProcess, StopSignals};
+use node_process::{DevClusterStopSignals, NodeProcess};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -55,7 +55,7 @@ pub enum DevError {
     /// Too many nodes, or none.
     #[error("--nodes must be from 1 to {NODES_MAX}")]
     Nodes,
-    /// There are not enough consecutive addresses after the first one.
+    /// The `--listen` address is not followed by enough consecutive addresses for the other nodes.
     #[error("--listen {0}: the nodes behind it need the addresses that follow")]
     Addresses(SocketAddr),
     /// A file or process could not be handled.
@@ -127,7 +127,7 @@ struct DevCluster {
     demo: Option<DevDemoEnvironment>,
     password: PathBuf,
     folder: DevClusterFolder,
-    signals: StopSignals,
+    signals: DevClusterStopSignals,
 }
 
 impl Drop for DevCluster {
@@ -146,7 +146,7 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevError> {
     if options.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
         return Err(DevError::Nodes);
     }
-    let signals = StopSignals::install()?;
+    let signals = DevClusterStopSignals::install()?;
     let folder = create_cluster_dir(options)?;
     let password = folder.path.join("password");
     let mut cluster = DevCluster { nodes: Vec::new(), demo: None, password, folder, signals };
@@ -252,8 +252,8 @@ impl DevCluster {
                 self.wait_until_ready()?;
             }
         }
-        // Only new nodes need to wait for their promotion. An existing cluster gets no calls,
-        // because its password or TLS settings may have changed.
+        // Wait for promotion to voter only if nodes were added. Otherwise make no call, because an
+        // existing cluster's password or TLS settings may have changed.
         if self.nodes.len() > started {
             let request = json!({"nids": "all", "timeout": READY_S});
             self.run_job("node_wait_ready", request)?;
@@ -267,9 +267,9 @@ impl DevCluster {
         self.nodes.iter_mut().try_for_each(|node| node.wait_until_ready(&mut self.signals))
     }
 
-    /// Runs `init` or `join` and returns whether it succeeded. A half-created node would block the
-    /// next start. A stop signal therefore waits for the command, and the terminal's Ctrl-C does
-    /// not reach it.
+    /// Runs `init` or `join` and returns whether it succeeded. The command is never interrupted,
+    /// because a half-created node would block the next start: a stop signal takes effect only
+    /// after the command ends, and the terminal's Ctrl-C does not reach the command.
     fn run_setup_command(&mut self, mut command: Command) -> Result<bool, DevError> {
         command.process_group(0).stdout(Stdio::null());
         match self.signals.run_child_process(command, None)? {
@@ -348,9 +348,10 @@ impl DevCluster {
         self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
     }
 
-    fn admin_client(&self) -> Result<AdminClient, DevError> {
+    fn admin_client(&self) -> Result<DevClusterAdminClient, DevError> {
         let addresses = self.nodes.iter().map(|node| node.address.clone()).collect();
-        AdminClient::new(addresses, &self.ca_file(), &self.password).map_err(DevError::Call)
+        DevClusterAdminClient::new(addresses, &self.ca_file(), &self.password)
+            .map_err(DevError::Call)
     }
 
     fn mock_chat_url(&self) -> Option<&str> {
@@ -412,7 +413,7 @@ impl DevCluster {
             println!("  export {}={chat}", demo::CHAT_VARIABLE);
         }
         println!("then try:");
-        if self.chat_url().is_some() {
+        if self.mock_chat_url().is_some() {
             println!("  tiebeam devices");
         }
         println!("  tiebeam console");

@@ -2,12 +2,12 @@
 
 use crate::auth::password::{PasswordError, PasswordService};
 use crate::local::ca::{self, CaError, CertificateAuthority};
-use crate::local::disk_space::DiskSpace;
+use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::hardening;
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
-use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
 use crate::local::settings::{self, Settings};
 use crate::local::wall_clock::wall_now;
@@ -126,7 +126,7 @@ pub async fn init_cluster(options: &InitOptions) -> Result<InitReport, InitError
     durable_file::create_new_file(&options.data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(InitError::Write)?;
     // Low disk space is not an error here. The node reports it when it runs.
-    DiskSpace::new(&options.data).measure_and_adjust_reserve(&settings.disk);
+    DiskSpaceMonitor::new(&options.data).measure_and_adjust_reserve(&settings.disk);
     // Write the identity last, because it marks the directory as a complete node.
     identity.write_once(&options.data).map_err(InitError::Identity)?;
     let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
@@ -218,7 +218,7 @@ fn write_initial_snapshot(
         "State begins where the log does"
     );
     let body = tiebeam_core::state_snapshot::encode(state);
-    let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
+    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
         .map_err(InitError::Replica)
 }

@@ -7,7 +7,7 @@ use crate::program::backup::{self, BackupOptions};
 use crate::program::check;
 use crate::program::new_node_args::NewNodeArgs;
 use crate::program::recover::skip_entry::{self, SkipEntryOptions, SkipEntryOutcome};
-use crate::program::recover::{self, OnlyVoterOptions};
+use crate::program::recover::{self, RecoverOnlyVoterOptions};
 use crate::program::restore::{self, RestoreOptions};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -19,7 +19,8 @@ pub struct DataDirCheckArguments {
     /// The data directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Print the state hash, root hash and chain head instead; all nodes agree at one index
+    /// Print the state hash, root hash and chain head instead; these are equal on all nodes at the
+    /// same log index
     #[arg(long)]
     digest: bool,
     /// The log index (default: the newest that this node can prove to be committed)
@@ -120,7 +121,8 @@ pub fn recover_main(args: RecoverArguments) -> ExitCode {
 fn recover_as_only_voter(args: &RecoverArguments) -> Result<(), Error> {
     hardening::harden_process()?;
     let data = absolute_path(&args.data)?;
-    let options = OnlyVoterOptions { data, cluster: args.cluster.clone(), new_ca: args.new_ca };
+    let options =
+        RecoverOnlyVoterOptions { data, cluster: args.cluster.clone(), new_ca: args.new_ca };
     let outcome = recover::become_only_voter(&options)?;
     let (identity, state) = (&outcome.identity, &outcome.state);
     println!(

@@ -5,7 +5,7 @@
 //! known to be committed causes an error. A running daemon may delete a file between two reads, in
 //! which case the caller retries.
 
-use crate::local::raft_disk::DataDisk;
+use crate::local::raft_disk::FilesystemRaftDisk;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use tiebeam_core::State;
@@ -13,7 +13,7 @@ use tiebeam_core::apply_effects::RaftApplyEffect;
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::raft_proposal::{Proposal, ProposalDecodeError};
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
-use tiebeam_core::replicated_state::HistoryChain;
+use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 use tiebeam_replica::membership::{RaftMemberChange, RaftMemberChangeError, decode_change};
@@ -23,7 +23,7 @@ use tiebeam_replica::snapshot::{self, Snapshot, SnapshotError, snapshot_path};
 use tiebeam_replica::{EntryKind, HardState, LogPosition, RaftLogEntry};
 
 #[derive(Debug, thiserror::Error)]
-pub enum OfflineStateError {
+pub enum OfflineStateLoadError {
     /// The log could not be read.
     #[error("the log cannot be read")]
     Log(#[source] LogError),
@@ -106,7 +106,7 @@ pub enum OfflineStateError {
 
 /// The snapshots and the log of a data folder.
 pub struct OfflineRaftStorage {
-    disk: DataDisk,
+    disk: FilesystemRaftDisk,
     /// The newest intact snapshot.
     newest: Snapshot,
     /// The indices of all snapshots.
@@ -120,7 +120,7 @@ pub struct ReplayedState {
     pub state: State,
     /// The head of the history's hash chain in the snapshot from which replay began. The records up
     /// to that head were durable before the snapshot was written.
-    pub from: HistoryChain,
+    pub from: HistoryChainEnds,
     /// The records produced by the replay, in order.
     pub records: Vec<Archived>,
 }
@@ -130,28 +130,28 @@ impl OfflineRaftStorage {
     ///
     /// # Errors
     /// The log is corrupt or missing, or an I/O error occurs.
-    pub fn read(data: &Path) -> Result<OfflineRaftStorage, OfflineStateError> {
-        let mut disk = DataDisk::new(data);
+    pub fn read(data: &Path) -> Result<OfflineRaftStorage, OfflineStateLoadError> {
+        let mut disk = FilesystemRaftDisk::new(data);
         // Read the snapshots before the log. On a running node, this order ensures that the log
         // continues from a snapshot that was read.
         let loaded = snapshot::load_newest_intact(&mut disk, SNAPSHOT_FOLDER)
-            .map_err(OfflineStateError::Snapshots)?;
+            .map_err(OfflineStateLoadError::Snapshots)?;
         let snapshots = snapshot::list_indices(&mut disk, SNAPSHOT_FOLDER)
-            .map_err(OfflineStateError::Snapshots)?;
-        let (mut log, damage) =
-            raft_log::read_intact_prefix(&mut disk, LOG_FOLDER).map_err(OfflineStateError::Log)?;
+            .map_err(OfflineStateLoadError::Snapshots)?;
+        let (mut log, damage) = raft_log::read_intact_prefix(&mut disk, LOG_FOLDER)
+            .map_err(OfflineStateLoadError::Log)?;
         if let Some(damage) = damage {
-            return Err(OfflineStateError::Damaged(damage));
+            return Err(OfflineStateLoadError::Damaged(damage));
         }
         if log.hard_state == HardState::default() && log.entries.is_empty() {
-            return Err(OfflineStateError::LogGone);
+            return Err(OfflineStateLoadError::LogGone);
         }
         let floor = log.floor.index;
-        let newest = loaded.snapshot.ok_or(OfflineStateError::NoSnapshot { floor })?;
+        let newest = loaded.snapshot.ok_or(OfflineStateLoadError::NoSnapshot { floor })?;
         let position = newest.meta.position;
         if position.index >= floor && !has_position(&log, position) {
-            // The snapshot came from a leader, and the next start resets the log to the snapshot's
-            // position.
+            // The log does not contain the snapshot's position, so the snapshot came from a leader.
+            // Treat the log as empty from that position, as the daemon does at its next startup.
             log.hard_state.commit = position.index;
             log = RecoveredLog { floor: position, entries: Vec::new(), ..log };
         }
@@ -172,7 +172,7 @@ impl OfflineRaftStorage {
     ///
     /// # Errors
     /// The snapshot does not decode to a State.
-    pub fn cluster_name(&self) -> Result<String, OfflineStateError> {
+    pub fn cluster_name(&self) -> Result<String, OfflineStateLoadError> {
         self.decode_snapshot(&self.newest).map(|replayed| replayed.state.cluster.name)
     }
 
@@ -190,20 +190,20 @@ impl OfflineRaftStorage {
     /// Replays the state up to exactly `index`, which must be known to be committed.
     ///
     /// # Errors
-    /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or the data directory is
-    /// damaged.
+    /// [`OfflineStateLoadError::NotCommitted`], [`OfflineStateLoadError::TooOld`], or the data
+    /// directory is damaged.
     pub fn replay_committed_to(
         &self,
         index: u64,
         own: u64,
-    ) -> Result<ReplayedState, OfflineStateError> {
+    ) -> Result<ReplayedState, OfflineStateLoadError> {
         if index <= self.known_commit_index() {
             return self.replay_to(index);
         }
         let newest = self.replay_committed(own)?.state.applied;
         if index > newest {
             let last = self.last_index();
-            return Err(OfflineStateError::NotCommitted { wanted: index, known: newest, last });
+            return Err(OfflineStateLoadError::NotCommitted { wanted: index, known: newest, last });
         }
         self.replay_to(index)
     }
@@ -213,7 +213,7 @@ impl OfflineRaftStorage {
     ///
     /// # Errors
     /// The data directory is damaged.
-    pub fn replay_committed(&self, own: u64) -> Result<ReplayedState, OfflineStateError> {
+    pub fn replay_committed(&self, own: u64) -> Result<ReplayedState, OfflineStateLoadError> {
         let mut replayed = self.replay_to(self.known_commit_index())?;
         for entry in self.entries_after(replayed.state.applied) {
             let alone = replayed.state.voters().all(|(_, member)| member.raft_id == own);
@@ -229,28 +229,28 @@ impl OfflineRaftStorage {
     ///
     /// # Errors
     /// The data directory is damaged.
-    pub fn replay_all(&self) -> Result<ReplayedState, OfflineStateError> {
+    pub fn replay_all(&self) -> Result<ReplayedState, OfflineStateLoadError> {
         self.replay_to(self.last_index())
     }
 
-    fn replay_to(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
+    fn replay_to(&self, index: u64) -> Result<ReplayedState, OfflineStateLoadError> {
         let mut replayed = self.load_snapshot_up_to(index)?;
         let (oldest, floor) = (replayed.state.applied, self.log.floor.index);
         if oldest < index && oldest < floor {
-            return Err(OfflineStateError::TooOld { wanted: index, oldest, floor });
+            return Err(OfflineStateLoadError::TooOld { wanted: index, oldest, floor });
         }
         for entry in self.entries_after(oldest).iter().take_while(|entry| entry.index <= index) {
             replayed.apply_entry(entry)?;
         }
         if replayed.state.applied < index {
             let (known, last) = (replayed.state.applied, self.last_index());
-            return Err(OfflineStateError::NotCommitted { wanted: index, known, last });
+            return Err(OfflineStateLoadError::NotCommitted { wanted: index, known, last });
         }
         Ok(replayed)
     }
 
     /// Loads the newest intact snapshot at or below `index`.
-    fn load_snapshot_up_to(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
+    fn load_snapshot_up_to(&self, index: u64) -> Result<ReplayedState, OfflineStateLoadError> {
         let mut disk = self.disk.clone();
         let floor = self.log.floor.index;
         let newest = self.newest.meta.position.index;
@@ -263,20 +263,20 @@ impl OfflineRaftStorage {
                 match snapshot::read_and_verify(&mut disk, &snapshot_path(SNAPSHOT_FOLDER, at)) {
                     Ok(found) => found,
                     Err(SnapshotError::Damaged { .. }) => continue,
-                    Err(error) => return Err(OfflineStateError::Snapshots(error)),
+                    Err(error) => return Err(OfflineStateLoadError::Snapshots(error)),
                 };
             oldest = at;
             if at <= index {
                 return self.decode_snapshot(&found);
             }
         }
-        Err(OfflineStateError::TooOld { wanted: index, oldest, floor })
+        Err(OfflineStateLoadError::TooOld { wanted: index, oldest, floor })
     }
 
-    fn decode_snapshot(&self, snapshot: &Snapshot) -> Result<ReplayedState, OfflineStateError> {
+    fn decode_snapshot(&self, snapshot: &Snapshot) -> Result<ReplayedState, OfflineStateLoadError> {
         let index = snapshot.meta.position.index;
         let state = tiebeam_core::state_snapshot::decode(&snapshot.body)
-            .map_err(|source| OfflineStateError::State { index, source })?;
+            .map_err(|source| OfflineStateLoadError::State { index, source })?;
         Ok(ReplayedState { from: state.chain, state, records: Vec::new() })
     }
 
@@ -300,17 +300,17 @@ fn has_position(log: &RecoveredLog, position: LogPosition) -> bool {
 
 impl ReplayedState {
     /// Applies the next entry.
-    fn apply_entry(&mut self, entry: &RaftLogEntry) -> Result<(), OfflineStateError> {
+    fn apply_entry(&mut self, entry: &RaftLogEntry) -> Result<(), OfflineStateLoadError> {
         let RaftLogEntry { index, term, .. } = *entry;
         let decoded = |bytes: &[u8]| {
-            Proposal::decode(bytes).map_err(|source| OfflineStateError::Entry { index, source })
+            Proposal::decode(bytes).map_err(|source| OfflineStateLoadError::Entry { index, source })
         };
         let (role, proposal) = match entry.kind {
             EntryKind::Empty => (None, None),
             EntryKind::Normal => (None, Some(decoded(&entry.payload)?)),
             EntryKind::Conf => {
                 let (change, context) = decode_change(&entry.payload)
-                    .map_err(|source| OfflineStateError::Change { index, source })?;
+                    .map_err(|source| OfflineStateLoadError::Change { index, source })?;
                 (Some(role_after_conf_change(change)), Some(decoded(&context)?))
             }
         };
@@ -320,10 +320,10 @@ impl ReplayedState {
             Some(role) => state.apply_conf_change(index, term, role, proposal.as_ref()).1,
             None => state.apply(index, term, proposal.as_ref()).1,
         }));
-        let effects = effects.map_err(|_| OfflineStateError::Panicked { index })?;
+        let effects = effects.map_err(|_| OfflineStateLoadError::Panicked { index })?;
         let level = state.feature_level;
         if level > FEATURE_LEVEL {
-            return Err(OfflineStateError::Level { index, level });
+            return Err(OfflineStateLoadError::Level { index, level });
         }
         self.records.extend(effects.into_iter().filter_map(|effect| match effect {
             RaftApplyEffect::Archive(archived, _) => Some(archived),
@@ -371,12 +371,12 @@ mod tests {
             .collect();
         let beyond = before.replay_committed_to(6, own).unwrap_err();
         assert!(
-            matches!(beyond, OfflineStateError::NotCommitted { known: 5, last: 5, .. }),
+            matches!(beyond, OfflineStateLoadError::NotCommitted { known: 5, last: 5, .. }),
             "{beyond}"
         );
         // Another node could not know that these entries are committed.
         let other = before.replay_committed_to(5, own + 1).unwrap_err();
-        assert!(matches!(other, OfflineStateError::NotCommitted { known: 3, .. }), "{other}");
+        assert!(matches!(other, OfflineStateLoadError::NotCommitted { known: 3, .. }), "{other}");
         take_snapshot(data);
         append_log_entries(data, entries(200), 9);
         let after = OfflineRaftStorage::read(data).unwrap();
@@ -389,6 +389,6 @@ mod tests {
         }
         take_snapshot(data);
         let old = OfflineRaftStorage::read(data).unwrap().replay_committed_to(4, own).unwrap_err();
-        assert!(matches!(old, OfflineStateError::TooOld { wanted: 4, oldest: 5, .. }), "{old}");
+        assert!(matches!(old, OfflineStateLoadError::TooOld { wanted: 4, oldest: 5, .. }), "{old}");
     }
 }

@@ -8,10 +8,10 @@
 //! As in `init`, the identity is written last, because it marks the directory as a complete node.
 
 use crate::local::ca::{self, CaError};
-use crate::local::disk_space::DiskSpace;
+use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::keys::{ClusterKeys, NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
-use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{self, Settings};
 use crate::local::wall_clock::wall_now;
 use crate::program::backup::archive_format::{self, BackupFileError, VerifiedBackup};
@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryParams, IncarnationCause};
+use tiebeam_core::apply::cluster_recovery::{ClusterIncarnationCause, ClusterRecoveryParams};
 use tiebeam_core::config_tree::TreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::state_snapshot::SnapshotError as StateError;
@@ -104,7 +104,7 @@ pub enum RestoreError {
     /// This node id has joined so often that its 16-bit incarnation counter is exhausted.
     #[error("node id {0} has joined 65535 times: take another one")]
     UsedUp(u32),
-    /// The configuration rejects the new node.
+    /// The restored node cannot be written to the configuration.
     #[error("the configuration cannot be changed")]
     Config(#[source] TreeError),
     /// A file cannot be unpacked.
@@ -189,14 +189,14 @@ pub fn restore_from_backup(options: &RestoreOptions) -> Result<RestoreReport, Re
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(&state);
-    let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
+    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, meta, &body)
         .map_err(RestoreError::Replica)?;
     let text = settings::template::render_settings_file(&settings);
     durable_file::create_new_file(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(RestoreError::Write)?;
     // As in `init`, low disk space is not an error here. The node reports it when it runs.
-    DiskSpace::new(data).measure_and_adjust_reserve(&settings.disk);
+    DiskSpaceMonitor::new(data).measure_and_adjust_reserve(&settings.disk);
     identity.write_once(data).map_err(RestoreError::Identity)?;
     let ca_file = data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     let VerifiedBackup { manifest, digest, .. } = backup;
@@ -340,7 +340,7 @@ fn build_restored_incarnation(
     facts.insert("backup_node".into(), json!(manifest.node));
     facts.insert("without_secrets".into(), json!(options.without_secrets));
     Ok(ClusterRecoveryParams {
-        cause: IncarnationCause::Restored,
+        cause: ClusterIncarnationCause::Restored,
         term: state.term + 1,
         node: options.node_id,
         name: options.name.clone(),

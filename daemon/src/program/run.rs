@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::membership::RaftId;
-use tiebeam_core::node_observation::ObservedEvent;
+use tiebeam_core::node_observation::NodeObservedClusterEvent;
 use tiebeam_proto::report;
 use tiebeamd_front::tls_config::ClientListenerTlsConfig;
 use tiebeamd_front::{ApiServer, ListenerHandle};
@@ -128,7 +128,8 @@ async fn serve_until_shutdown(
         report_role_to_systemd(engine.clone()),
     );
     tracing::info!(
-        // Scripts wait for this line, so its target must not change when the code moves.
+        // Scripts wait for this log line. Its tracing target is set explicitly, so that the line
+        // stays the same if this code moves to another module.
         target: "tiebeamd::node",
         node = engine.identity.node_id,
         listen = %engine.settings.load().listen,
@@ -169,16 +170,16 @@ fn event_about_this_node(
     event: &str,
     reason: &str,
     text: String,
-) -> ObservedEvent {
+) -> NodeObservedClusterEvent {
     let node = Some(engine.identity.node_id);
     let (event, reason) = (event.to_owned(), Some(reason.to_owned()));
-    ObservedEvent {
+    NodeObservedClusterEvent {
         event,
         node,
         reason,
         text: Some(text),
         time: wall_now(),
-        ..ObservedEvent::default()
+        ..NodeObservedClusterEvent::default()
     }
 }
 
@@ -286,7 +287,8 @@ async fn wait_while_applying(
 /// Fails if the history is ahead of the log. An entry is applied only once it is durable in the
 /// local log, so the log must have lost its tail. Such a loss leaves no corrupt byte to detect.
 async fn ensure_raft_log_is_complete(engine: &Arc<Engine>) -> Result<(), DaemonRunError> {
-    // Read the history first, so that the confirmed State is at least as new.
+    // Read the history's newest index before the linearizable read, so that the State is at least
+    // as new as that index unless log entries were lost.
     let history = engine.history.newest_index();
     let Ok(state) = engine.linearizable_state().await else { return Err(DaemonRunError::NoLeader) };
     let chain = state.chain.index;

@@ -6,9 +6,9 @@ use crate::background::certificates::served_certificate;
 use crate::background::membership::membership_loop;
 use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerTls, Peers};
-use crate::cluster::{ClusterHandle, ClusterOutbox};
+use crate::cluster::{ClusterHandle, ClusterRaftSender};
 use crate::engine::Engine;
-use crate::engine::probe_process::ProbeHandle;
+use crate::engine::probe_process::DeviceProbeProcessHandle;
 use crate::engine::unrecorded_read_results::VolatileResults;
 use crate::engine::user_directory::AppliedUserDirectory;
 use crate::local::ca;
@@ -19,10 +19,10 @@ use crate::local::settings::Settings;
 use crate::program::background_tasks;
 use crate::program::node_error::DaemonRunError;
 use crate::service::peer_handler::PeerHandler;
-use crate::state::applied_state::AppliedState;
+use crate::state::applied_state::AppliedStatePublisher;
 use crate::state::metrics::Metrics;
 use crate::state::proposer::{ClusterTimeElapsedCounter, Proposer};
-use crate::state::raft_role::RaftRole;
+use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::ToRaft;
 use crate::state::replica_threads::{RaftReplicaDependencies, RecoveredReplica, ReplicaThreads};
 use crate::state::task_supervisor;
@@ -34,7 +34,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain::Head;
-use tiebeamd_host::{CommandHost, ExecPolicy, RecoveredCommand, RecoveredCommandState};
+use tiebeamd_host::{CommandHost, NodeCommandPolicy, RecoveredCommand, RecoveredCommandState};
 use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 use tiebeamd_store::job_yaml;
 use tokio::sync::watch;
@@ -75,7 +75,7 @@ pub fn assemble_node(
 ) -> Result<RunningNode, DaemonRunError> {
     let startup = DaemonStartupBuilder { data, identity, settings };
     let (stored, host, commands) = startup.open_storage()?;
-    let applied = Arc::new(AppliedState::new(stored.recovered.snapshot_state().clone()));
+    let applied = Arc::new(AppliedStatePublisher::new(stored.recovered.snapshot_state().clone()));
     let members = startup.connect_peers(&stored.keys, &applied)?;
     let node = startup.start_node(stored, host, applied, members)?;
     let cleanup = stop_orphaned_commands(node.engine.clone(), commands);
@@ -95,7 +95,7 @@ struct PeerNetwork {
     peer_handler: Arc<PeerHandler>,
     tls: Arc<PeerTls>,
     end: CancellationToken,
-    role: watch::Sender<RaftRole>,
+    role: watch::Sender<RaftLeadershipView>,
     queue: (Sender<ToRaft>, Receiver<ToRaft>),
 }
 
@@ -117,10 +117,10 @@ impl DaemonStartupBuilder {
     fn connect_peers(
         &self,
         keys: &NodeKeys,
-        applied: &Arc<AppliedState>,
+        applied: &Arc<AppliedStatePublisher>,
     ) -> Result<PeerNetwork, DaemonRunError> {
         let queue = channel();
-        let (role, role_receiver) = watch::channel(RaftRole::default());
+        let (role, role_receiver) = watch::channel(RaftLeadershipView::default());
         let cluster = Arc::new(ClusterHandle::new(
             self.identity.raft_id(),
             self.identity.cluster_id.clone(),
@@ -145,7 +145,7 @@ impl DaemonStartupBuilder {
         self,
         stored: NodeStorage,
         host: CommandHost,
-        applied: Arc<AppliedState>,
+        applied: Arc<AppliedStatePublisher>,
         members: PeerNetwork,
     ) -> Result<RunningNode, DaemonRunError> {
         let DaemonStartupBuilder { data, identity, settings } = self;
@@ -163,7 +163,7 @@ impl DaemonStartupBuilder {
             history: history.handle.clone(),
             metrics: Arc::new(Metrics::default()),
             stamp: stamp.clone(),
-            outbox: Arc::new(ClusterOutbox(members.cluster.clone())),
+            outbox: Arc::new(ClusterRaftSender(members.cluster.clone())),
             queue: members.queue,
             role: members.role,
         };
@@ -173,11 +173,11 @@ impl DaemonStartupBuilder {
             recovered.spawn_threads(&settings, wiring).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());
         let engine = Arc::new(Engine {
-            space: Arc::new(crate::local::disk_space::DiskSpace::new(&data)),
+            space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
             image_store: Arc::new(tiebeamd_store::firmware_images::ImageStore::new(&data)),
             codes: Default::default(),
             retry_errors: Default::default(),
-            probe: ProbeHandle::new(host.daemon_binary_path().to_owned(), &data),
+            probe: DeviceProbeProcessHandle::new(host.daemon_binary_path().to_owned(), &data),
             data,
             settings: ArcSwap::from_pointee(settings),
             keys,
@@ -226,8 +226,9 @@ impl NodeStorage {
         let recovered = RecoveredReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
         let chain = recovered.snapshot_state().chain;
-        // A sole voter never installs a snapshot from a peer, so its history must not end before
-        // its State.
+        // Only a node with other voters may treat records missing before the snapshot's chain head
+        // as a gap. A sole voter never installs a snapshot from a peer, so its history must contain
+        // the records up to that head.
         let start = match alone {
             true => HistoryOptions::in_data_dir(data, None),
             false => {
@@ -269,8 +270,8 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
     }
 }
 
-/// Returns the running commands whose jobs are gone from the replicated state and retain no locks
-/// for an indeterminate outcome.
+/// Returns the running commands whose job is no longer in the replicated state. A job that still
+/// holds locks because of an indeterminate outcome counts as present.
 fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
     commands.retain(|one| {
         one.state == RecoveredCommandState::Running && replicate::is_job_archived(state, &one.job)
@@ -331,19 +332,19 @@ fn log_history_opened(history: &RunningHistory) {
 }
 
 /// The policy for running commands, from the `exec` settings.
-pub fn exec_policy(settings: &Settings) -> ExecPolicy {
-    ExecPolicy {
+pub fn exec_policy(settings: &Settings) -> NodeCommandPolicy {
+    NodeCommandPolicy {
         enabled: settings.exec.enabled,
         allow: settings.exec.allow.iter().map(PathBuf::from).collect(),
         users: settings.exec.users.clone(),
-        ..ExecPolicy::default()
+        ..NodeCommandPolicy::default()
     }
 }
 
 fn new_authenticator(
     identity: &Identity,
     keys: &Arc<NodeKeys>,
-    applied: &Arc<AppliedState>,
+    applied: &Arc<AppliedStatePublisher>,
     members: &PeerNetwork,
     observations: &Arc<ObservationSpool>,
 ) -> Result<Authenticator, DaemonRunError> {

@@ -19,8 +19,8 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
     API_V1_PROTOCOL, AuthenticatedCaller, CallDestination, DaemonApiService, Events, JoinCall,
-    LoginError, LoginStatus, MasterInfo, RequestCredentials, RequestSource, RpcCallContext,
-    RpcMethodPlacement, SessionCredential,
+    LoginError, MasterHostAndName, RequestCredentials, RequestSource, RpcCallContext,
+    RpcMethodPlacement, WebConsoleLoginCredential, WebSocketLoginValidity,
 };
 use zeroize::Zeroizing;
 
@@ -151,8 +151,8 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn is_job(&self, name: &str) -> bool {
-        // Accept reserved job names here, so that the call fails later with the specific error for
-        // a reserved name.
+        // Treat a reserved name as a job name, so that the call proceeds and then fails with the
+        // specific error for reserved names.
         tiebeam_jobs::find_job_at_level(name, self.engine().applied.state().feature_level).is_some()
             || tiebeam_jobs::reserved_names::is_reserved_job_name(name)
     }
@@ -165,7 +165,7 @@ impl DaemonApiService for ClientRpcService {
         Box::pin(log_in(self.0.clone(), credentials, source))
     }
 
-    fn login_status(&self, caller: &AuthenticatedCaller) -> LoginStatus {
+    fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
         login_validity::login_status(self.engine(), caller)
     }
 
@@ -210,14 +210,14 @@ impl DaemonApiService for ClientRpcService {
         Box::pin(handler::handle_join(self.0.clone(), call))
     }
 
-    fn master(&self) -> Option<MasterInfo> {
+    fn master(&self) -> Option<MasterHostAndName> {
         let engine = self.engine();
         let leader = engine.cluster.online_leader()?;
         let node = RaftId(leader).node();
         let entry = engine.applied.state().config.redacted_value(&State::node_path(node))?;
         let address = entry["address"].as_str()?;
         let (host, _) = crate::local::settings::split_host_port(address)?;
-        Some(MasterInfo { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
+        Some(MasterHostAndName { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
     }
 
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
@@ -283,7 +283,7 @@ impl DaemonApiService for ClientRpcService {
 
     fn open_console_session(
         &self,
-        proof: SessionCredential,
+        proof: WebConsoleLoginCredential,
         key: Zeroizing<String>,
         source: RequestSource,
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {

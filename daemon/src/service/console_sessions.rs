@@ -2,7 +2,7 @@
 
 use super::client_service::{log_in, run_or_forward};
 use crate::auth::bearer_token;
-use crate::engine::login_codes::LoginCodeGrant;
+use crate::engine::login_codes::LoginOrDownloadCodeGrant;
 use crate::engine::{Engine, login_validity};
 use crate::pipeline::submit::format_request_source;
 use base64::Engine as _;
@@ -13,8 +13,8 @@ use tiebeam_core::State;
 use tiebeam_proto::Params;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, LoginError, LoginStatus, RequestCredentials, RequestSource,
-    SessionCredential,
+    AuthMethod, AuthenticatedCaller, LoginError, RequestCredentials, RequestSource,
+    WebConsoleLoginCredential, WebSocketLoginValidity,
 };
 use zeroize::Zeroizing;
 
@@ -23,9 +23,9 @@ const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 
 /// Redeems a one-time code and returns what the code grants, if the login that created the code is
 /// still valid.
-fn redeem_one_time_code(engine: &Engine, code: &str) -> Option<LoginCodeGrant> {
+fn redeem_one_time_code(engine: &Engine, code: &str) -> Option<LoginOrDownloadCodeGrant> {
     let is_good = |caller: &Arc<AuthenticatedCaller>| {
-        login_validity::login_status(engine, caller) == LoginStatus::Valid
+        login_validity::login_status(engine, caller) == WebSocketLoginValidity::Valid
     };
     engine.codes.redeem(code).filter(|grant| grant.call.caller.as_ref().is_some_and(is_good))
 }
@@ -48,16 +48,17 @@ async fn log_in_by_code(
 /// details for the web console.
 pub async fn open_session(
     engine: Arc<Engine>,
-    proof: SessionCredential,
+    proof: WebConsoleLoginCredential,
     key: Zeroizing<String>,
     source: RequestSource,
 ) -> Result<(Zeroizing<String>, Value), LoginError> {
-    let is_renewal = matches!(proof, SessionCredential::Login(RequestCredentials::Session { .. }));
+    let is_renewal =
+        matches!(proof, WebConsoleLoginCredential::Login(RequestCredentials::Session { .. }));
     let caller = match proof {
-        SessionCredential::Login(credentials) => {
+        WebConsoleLoginCredential::Login(credentials) => {
             log_in(engine.clone(), credentials, source).await?
         }
-        SessionCredential::Code(code) => log_in_by_code(&engine, &code, source).await?,
+        WebConsoleLoginCredential::Code(code) => log_in_by_code(&engine, &code, source).await?,
     };
     let state = engine.applied.state();
     let now = engine.now_for_expiry();
@@ -74,7 +75,8 @@ pub async fn open_session(
         state.feature_level,
     )
     .map_err(|_| LoginError::NoMaster)?;
-    claims.bound = Some(bearer_token::BrowserBinding::new(&key, now_us + idle_s * 1_000_000));
+    claims.bound =
+        Some(bearer_token::BearerTokenBrowserBinding::new(&key, now_us + idle_s * 1_000_000));
     match &caller.via {
         // Reuse the token id, so that a logout also revokes the tokens from before the renewal.
         AuthMethod::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
@@ -100,7 +102,7 @@ pub async fn open_session(
 /// Reads the command output that a one-time download code refers to, with the current rights of the
 /// user who created the code.
 pub async fn download_command_output(engine: Arc<Engine>, code: String) -> Result<Vec<u8>, String> {
-    let Some(LoginCodeGrant { call, output: Some((job, command)) }) =
+    let Some(LoginOrDownloadCodeGrant { call, output: Some((job, command)) }) =
         redeem_one_time_code(&engine, &code)
     else {
         return Err("this link is used up or too old".to_owned());

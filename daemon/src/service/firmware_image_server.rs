@@ -18,10 +18,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
-use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_store_protocol::{ImageOffer, ImageTransferId, LOAD_S};
+use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
+use tiebeam_devices::firmware::image_store_protocol::{
+    FirmwareDownloadUrlParts, ImageTransferId, LOAD_S,
+};
 use tiebeam_proto::limits::HEAD_READ;
-use tiebeamd_store::firmware_images::ImageTransferStage;
+use tiebeamd_store::firmware_images::ImageTransferMarkerKind;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -62,17 +64,25 @@ pub async fn serve_firmware_images(engine: Arc<Engine>, listener: TcpListener) {
 
 /// Returns the firmware image that this node offers for a transfer attempt, if the local state
 /// shows that the attempt is in progress.
-fn active_image_offer(engine: &Engine, attempt: ImageTransferId) -> Option<ImageOffer> {
+fn active_image_offer(
+    engine: &Engine,
+    attempt: ImageTransferId,
+) -> Option<FirmwareDownloadUrlParts> {
     let state = engine.applied.state();
     let job = state
         .jobs
         .get(&attempt.job)
         .filter(|job| !job.has_ended() && !job.recorded.contains_key(&attempt.closed_key()))?;
-    let offer = ImageOffer::deserialize(job.recorded.get(&attempt.image_offer_key())?).ok()?;
+    let offer =
+        FirmwareDownloadUrlParts::deserialize(job.recorded.get(&attempt.image_offer_key())?)
+            .ok()?;
     (offer.node == engine.identity.node_id && engine.cluster.is_caught_up()).then_some(offer)
 }
 
-async fn resolve_image_url(engine: &Engine, path: &str) -> Option<(String, ImageFile)> {
+async fn resolve_image_url(
+    engine: &Engine,
+    path: &str,
+) -> Option<(String, FirmwareFileNameSizeHash)> {
     let (attempt, code) = ImageTransferId::parse_download_path(path)?;
     if active_image_offer(engine, attempt).is_none() {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, engine.linearizable_state()).await;
@@ -128,7 +138,7 @@ async fn handle_image_download(
 async fn stream_image(
     engine: Arc<Engine>,
     attempt: String,
-    file: ImageFile,
+    file: FirmwareFileNameSizeHash,
     range: Range<u64>,
 ) -> Body {
     let Range { start, end } = range;
@@ -142,10 +152,10 @@ async fn stream_image(
             let piece = with_image_store(&engine, move |image_store| {
                 let piece = image_store.read_chunk(&file.sha256, at, next - at)?;
                 let mark = (next == file.bytes)
-                    .then_some(ImageTransferStage::Whole)
-                    .or((at == start).then_some(ImageTransferStage::Asked));
+                    .then_some(ImageTransferMarkerKind::Whole)
+                    .or((at == start).then_some(ImageTransferMarkerKind::Asked));
                 mark.map_or(Ok(()), |mark| image_store.write_transfer_mark(&attempt, mark))?;
-                if image_store.has_transfer_mark(&attempt, ImageTransferStage::Closed)? {
+                if image_store.has_transfer_mark(&attempt, ImageTransferMarkerKind::Closed)? {
                     Err(io::Error::other("closed"))
                 } else {
                     Ok(piece)

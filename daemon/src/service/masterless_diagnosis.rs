@@ -3,7 +3,7 @@
 
 use super::rpc_methods::arguments::RpcArguments;
 use crate::engine::Engine;
-use crate::pipeline::job_environment::JobRunContext;
+use crate::pipeline::job_environment::JobNonceAndLiveJob;
 use crate::pipeline::job_function;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub async fn run_what_happened_locally(
         &crate::pipeline::submit::format_request_source(call.source),
         JOB,
     );
-    let facts = JobRunContext { nonce: String::new(), live: None };
+    let facts = JobNonceAndLiveJob { nonce: String::new(), live: None };
     let plan =
         job_function::run_job_function(engine, job, &user, &given, state, facts, false).await;
     let mut result = ResultObject::finished("", plan.outcome, plan.error.as_deref());

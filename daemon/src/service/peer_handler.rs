@@ -1,8 +1,8 @@
 //! Handles peers' raft messages, reports and requests.
 //!
-//! A peer is a member whose certificate was verified. It is trusted to identify the caller of a
-//! forwarded call, but no further. It may only submit proposals that report its own results and
-//! observations.
+//! A peer is a member whose certificate was verified. This node trusts a peer's statement of who
+//! made a forwarded call, but grants the peer no other authority. A peer may submit only proposals
+//! that report its own results and observations.
 
 use crate::background::image_replication;
 use crate::background::output_replication::replicate;
@@ -15,7 +15,7 @@ use crate::cluster::{
 use crate::engine::Engine;
 use crate::service::forward_to_master::ForwardedCall;
 use crate::service::forward_to_master::encode_response;
-use crate::state::metrics::LastRetryFailure;
+use crate::state::metrics::LastRetryFailureTime;
 use crate::state::raft_thread::ToRaft;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -34,10 +34,10 @@ use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{CHUNK_BYTES, snapshot_path};
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, LoginStatus, RequestSource, RpcCallContext,
+    AuthMethod, AuthenticatedCaller, RequestSource, RpcCallContext, WebSocketLoginValidity,
 };
 use tiebeamd_store::blobs::is_digest;
-use tiebeamd_store::blobs::job_references::{BlobRefs, TEXT_BYTES_MAX};
+use tiebeamd_store::blobs::job_references::{JobsReferencingBlob, TEXT_BYTES_MAX};
 
 /// The maximum size of a request body. It must hold a 1 MiB call with its metadata, or a proposal.
 const BODY_MAX: usize = 9 << 20;
@@ -240,8 +240,10 @@ fn recheck_login(engine: &Engine, caller: &AuthenticatedCaller) -> Result<(), Rp
         return Err(RpcError::new(ErrorCode::Forbidden, text));
     }
     match crate::engine::login_validity::login_status(engine, caller) {
-        LoginStatus::Valid => Ok(()),
-        LoginStatus::Expired | LoginStatus::Revoked => Err(login_required_error()),
+        WebSocketLoginValidity::Valid => Ok(()),
+        WebSocketLoginValidity::Expired | WebSocketLoginValidity::Revoked => {
+            Err(login_required_error())
+        }
     }
 }
 
@@ -291,7 +293,7 @@ async fn detect_damage_request_snapshot(engine: &Engine, index: u64) -> bool {
 
 /// Whether a peer's request may trigger a snapshot. A failed snapshot is already retried
 /// periodically, and retrying on every request would fill the disk.
-fn may_trigger_snapshot(missing: &LastRetryFailure) -> bool {
+fn may_trigger_snapshot(missing: &LastRetryFailureTime) -> bool {
     missing.since_failure().is_none()
 }
 
@@ -367,7 +369,7 @@ async fn replicate_command_output(
     body: &[u8],
 ) -> PeerResponse {
     let text = std::str::from_utf8(body).ok().filter(|text| text.len() <= TEXT_BYTES_MAX);
-    let (Some(refs), true) = (text.map(BlobRefs::parse), is_digest(digest)) else {
+    let (Some(refs), true) = (text.map(JobsReferencingBlob::parse), is_digest(digest)) else {
         return error_response(StatusCode::BAD_REQUEST, "an output has a digest and jobs");
     };
     if !are_jobs_known(engine, &refs).await {
@@ -386,7 +388,7 @@ async fn replicate_command_output(
 /// Whether the jobs that reference a stored command output exist. The output of a nonexistent job
 /// would never be deleted. The requesting node may have applied more entries than this node, so
 /// catch up to the commit index before refusing.
-async fn are_jobs_known(engine: &Engine, refs: &BlobRefs) -> bool {
+async fn are_jobs_known(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
     if replicate::are_all_ref_ids_assigned(&engine.applied.state(), refs) {
         return true;
     }
@@ -530,7 +532,7 @@ mod tests {
 
     #[test]
     fn peer_requests_do_not_retry_a_failed_snapshot() {
-        let missing = LastRetryFailure::default();
+        let missing = LastRetryFailureTime::default();
         assert!(may_trigger_snapshot(&missing));
         missing.record_attempt(true);
         assert!(!may_trigger_snapshot(&missing));

@@ -15,7 +15,7 @@ use tiebeam_proto::limits::EVENTS_MAX;
 use tokio::sync::{oneshot, watch};
 
 /// The newest applied State, with its waiters, change notifications and recent events.
-pub struct AppliedState {
+pub struct AppliedStatePublisher {
     state: ArcSwap<State>,
     published_at: Mutex<Instant>,
     applied: watch::Sender<u64>,
@@ -79,11 +79,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl AppliedState {
+impl AppliedStatePublisher {
     /// Creates the publisher with its initial State.
-    pub fn new(state: State) -> AppliedState {
+    pub fn new(state: State) -> AppliedStatePublisher {
         let applied = state.applied;
-        AppliedState {
+        AppliedStatePublisher {
             state: ArcSwap::from_pointee(state),
             published_at: Mutex::new(Instant::now()),
             applied: watch::Sender::new(applied),
@@ -160,8 +160,9 @@ impl AppliedState {
         self.cluster.subscribe()
     }
 
-    /// Like `watch_due_work`, but notifies only while jobs are running or hold locks for an
-    /// indeterminate outcome, and once more after the last such job is gone.
+    /// Like `watch_due_work`, but notifies only while some job is running, or still holds locks
+    /// because its outcome is unknown. One more notification follows when the last such job is
+    /// gone.
     pub fn watch_running_jobs(&self) -> watch::Receiver<u64> {
         self.running.subscribe()
     }
@@ -354,7 +355,7 @@ mod tests {
     async fn archive_wait_outlasts_the_job_end() {
         let mut state = State::default();
         state.jobs.insert(7, Arc::new(uncommitted(7)));
-        let applied = Arc::new(AppliedState::new(state.clone()));
+        let applied = Arc::new(AppliedStatePublisher::new(state.clone()));
         applied.wait_for_job_end(7).await.unwrap();
         let waits = tokio::spawn({
             let applied = applied.clone();
@@ -381,7 +382,7 @@ mod tests {
             State { config, ..state.clone() }
         };
         let state = set(&State::default(), &["nodes", "11"]);
-        let applied = AppliedState::new(state.clone());
+        let applied = AppliedStatePublisher::new(state.clone());
         applied.notify_work_due();
         let (mut cluster, mut running) =
             (applied.watch_cluster_changes(), applied.watch_running_jobs());
@@ -406,7 +407,7 @@ mod tests {
 
     #[test]
     fn events_follow_a_cursor_and_a_lost_one_shows_a_gap() {
-        let applied = AppliedState::new(State { applied: 4, ..State::default() });
+        let applied = AppliedStatePublisher::new(State { applied: 4, ..State::default() });
         assert_eq!(applied.events_after((4, 0), 10).gap, None);
         assert_eq!(applied.events_after((3, 2), 10).gap, Some(((3, 2), (4, 0))));
         applied.push_events(vec![event(5, 0), event(5, 1), event(7, 0)]);

@@ -2,17 +2,17 @@
 //! and responds to the proposers.
 //!
 //! For each batch, archived records go to the history first. Then the new State is published to
-//! `AppliedState`, and then events and responses are sent. This order lets a caller read its own
-//! write, and ensures that a job that has left State is found in the history.
+//! `AppliedStatePublisher`, and then events and responses are sent. This order lets a caller read
+//! its own write, and ensures that a job that has left State is found in the history.
 
 use super::raft_thread::ToRaft;
 use super::replica_threads::RaftReplicaError;
 use super::snapshotter::Snapshotter;
 use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally, exit_on_panic};
-use crate::state::applied_state::AppliedState;
+use crate::state::applied_state::AppliedStatePublisher;
 use crate::state::metrics::{Metrics, OutcomeLabel};
 use crate::state::proposer::{ClusterTimeElapsedCounter, ProposalResult, ProposeError};
-use crate::state::raft_role::RaftRole;
+use crate::state::raft_role::RaftLeadershipView;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,7 @@ use tiebeam_proto::chain::Head;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::membership::{RaftMemberChange, decode_change};
 use tiebeam_replica::{EntryKind, RaftLogEntry};
-use tiebeamd_store::history::HistoryHandle;
+use tiebeamd_store::history::HistoryWriterHandle;
 use tokio::sync::{oneshot, watch};
 
 /// The apply thread's State and the receivers of its effects.
@@ -36,15 +36,15 @@ pub struct Applier {
     pub own: u32,
     /// The State, which only this thread modifies.
     pub state: State,
-    pub applied: Arc<AppliedState>,
-    pub history: HistoryHandle,
+    pub applied: Arc<AppliedStatePublisher>,
+    pub history: HistoryWriterHandle,
     pub metrics: Arc<Metrics>,
     /// Tracks the real time that has passed but has not yet been added to the replicated cluster
     /// clock.
     pub elapsed: Arc<ClusterTimeElapsedCounter>,
     pub snapshotter: Snapshotter,
     /// The current leader, as this node knows it.
-    pub role: watch::Receiver<RaftRole>,
+    pub role: watch::Receiver<RaftLeadershipView>,
 }
 
 #[derive(Default)]
@@ -328,19 +328,19 @@ mod tests {
     use tiebeamd_store::history::fixture::ScratchFolder;
     use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 
-    fn applier(folder: &ScratchFolder, history: HistoryHandle, state: State) -> Applier {
+    fn applier(folder: &ScratchFolder, history: HistoryWriterHandle, state: State) -> Applier {
         let (data, metrics) = (folder.path().to_owned(), Arc::<Metrics>::default());
         let (raft, _) = std::sync::mpsc::channel();
         let chain = (state.chain, 0);
         Applier {
             own: 11,
-            applied: Arc::new(AppliedState::new(state.clone())),
+            applied: Arc::new(AppliedStatePublisher::new(state.clone())),
             state,
             snapshotter: Snapshotter::new(data, history.clone(), metrics.clone(), raft, chain),
             history,
             metrics,
             elapsed: Arc::default(),
-            role: watch::channel(RaftRole::default()).1,
+            role: watch::channel(RaftLeadershipView::default()).1,
         }
     }
 
@@ -356,7 +356,7 @@ mod tests {
             RunningHistory::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
         applier(&folder, history.handle.clone(), state.clone()).install_snapshot(state);
         let left = list_indices(
-            &mut crate::local::raft_disk::DataDisk::new(folder.path()),
+            &mut crate::local::raft_disk::FilesystemRaftDisk::new(folder.path()),
             SNAPSHOT_FOLDER,
         );
         assert_eq!(left.unwrap(), [3, 4]);

@@ -10,7 +10,7 @@ use tiebeam_replica::membership::Membership;
 
 /// The number of applied entries retained in a one-node cluster, where no peer needs them.
 const RETAINED_ALONE: u64 = 512;
-/// Applied entries that stay in memory while there are other members.
+/// The number of applied entries that stay in memory if the cluster has other members.
 const RETAINED_SHARED: u64 = 10_000;
 /// Bytes of payload that stay in memory.
 const BYTES_MAX: u64 = 16 << 20;
@@ -26,7 +26,8 @@ pub fn is_sole_member(members: &Membership, own: u64) -> bool {
 /// Tracks the number and size of the committed entries in memory.
 #[derive(Debug)]
 pub struct RaftEntryCacheBudget {
-    /// Batches by their last index, with the bytes of their payloads.
+    /// For each batch of entries, the log index of its last entry and the total size of its
+    /// payloads in bytes.
     batches: VecDeque<(u64, u64)>,
     bytes: u64,
     floor: u64,
@@ -60,9 +61,9 @@ impl RaftEntryCacheBudget {
         self.batches.push_back((last.index, bytes));
     }
 
-    /// Returns the index up to which entries can be evicted once a snapshot covers `index`. A
-    /// snapshot evicts only entries that the cache does not track. Tracked entries are evicted by
-    /// count and size, regardless of snapshots.
+    /// Returns the index up to which log entries can be evicted from memory once a snapshot covers
+    /// `index`. The result is never above `floor`, because later entries are evicted only by the
+    /// limits on their count and size, regardless of snapshots.
     pub fn max_index_evictable_by_snapshot(&self, index: u64) -> u64 {
         index.min(self.floor)
     }

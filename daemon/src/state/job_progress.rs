@@ -32,19 +32,19 @@ impl ProgressUpdate {
 }
 
 #[derive(Default)]
-pub struct ProgressTracker {
-    progress_log: Mutex<ProgressLog>,
+pub struct JobProgressTracker {
+    progress_log: Mutex<RecentJobProgress>,
     count: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct ProgressLog {
+struct RecentJobProgress {
     last: HashMap<String, (u8, String)>,
     updates: VecDeque<ProgressUpdate>,
 }
 
-impl ProgressTracker {
-    fn lock_progress_log(&self) -> MutexGuard<'_, ProgressLog> {
+impl JobProgressTracker {
+    fn lock_progress_log(&self) -> MutexGuard<'_, RecentJobProgress> {
         self.progress_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn updates_are_read_once_and_the_latest_is_stored() {
-        let progress = ProgressTracker::default();
+        let progress = JobProgressTracker::default();
         progress.record_update(update("11.1", 0));
         let (updates, count) = progress.updates_after(0);
         assert_eq!((updates, count), (vec![update("11.1", 0)], 1));

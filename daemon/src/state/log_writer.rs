@@ -3,7 +3,7 @@
 //! no further entries.
 
 use super::raft_thread::ToRaft;
-use crate::local::raft_disk::DataDisk;
+use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::metrics::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,7 @@ const MERGED_MAX: usize = 8_192;
 
 /// Processes the queue until the raft thread exits.
 pub fn run_writer_loop(
-    mut log: RaftLogWriter<DataDisk>,
+    mut log: RaftLogWriter<FilesystemRaftDisk>,
     queue: &Receiver<LogWriterMessage>,
     raft: &Sender<ToRaft>,
     metrics: &Arc<Metrics>,
@@ -99,7 +99,7 @@ fn is_contiguous(group: &RaftLogWriteBatch, next: &RaftLogWriteBatch) -> bool {
 
 /// Does one step of preparing a spare segment, which makes the next rollover fast. Returns whether
 /// work remains.
-fn prepare_spare_segment(log: &mut RaftLogWriter<DataDisk>) -> bool {
+fn prepare_spare_segment(log: &mut RaftLogWriter<FilesystemRaftDisk>) -> bool {
     match log.preallocate_step() {
         Ok(more) => more,
         Err(error) => {
@@ -111,7 +111,7 @@ fn prepare_spare_segment(log: &mut RaftLogWriter<DataDisk>) -> bool {
 
 /// Handles one message. Returns false if the writer must exit.
 fn handle_message(
-    log: &mut RaftLogWriter<DataDisk>,
+    log: &mut RaftLogWriter<FilesystemRaftDisk>,
     work: LogWriterMessage,
     raft: &Sender<ToRaft>,
 ) -> bool {

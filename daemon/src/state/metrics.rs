@@ -2,7 +2,7 @@
 //!
 //! Label values come from a fixed set, never from client input.
 
-use crate::state::job_progress::ProgressTracker;
+use crate::state::job_progress::JobProgressTracker;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -33,7 +33,7 @@ pub struct Metrics {
     pub log_groups: AtomicU64,
     pub log_held_back: CompactionBacklog,
     /// The start of the current stall of the log's disk, if any.
-    pub log_stalls: ConditionTimer,
+    pub log_stalls: ConditionDurationMetric,
     /// Whether disk space is low. No spare log segment is prepared while it is.
     pub low_disk_space: AtomicBool,
     /// The number of local command outputs that remain under-replicated after a repair.
@@ -43,8 +43,8 @@ pub struct Metrics {
     /// Snapshots that could not be written.
     pub snapshots_failed: Counter,
     /// Tracks whether the last snapshot attempt failed.
-    pub snapshot_missing: LastRetryFailure,
-    pub progress: ProgressTracker,
+    pub snapshot_missing: LastRetryFailureTime,
+    pub progress: JobProgressTracker,
 }
 
 /// Counts the log entries that cannot be compacted until a majority has the entries' history
@@ -52,22 +52,22 @@ pub struct Metrics {
 #[derive(Default)]
 pub struct CompactionBacklog {
     entries: AtomicU64,
-    waits: ConditionTimer,
+    waits: ConditionDurationMetric,
 }
 
 impl CompactionBacklog {
-    /// Sets the number of waiting entries.
+    /// Sets the number of raft log entries whose compaction is blocked.
     pub fn set_blocked_entries(&self, entries: u64) {
         self.entries.store(entries, Ordering::Relaxed);
         self.waits.set_active(entries > 0);
     }
 
-    /// The number of waiting entries.
+    /// The number of log entries that cannot be compacted yet.
     pub fn blocked_entries(&self) -> u64 {
         self.entries.load(Ordering::Relaxed)
     }
 
-    /// The time for which entries have been waiting.
+    /// The time for which compaction of log entries has been blocked without interruption.
     pub fn wait_time(&self) -> Option<Duration> {
         self.waits.active_for()
     }
@@ -75,9 +75,9 @@ impl CompactionBacklog {
 
 /// Measures how long a condition has been true without interruption.
 #[derive(Default)]
-pub struct ConditionTimer(Mutex<Option<Instant>>);
+pub struct ConditionDurationMetric(Mutex<Option<Instant>>);
 
-impl ConditionTimer {
+impl ConditionDurationMetric {
     /// Records whether the condition holds.
     pub fn set_active(&self, is_active: bool) {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -93,9 +93,9 @@ impl ConditionTimer {
 
 /// The time of the last failure of an operation that is retried.
 #[derive(Default)]
-pub struct LastRetryFailure(Mutex<Option<Instant>>);
+pub struct LastRetryFailureTime(Mutex<Option<Instant>>);
 
-impl LastRetryFailure {
+impl LastRetryFailureTime {
     /// Records the result of an attempt.
     pub fn record_attempt(&self, has_failed: bool) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = has_failed.then(Instant::now);

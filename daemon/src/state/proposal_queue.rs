@@ -1,5 +1,5 @@
-//! The queue of proposals for the raft thread. The raft thread takes all queued proposals after
-//! each replication round, and is not woken during a round.
+//! The queue of proposals for the raft thread. A new proposal does not wake the raft thread while a
+//! round of replication is in progress. The thread takes all queued proposals when the round ends.
 
 use crate::state::proposer::{PendingProposal, ProposeError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -44,8 +44,9 @@ impl ProposalQueue {
         std::mem::take(&mut waiting.is_awaited)
     }
 
-    /// Moves all queued proposals into `list`, which must be empty. Moves none during a replication
-    /// round, because the end of the round wakes the raft thread.
+    /// Moves all queued proposals into `list`, which must be empty. If `round_is_over` is false,
+    /// earlier proposals are still being replicated and nothing is moved. The raft thread wakes up
+    /// when that replication ends, and takes the proposals then.
     pub fn drain_into(&self, round_is_over: bool, list: &mut Vec<PendingProposal>) {
         let mut waiting = self.lock();
         waiting.is_awaited = round_is_over && waiting.list.is_empty();

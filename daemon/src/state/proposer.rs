@@ -106,21 +106,22 @@ impl Default for ClusterTimeElapsedCounter {
 }
 
 impl ClusterTimeElapsedCounter {
-    /// Returns the microseconds that are not yet counted, and marks them as counted.
+    /// Returns the elapsed microseconds that no proposal has added to cluster time yet, and resets
+    /// that count to zero.
     pub fn take_elapsed_us(&self) -> u64 {
         let now_us = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let last = self.last_us.fetch_max(now_us, Ordering::Relaxed);
         now_us.saturating_sub(last) + self.refunded_us.swap(0, Ordering::Relaxed)
     }
 
-    /// Adds the elapsed time of a rejected proposal back to the counter, so that the next entry
-    /// carries that time.
+    /// Marks the elapsed time that a rejected proposal carried as not yet counted, so that the next
+    /// log entry adds that time to the cluster clock.
     fn refund_elapsed_us(&self, us: u64) {
         self.refunded_us.fetch_add(us, Ordering::Relaxed);
     }
 }
 
-pub enum RaftRequest {
+pub enum LocalRaftRequest {
     /// Append this proposal.
     Propose(Box<PendingProposal>),
     /// Confirm leadership and return the read index.
@@ -136,7 +137,7 @@ pub enum RaftRequest {
 /// The sending side of the raft thread's queue.
 pub trait RaftRequestSink: Send + Sync {
     /// Enqueues a request. Returns false if the raft thread has exited.
-    fn enqueue(&self, request: RaftRequest) -> bool;
+    fn enqueue(&self, request: LocalRaftRequest) -> bool;
 }
 
 /// The handle for proposals and read indexes. It is cheap to clone.
@@ -157,8 +158,8 @@ impl Drop for InFlightProposalGuard<'_> {
 }
 
 impl Proposer {
-    /// Creates a proposer for this node. `in_flight` counts the pending proposals, and `stamp`
-    /// tracks the elapsed time for their headers.
+    /// Creates a proposer for this node. `in_flight` counts the pending proposals. `stamp` measures
+    /// the time since the previous proposal, which each proposal carries in its header.
     pub fn new(
         inbox: Box<dyn RaftRequestSink>,
         node: u32,
@@ -199,13 +200,14 @@ impl Proposer {
         let (reply, answer) = oneshot::channel();
         let payload = proposal.encode();
         let proposed = PendingProposal { payload, proposal, reply, change };
-        if !self.inbox.enqueue(RaftRequest::Propose(Box::new(proposed))) {
+        if !self.inbox.enqueue(LocalRaftRequest::Propose(Box::new(proposed))) {
             return Err(ProposeError::NotMaster);
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
             Ok(Ok(answered)) => {
-                // Do not refund the elapsed time on `NotMaster`, because the other master's entries
-                // advance the cluster clock.
+                // A rejected proposal did not advance the cluster clock, so carry its elapsed time
+                // over to the next proposal. This is not done for `NotMaster`, because the other
+                // master's entries advance the clock then.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
                     self.stamp.refund_elapsed_us(elapsed_us);
                 }
@@ -218,7 +220,7 @@ impl Proposer {
     /// Requests a read index. Reads are linearizable once that index is applied.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        if !self.inbox.enqueue(RaftRequest::Read(reply)) {
+        if !self.inbox.enqueue(LocalRaftRequest::Read(reply)) {
             return Err(ProposeError::NotMaster);
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
@@ -229,17 +231,17 @@ impl Proposer {
 
     /// Requests a snapshot now. A snapshot already in progress satisfies the request.
     pub fn request_snapshot(&self) {
-        self.inbox.enqueue(RaftRequest::Snapshot);
+        self.inbox.enqueue(LocalRaftRequest::Snapshot);
     }
 
     /// Transfers leadership to this member, or to the most up-to-date voter.
     pub fn transfer_leadership(&self, to: Option<u64>) {
-        self.inbox.enqueue(RaftRequest::Transfer(to));
+        self.inbox.enqueue(LocalRaftRequest::Transfer(to));
     }
 
     /// Asks the raft thread to stop.
     pub fn stop_raft_thread(&self) {
-        self.inbox.enqueue(RaftRequest::Stop);
+        self.inbox.enqueue(LocalRaftRequest::Stop);
     }
 }
 
@@ -251,8 +253,8 @@ mod tests {
     struct FullInbox;
 
     impl RaftRequestSink for FullInbox {
-        fn enqueue(&self, request: RaftRequest) -> bool {
-            let RaftRequest::Propose(proposed) = request else { return false };
+        fn enqueue(&self, request: LocalRaftRequest) -> bool {
+            let LocalRaftRequest::Propose(proposed) = request else { return false };
             let PendingProposal { reply, .. } = *proposed;
             reply.send(Err(ProposeError::TooBusy)).is_ok()
         }

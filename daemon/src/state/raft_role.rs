@@ -3,7 +3,7 @@
 use tiebeam_executor::Leadership;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RaftRole {
+pub struct RaftLeadershipView {
     /// Whether this node leads.
     pub leads: bool,
     /// The newest term that this node knows.
@@ -14,7 +14,7 @@ pub struct RaftRole {
     pub was_transferred: bool,
 }
 
-impl RaftRole {
+impl RaftLeadershipView {
     /// Returns the leader flag and the term, from which the executor decides whether this node is
     /// the master.
     pub fn leadership(&self) -> Leadership {

@@ -14,8 +14,8 @@ use super::log_writer::LogWriterMessage;
 use super::proposal_queue::ProposalQueue;
 use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally};
 use crate::state::metrics::Metrics;
-use crate::state::proposer::{PendingProposal, ProposalResult, ProposeError, RaftRequest};
-use crate::state::raft_role::RaftRole;
+use crate::state::proposer::{LocalRaftRequest, PendingProposal, ProposalResult, ProposeError};
+use crate::state::raft_role::RaftLeadershipView;
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{self, MessageType};
@@ -44,8 +44,8 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A message to the raft thread.
 pub enum ToRaft {
-    /// A proposal or read of this node.
-    Request(RaftRequest),
+    /// A request from this node itself, such as a proposal or a request for the read index.
+    Request(LocalRaftRequest),
     /// The write batch with this number is durable.
     Persisted(u64),
     /// A write to the log failed, and the log writer has stopped.
@@ -66,7 +66,7 @@ pub enum ToRaft {
         position: LogPosition,
         /// The membership at that position.
         membership: Membership,
-        /// The index of the newest history record at that position.
+        /// The index of the newest history record that the snapshot covers.
         record: u64,
     },
     /// The range of history records that each member has on disk, by raft id.
@@ -173,7 +173,7 @@ pub struct RaftThread {
     node: RaftNode,
     to_log: Sender<LogWriterMessage>,
     to_apply: SyncSender<ApplyThreadMessage>,
-    role: watch::Sender<RaftRole>,
+    role: watch::Sender<RaftLeadershipView>,
     outbox: Arc<dyn RaftPeerSender>,
     tickets: u64,
     proposed: HashMap<u64, PendingProposal>,
@@ -213,7 +213,7 @@ impl RaftThread {
         node: RaftNode,
         to_log: Sender<LogWriterMessage>,
         to_apply: SyncSender<ApplyThreadMessage>,
-        role: watch::Sender<RaftRole>,
+        role: watch::Sender<RaftLeadershipView>,
         outbox: Arc<dyn RaftPeerSender>,
         options: RaftThreadOptions,
     ) -> RaftThread {
@@ -281,7 +281,7 @@ impl RaftThread {
     fn drain_inbox(&mut self, first: ToRaft, inbox: &Receiver<ToRaft>) -> RaftQueueDrainResult {
         let mut next = first;
         for _ in 0..DRAINED_MAX {
-            if matches!(next, ToRaft::Request(RaftRequest::Stop)) {
+            if matches!(next, ToRaft::Request(LocalRaftRequest::Stop)) {
                 return RaftQueueDrainResult::Stop;
             }
             self.handle_message(next);
@@ -340,21 +340,21 @@ impl RaftThread {
     fn handle_message(&mut self, work: ToRaft) {
         let input = match work {
             ToRaft::ProposalsQueued => return,
-            ToRaft::Request(RaftRequest::Propose(proposed)) => {
+            ToRaft::Request(LocalRaftRequest::Propose(proposed)) => {
                 self.proposals.push(*proposed);
                 return;
             }
-            ToRaft::Request(RaftRequest::Read(reply)) => {
+            ToRaft::Request(LocalRaftRequest::Read(reply)) => {
                 self.tickets += 1;
                 self.reads.insert(self.tickets, reply);
                 RaftNodeInput::Read { ticket: self.tickets }
             }
-            ToRaft::Request(RaftRequest::Transfer(to)) => RaftNodeInput::Transfer { to },
-            ToRaft::Request(RaftRequest::Snapshot) => {
+            ToRaft::Request(LocalRaftRequest::Transfer(to)) => RaftNodeInput::Transfer { to },
+            ToRaft::Request(LocalRaftRequest::Snapshot) => {
                 let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
                 return;
             }
-            ToRaft::Request(RaftRequest::Stop) => return,
+            ToRaft::Request(LocalRaftRequest::Stop) => return,
             ToRaft::Persisted(group) => RaftNodeInput::Persisted { group },
             ToRaft::PersistFailed => RaftNodeInput::PersistFailed,
             ToRaft::Applied(index) => return self.on_applied(index),
@@ -435,8 +435,8 @@ impl RaftThread {
         self.metrics.log_held_back.set_blocked_entries(self.compaction.blocked_entry_count());
     }
 
-    /// Passes a peer's message to the raft node. A needed snapshot offer is withheld until the
-    /// snapshot is downloaded.
+    /// Passes a peer's message to the raft node. If the message offers a snapshot that this node
+    /// needs, the message is held back until that snapshot is downloaded.
     fn on_peer_message(&mut self, from: u64, bytes: Bytes) {
         if bytes.starts_with(&[OFFER_PREFIX[0], MessageType::MsgTimeoutNow as u8]) {
             self.transfer_term = Some(self.node.status().role.term + 1);
@@ -457,10 +457,15 @@ impl RaftThread {
 
     fn publish_role(
         &mut self,
-        replica::RoleReport { role, term, leader, .. }: replica::RoleReport,
+        replica::RaftRoleTermAndLeader { role, term, leader, .. }: replica::RaftRoleTermAndLeader,
     ) {
         let (leads, was_handed) = (role == replica::Role::Leader, self.transfer_term == Some(term));
-        self.role.send_replace(RaftRole { leads, term, leader, was_transferred: was_handed });
+        self.role.send_replace(RaftLeadershipView {
+            leads,
+            term,
+            leader,
+            was_transferred: was_handed,
+        });
         self.fail_stalled_waiters();
     }
 
@@ -472,7 +477,8 @@ impl RaftThread {
     fn handle_output(&mut self, output: RaftNodeOutput) {
         match output {
             RaftNodeOutput::Persist(group) => {
-                // The leader will get an acknowledgement once these entries are durable.
+                // Tell the outbox that a message to the leader will follow soon: the
+                // acknowledgement that is sent once these entries are durable.
                 if let Some(leader) = self.remote_leader().filter(|_| !group.entries.is_empty()) {
                     self.outbox.announce_upcoming_message(leader);
                 }
@@ -525,16 +531,20 @@ impl RaftThread {
                 tracing::info!(index = mark.index, "this node is far behind: it gets a snapshot");
                 self.install_snapshot(mark);
             }
-            RaftNodeOutput::SnapshotWanted { peer, .. } => {
-                // Retain the entries after the snapshot for as long as the member waits. Otherwise
-                // the snapshot would be outdated immediately under load.
-                self.offered.insert(peer, (Instant::now(), 0));
-                // A failed snapshot is already retried periodically. Retrying on every heartbeat
-                // would fill the disk.
-                if self.metrics.snapshot_missing.since_failure().is_none() {
-                    let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
-                }
-            }
+            RaftNodeOutput::SnapshotWanted { peer, .. } => self.request_snapshot_for(peer),
+        }
+    }
+
+    fn request_snapshot_for(&mut self, peer: u64) {
+        // Register the member as waiting for a snapshot, so that the log entries after the
+        // snapshot are retained. Otherwise, under load, those entries would be gone before
+        // the member could use the snapshot.
+        self.offered.insert(peer, (Instant::now(), 0));
+        // Request a snapshot only if the last attempt did not fail. A failed snapshot is
+        // already retried periodically, and retrying on every heartbeat would fill the
+        // disk.
+        if self.metrics.snapshot_missing.since_failure().is_none() {
+            let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
         }
     }
 

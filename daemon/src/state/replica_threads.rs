@@ -7,12 +7,12 @@ use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadOptions, ToRaft};
 use super::snapshotter::Snapshotter;
 use super::{exit_on_panic, log_writer};
 use crate::local::node_identity::Identity;
-use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::Settings;
-use crate::state::applied_state::AppliedState;
+use crate::state::applied_state::AppliedStatePublisher;
 use crate::state::metrics::Metrics;
-use crate::state::proposer::{ClusterTimeElapsedCounter, RaftRequest, RaftRequestSink};
-use crate::state::raft_role::RaftRole;
+use crate::state::proposer::{ClusterTimeElapsedCounter, LocalRaftRequest, RaftRequestSink};
+use crate::state::raft_role::RaftLeadershipView;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -30,7 +30,7 @@ use tiebeam_replica::raft_log::{RaftLogSettings, RaftLogWriter};
 use tiebeam_replica::raft_node::{self as replica, RaftNode, RaftNodeSettings};
 use tiebeam_replica::recovery::{self, RaftNodeStartState, RaftRecoveryError};
 use tiebeam_replica::{EntryKind, RaftLogEntry};
-use tiebeamd_store::history::HistoryHandle;
+use tiebeamd_store::history::HistoryWriterHandle;
 use tokio::sync::watch;
 
 /// The capacity of the queue from the raft thread to the apply thread. The bound applies
@@ -64,12 +64,12 @@ pub struct RecoveredReplica {
     raft_id: u64,
     state: State,
     start: RaftNodeStartState,
-    log: RaftLogWriter<DataDisk>,
+    log: RaftLogWriter<FilesystemRaftDisk>,
 }
 
 pub struct RaftReplicaDependencies {
-    pub applied: Arc<AppliedState>,
-    pub history: HistoryHandle,
+    pub applied: Arc<AppliedStatePublisher>,
+    pub history: HistoryWriterHandle,
     pub metrics: Arc<Metrics>,
     /// Tracks the real time that has passed but has not yet been added to the replicated cluster
     /// clock.
@@ -79,7 +79,7 @@ pub struct RaftReplicaDependencies {
     /// The raft thread's queue, both ends.
     pub queue: (Sender<ToRaft>, Receiver<ToRaft>),
     /// Publishes this node's raft role.
-    pub role: watch::Sender<RaftRole>,
+    pub role: watch::Sender<RaftLeadershipView>,
 }
 
 impl RecoveredReplica {
@@ -88,7 +88,7 @@ impl RecoveredReplica {
     /// # Errors
     /// The files are corrupt, or an I/O error occurs.
     pub fn load(data: &Path, identity: &Identity) -> Result<RecoveredReplica, RaftReplicaError> {
-        let disk = DataDisk::new(data);
+        let disk = FilesystemRaftDisk::new(data);
         let recovered =
             recovery::recover_data_folder(disk, RaftLogSettings::default(), Box::new(SystemRng))
                 .map_err(RaftReplicaError::Recover)?;
@@ -226,16 +226,16 @@ pub(super) fn spawn_critical_thread(
 pub struct ReplicaThreads {
     to_raft: Sender<ToRaft>,
     proposals: Arc<ProposalQueue>,
-    role: watch::Receiver<RaftRole>,
+    role: watch::Receiver<RaftLeadershipView>,
     threads: Vec<JoinHandle<()>>,
 }
 
 struct RaftRequestSender(Sender<ToRaft>, Arc<ProposalQueue>);
 
 impl RaftRequestSink for RaftRequestSender {
-    fn enqueue(&self, request: RaftRequest) -> bool {
+    fn enqueue(&self, request: LocalRaftRequest) -> bool {
         match request {
-            RaftRequest::Propose(proposed) => {
+            LocalRaftRequest::Propose(proposed) => {
                 !self.1.push(*proposed) || self.0.send(ToRaft::ProposalsQueued).is_ok()
             }
             other => self.0.send(ToRaft::Request(other)).is_ok(),
@@ -250,14 +250,14 @@ impl ReplicaThreads {
     }
 
     /// Subscribes to this node's raft role.
-    pub fn subscribe_to_role(&self) -> watch::Receiver<RaftRole> {
+    pub fn subscribe_to_role(&self) -> watch::Receiver<RaftLeadershipView> {
         self.role.clone()
     }
 
     /// Stops the raft thread first, then the log writer and the apply thread, which drain their
     /// queues.
     pub fn stop(self) {
-        let _ = self.to_raft.send(ToRaft::Request(RaftRequest::Stop));
+        let _ = self.to_raft.send(ToRaft::Request(LocalRaftRequest::Stop));
         drop(self.to_raft);
         for thread in self.threads.into_iter().rev() {
             if thread.join().is_err() {

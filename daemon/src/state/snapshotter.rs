@@ -9,7 +9,7 @@
 //! up to the newest record in that State.
 
 use super::raft_thread::ToRaft;
-use crate::local::raft_disk::DataDisk;
+use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::metrics::Metrics;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::replicated_state::HistoryChain;
+use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::report;
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SNAPSHOTS_KEPT, SnapshotError, SnapshotMeta, snapshot_path};
-use tiebeamd_store::history::HistoryHandle;
+use tiebeamd_store::history::HistoryWriterHandle;
 
 /// The maximum number of entries between two snapshots.
 const EVERY_ENTRIES: u64 = 100_000;
@@ -32,9 +32,11 @@ const EVERY_ENTRIES: u64 = 100_000;
 const CHEAP_ENTRIES: u64 = 2_500;
 /// The log bytes after which an early snapshot is taken, for workloads with few but large entries.
 const CHEAP_BYTES: u64 = 2 << 20;
-/// The pause between early snapshots is at least this many times the duration of the last snapshot.
+/// The minimum pause between early snapshots (those taken ahead of the regular interval), as a
+/// multiple of the time that the last snapshot took.
 const CHEAP_SHARE: u32 = 20;
-/// The minimum interval between two early snapshots.
+/// The minimum interval between two early snapshots, which are taken before the regular thresholds
+/// to keep the replay at startup short.
 const CHEAP_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes of log between two snapshots.
 const EVERY_BYTES: u64 = 64 << 20;
@@ -59,7 +61,7 @@ impl Drop for SnapshotInProgressGuard {
 /// Decides when to take snapshots, and writes them on a background thread.
 pub struct Snapshotter {
     data: PathBuf,
-    history: HistoryHandle,
+    history: HistoryWriterHandle,
     metrics: Arc<Metrics>,
     raft: Sender<ToRaft>,
     entries: u64,
@@ -67,8 +69,8 @@ pub struct Snapshotter {
     /// The history's retention floor in the most recently started snapshot.
     floor: u64,
     busy: Arc<AtomicBool>,
-    /// The end of the log replay at startup. The first early snapshot waits until this index is
-    /// applied.
+    /// The last log index that is replayed at startup. No snapshot is taken ahead of the regular
+    /// interval until this index is applied.
     replay_to: u64,
     /// The start time of the last snapshot, if any.
     last: Option<Instant>,
@@ -82,10 +84,10 @@ impl Snapshotter {
     /// in case a crash interrupted their deletion. `last` is the last log index.
     pub fn new(
         data: PathBuf,
-        history: HistoryHandle,
+        history: HistoryWriterHandle,
         metrics: Arc<Metrics>,
         raft: Sender<ToRaft>,
-        (chain, last): (HistoryChain, u64),
+        (chain, last): (HistoryChainEnds, u64),
     ) -> Snapshotter {
         history.set_second_chain_start(chain.proof.first, chain.proof.begin);
         history.drop_segments_below(chain.floor_index);
@@ -106,9 +108,9 @@ impl Snapshotter {
         }
     }
 
-    /// Whether an early snapshot is worth taking. The first early snapshot is taken right after the
-    /// log replay at startup. Otherwise a node that is killed repeatedly would replay more entries
-    /// each time.
+    /// Whether a snapshot is worth taking before the regular limits are reached. The first such
+    /// snapshot is taken right after the log replay at startup, so that a node that is killed
+    /// repeatedly does not replay more entries each time.
     fn is_early_snapshot_due(&self, applied: u64) -> bool {
         let took = Duration::from_micros(self.took_us.load(Ordering::Relaxed));
         let pause = (took * CHEAP_SHARE).max(CHEAP_PAUSE);
@@ -137,7 +139,7 @@ impl Snapshotter {
     pub fn delete_old_snapshots(&self) {
         // A snapshot that is in progress deletes the old snapshots when it finishes.
         let Some(_guard) = SnapshotInProgressGuard::try_acquire(&self.busy) else { return };
-        let all = snapshot::list_indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
+        let all = snapshot::list_indices(&mut FilesystemRaftDisk::new(&self.data), SNAPSHOT_FOLDER);
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
             // A leftover file only wastes space.
             let _ = std::fs::remove_file(self.data.join(snapshot_path(SNAPSHOT_FOLDER, index)));
@@ -146,7 +148,7 @@ impl Snapshotter {
 
     /// Starts a snapshot on a background thread, unless a snapshot is already in progress.
     pub fn start_snapshot(&mut self, state: &State) {
-        let HistoryChain { floor_index: floor, reads_below, .. } = state.chain;
+        let HistoryChainEnds { floor_index: floor, reads_below, .. } = state.chain;
         let Some(guard) = SnapshotInProgressGuard::try_acquire(&self.busy) else { return };
         (self.entries, self.bytes, self.floor) = (0, 0, floor);
         self.last = Some(Instant::now());
@@ -206,12 +208,12 @@ pub fn snapshot_meta(state: &State) -> SnapshotMeta {
 fn write_snapshot(
     state: &State,
     data: &std::path::Path,
-    history: &HistoryHandle,
+    history: &HistoryWriterHandle,
 ) -> Result<SnapshotMeta, TakeSnapshotError> {
     history.sync_to(state.chain.index).map_err(TakeSnapshotError::History)?;
     let meta = snapshot_meta(state);
     let body = tiebeam_core::state_snapshot::encode(state);
-    let disk = DataDisk::new(data);
+    let disk = FilesystemRaftDisk::new(data);
     snapshot::save(disk, SNAPSHOT_FOLDER, meta, &body).map_err(TakeSnapshotError::Write)
 }
 

@@ -24,10 +24,10 @@ const UNREFERENCED_TTL: Duration = Duration::from_secs(2 * 3600);
 const MARK_TTL: Duration = Duration::from_secs(2 * 86_400);
 
 #[derive(Clone, Copy, Debug)]
-pub enum ImageTransferStage {
+pub enum ImageTransferMarkerKind {
     /// The transfer has started to send bytes.
     Asked,
-    /// The transfer is sending the file's last byte.
+    /// The transfer has reached the end of the file and is sending the last byte.
     Whole,
     /// The transfer must send no more bytes.
     Closed,
@@ -132,12 +132,17 @@ impl ImageStore {
         file.read_exact_at(&mut piece, offset).and(Ok(piece))
     }
 
-    fn mark_path(&self, attempt: &str, mark: ImageTransferStage) -> PathBuf {
+    fn mark_path(&self, attempt: &str, mark: ImageTransferMarkerKind) -> PathBuf {
         self.folder.join("given").join(format!("{attempt}.{mark:?}").to_lowercase())
     }
 
-    /// Writes a transfer marker durably, so that a restart cannot hide that bytes were sent.
-    pub fn write_transfer_mark(&self, attempt: &str, mark: ImageTransferStage) -> io::Result<()> {
+    /// Durably creates the marker file for one stage of a transfer attempt, so that the node still
+    /// knows after a restart that it sent bytes of the image.
+    pub fn write_transfer_mark(
+        &self,
+        attempt: &str,
+        mark: ImageTransferMarkerKind,
+    ) -> io::Result<()> {
         let given = self.folder.join("given");
         if !given.exists() {
             fs::create_dir_all(&given).and_then(|()| sync_folder_io(&self.folder))?;
@@ -145,8 +150,12 @@ impl ImageStore {
         File::create(self.mark_path(attempt, mark)).and_then(|_| sync_folder_io(&given))
     }
 
-    /// Whether the marker exists.
-    pub fn has_transfer_mark(&self, attempt: &str, mark: ImageTransferStage) -> io::Result<bool> {
+    /// Whether the marker file for this stage of a transfer attempt exists.
+    pub fn has_transfer_mark(
+        &self,
+        attempt: &str,
+        mark: ImageTransferMarkerKind,
+    ) -> io::Result<bool> {
         self.mark_path(attempt, mark).try_exists()
     }
 

@@ -178,8 +178,8 @@ pub fn of_user(user: &str, rows: &[Row]) -> Vec<String> {
 pub struct Compared<'a> {
     /// The last successful run of the same job.
     pub worked: Option<&'a Seen>,
-    /// The jobs that changed config paths locked by the failed job after its last success, newest
-    /// first.
+    /// The jobs that, since the failed job's last successful run, have changed config paths that
+    /// the failed job locks. The newest comes first.
     pub changed: Vec<&'a Seen>,
     /// Descriptions of the job's nodes whose software version changed after the last success.
     pub upgraded: Vec<String>,

@@ -76,8 +76,9 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     placed
 }
 
-/// Moves each clock step before the records that already have the new time. This is needed because
-/// a master detects a step slightly late.
+/// Moves each event that reports a jump of the master's clock ahead of the records whose timestamps
+/// were taken after the jump. Such records can precede the event in the log, because the master
+/// detects a jump slightly late.
 fn move_clock_steps_earlier(logged: &mut [Placed]) {
     for at in 0..logged.len() {
         if logged[at].seen.clock_step_us().is_some() {
@@ -90,8 +91,8 @@ fn move_clock_steps_earlier(logged: &mut [Placed]) {
     }
 }
 
-/// Corrects times for later clock steps. Returns the offset of the master's clock before each
-/// record and after the last one.
+/// Corrects each record's time for the jumps of the master's clock that happened after the record.
+/// Returns the offset of the master's clock before each record and after the last one.
 fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
     let mut offsets = vec![off_us; logged.len() + 1];
     for (at, one) in logged.iter_mut().enumerate().rev() {
@@ -106,8 +107,9 @@ fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
 /// before which the event belongs.
 fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
-    // A clock step is not a raft log entry. The step happened at some point after the entry in its
-    // `after` field.
+    // A jump of the wall clock has no raft log entry of its own. The jump happened at some point
+    // after the entry in its `after` field, so it may be later than an event that was observed
+    // after the same entry.
     let was_known =
         |other: &Placed| other.log > 0 && !(other.log == after && other.seen.after.is_some());
     let applied = logged.partition_point(|other| other.log <= after);
@@ -115,8 +117,9 @@ fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (us
     let end = logged.partition_point(|other| other.log < one.log).max(begin);
     let earliest = begin.checked_sub(1).map_or(i64::MIN, |at| logged[at].time.0 - EXACT_US);
     let latest = logged.get(end).map_or(i64::MAX, |next| next.time.0 + EXACT_US);
-    // The clock may have been set between the observation and its report. Use the most likely
-    // offset that fits.
+    // The clock may have been changed between the event and its report. List the possible clock
+    // offsets, most likely first, and use the first one that puts the event's time between
+    // `earliest` and `latest`.
     let likely = match one.seen.clock_offset_us {
         Some(own) => [offsets[end].saturating_add(own), offsets[begin], 0],
         None => [offsets[begin], offsets[end], 0],

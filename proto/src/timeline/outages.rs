@@ -4,7 +4,7 @@
 use super::{Names, Placed, name_of};
 use crate::time::Time;
 
-/// The text before the last time at which a restarted node was known to be alive.
+/// The prefix of the timestamp that says when a restarted node was last known to be alive.
 const LAST_ALIVE_PREFIX: &str = ", last there at ";
 
 /// Maximum time between the first contact with a starting node and its start event.
@@ -75,8 +75,8 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
             "master" => {
                 end_outage(&mut all, node, time);
                 if let Some(before) = seen.other.filter(|_| reason != "handed_over") {
-                    // A master that restarted during its own term lost the leadership by that
-                    // restart.
+                    // If the previous master restarted after the last election, attribute this
+                    // change of master to that restart's outage.
                     let is_cause = |one: &&mut Outage| one.has_started && one.to > last_election;
                     match last_outage(&mut all, before).filter(is_cause) {
                         Some(outage) => outage.heir = Some((node, time)),
@@ -101,7 +101,8 @@ fn end_outage(all: &mut [Outage], node: u32, time: Time) {
     }
 }
 
-/// The node's ongoing outage or a new one, with its start set to `from` at the latest.
+/// Returns the node's ongoing outage, and creates one if there is none. Sets the outage's start to
+/// `from`, unless an earlier start is known.
 fn begin_outage(all: &mut Vec<Outage>, node: u32, from: Time) -> &mut Outage {
     let outage = ongoing_or_new_outage(all, node);
     outage.from = Some(outage.from.map_or(from, |known| known.min(from)));
@@ -138,7 +139,8 @@ impl Outage {
                 format!("{name} was away from {from} to {to}{why}")
             }
             (Some(from), Some(to)) => {
-                // A node that was restarted reports that a moment after it is back.
+                // Do not rule out a restart, because a node reports its restart only shortly after
+                // it responds again.
                 format!("{name} did not respond from {from} to {to}, and has reported no restart")
             }
             (None, to) => {

@@ -39,7 +39,7 @@ pub struct Seen {
     pub commands: Vec<SeenCommand>,
     /// The master that accepted the job, and the job's locks.
     pub scheduling: SeenScheduling,
-    /// The raft log entries that hold the record.
+    /// The indexes of the raft log entries from which this record was created.
     pub log: Entries,
     /// The job's id, for an addendum.
     pub addendum: Option<String>,
@@ -65,7 +65,8 @@ pub struct Seen {
     pub after: Option<u64>,
     /// The microseconds by which the reporting node's clock was ahead of the master's.
     pub clock_offset_us: Option<i64>,
-    /// The late result of a command, for an addendum.
+    /// A command result that arrived after its job had ended. It is set only in an addendum, the
+    /// record that adds such a result to the history.
     pub command: Option<SeenCommand>,
     /// The time of a record that is not a job.
     pub time: Time,
@@ -130,7 +131,7 @@ pub struct SeenCommand {
     pub node: u32,
     /// The outcome.
     pub result: String,
-    /// The start time, by that node's clock.
+    /// The start time, by the clock of the node that ran the command.
     pub started: Option<Time>,
     /// The end time, by that node's clock.
     pub ended: Option<Time>,
@@ -197,7 +198,8 @@ impl Seen {
     /// Whether this record is an action on the device, or a change of the device's config entry.
     pub fn is_about_device(&self, device: &str) -> bool {
         let changes = |change: &Change| match change.path.split('/').collect::<Vec<_>>()[..] {
-            // The first devices are added together with the `devices` section itself.
+            // Adding the first devices creates the `devices` section, so that change has the
+            // section's path and the device must be looked up in its value.
             ["devices"] => {
                 change.value.iter().chain(&change.old).any(|all| all.get(device).is_some())
             }

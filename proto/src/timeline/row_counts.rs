@@ -52,8 +52,8 @@ impl Tally {
         }
     }
 
-    /// Counts the row of a read job. A failed read job does not count as a failure, because the
-    /// failure only means that nothing was found.
+    /// Counts the row of a read-only job. Such a job is never counted as failed, because its
+    /// failure only means that it found nothing.
     pub fn add_read(&mut self, row: &Row) {
         self.has_rows = true;
         if row.what == "denied" || row.text.starts_with("declined") {

@@ -56,7 +56,7 @@ impl<'a> JsonNodeReader<'a> {
         let broken = |error: Error| place.error_here(error.to_string());
         let content = match text.chars().next() {
             Some('{') => {
-                let members: RawMembers = serde_json::from_str(text).map_err(broken)?;
+                let members: RawJsonObjectMembers = serde_json::from_str(text).map_err(broken)?;
                 Content::Map(self.read_members(members, depth)?)
             }
             Some('[') => {
@@ -75,7 +75,7 @@ impl<'a> JsonNodeReader<'a> {
 
     fn read_members(
         &mut self,
-        members: RawMembers<'a>,
+        members: RawJsonObjectMembers<'a>,
         depth: usize,
     ) -> Result<Vec<(Name, Node)>, YamlError> {
         let mut found: Vec<(Name, Node)> = Vec::with_capacity(members.0.len());
@@ -106,13 +106,13 @@ fn parse_literal(text: &str) -> Result<Value, String> {
 }
 
 /// An object's members in source order, including duplicate keys.
-struct RawMembers<'a>(Vec<(String, &'a RawValue)>);
+struct RawJsonObjectMembers<'a>(Vec<(String, &'a RawValue)>);
 
-impl<'de: 'a, 'a> Deserialize<'de> for RawMembers<'a> {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<RawMembers<'a>, D::Error> {
+impl<'de: 'a, 'a> Deserialize<'de> for RawJsonObjectMembers<'a> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<RawJsonObjectMembers<'a>, D::Error> {
         struct JsonNodeReader;
         impl<'de> Visitor<'de> for JsonNodeReader {
-            type Value = RawMembers<'de>;
+            type Value = RawJsonObjectMembers<'de>;
 
             fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
                 out.write_str("an object")
@@ -123,7 +123,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for RawMembers<'a> {
                 while let Some(member) = map.next_entry()? {
                     members.push(member);
                 }
-                Ok(RawMembers(members))
+                Ok(RawJsonObjectMembers(members))
             }
         }
         input.deserialize_map(JsonNodeReader)

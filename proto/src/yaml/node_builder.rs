@@ -167,7 +167,8 @@ impl<'a> YamlNodeReader<'a> {
                 return Err(name.place.error_here(duplicate_key_error(&name.text)));
             }
         }
-        // The map's own keys win, and then the first merged map.
+        // The map's own keys override keys merged with `<<`. Among merged maps, the earlier one
+        // takes precedence.
         members.extend(merged.into_iter().filter(|(name, _)| names.insert(name.text.clone())));
         Ok(Content::Map(members))
     }

@@ -45,9 +45,9 @@ impl<'de> Deserializer<'de> for &'de Node {
                 }
             }
             Content::Scalar { text, .. } => visitor.visit_borrowed_str(text),
-            Content::List(items) => visitor.visit_seq(NodeSeqAccess(items.iter())),
+            Content::List(items) => visitor.visit_seq(YamlSequenceAccess(items.iter())),
             Content::Map(members) => {
-                visitor.visit_map(NodeMapAccess { members: members.iter(), value: None })
+                visitor.visit_map(YamlNodeMapAccess { members: members.iter(), value: None })
             }
         }
     }
@@ -101,9 +101,9 @@ impl<'de> Deserializer<'de> for &'de Node {
     }
 }
 
-struct NodeSeqAccess<'a>(std::slice::Iter<'a, Node>);
+struct YamlSequenceAccess<'a>(std::slice::Iter<'a, Node>);
 
-impl<'de> SeqAccess<'de> for NodeSeqAccess<'de> {
+impl<'de> SeqAccess<'de> for YamlSequenceAccess<'de> {
     type Error = YamlError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
@@ -118,12 +118,12 @@ impl<'de> SeqAccess<'de> for NodeSeqAccess<'de> {
     }
 }
 
-struct NodeMapAccess<'a> {
+struct YamlNodeMapAccess<'a> {
     members: std::slice::Iter<'a, (Name, Node)>,
     value: Option<&'a Node>,
 }
 
-impl<'de> MapAccess<'de> for NodeMapAccess<'de> {
+impl<'de> MapAccess<'de> for YamlNodeMapAccess<'de> {
     type Error = YamlError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(

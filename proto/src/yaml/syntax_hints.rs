@@ -5,7 +5,8 @@
 pub(super) const NO_COMMENT: &str =
     "`//` begins no comment: JSON has none, and YAML's begin with `#`";
 
-/// A hint for the line at which the parser failed (from 1), or for the line before.
+/// Guesses the cause of a syntax error from the line at which the parser failed and the line before
+/// it. `line` starts at 1.
 pub(super) fn guess_syntax_error_cause(text: &str, line: usize) -> Option<&'static str> {
     let lines = text.lines().skip(line.saturating_sub(2)).take(if line < 2 { 1 } else { 2 });
     lines.filter_map(yaml_syntax_hint).next()

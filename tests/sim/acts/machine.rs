@@ -7,7 +7,9 @@ use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{Cell, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::device_state::DeviceState;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind, SurveyResult};
+use tiebeam_devices::probe_protocol::{
+    DeviceCheckReport, DevicePollRequest, DeviceProbeKind, SurveyResult,
+};
 
 pub const VOTERS: [u32; 3] = [11, 12, 13];
 /// The voters' machines come first.
@@ -122,10 +124,10 @@ impl SimulatedSite {
         self.machines.values().all(|machine| machine.next.is_none())
     }
 
-    pub fn survey(&self, node: u32, survey: &DeviceSurvey) -> SurveyResult {
+    pub fn survey(&self, node: u32, survey: &DevicePollRequest) -> SurveyResult {
         self.current_boot(node)
             .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the member is down"))?;
-        if survey.question == ProbeRequestKind::Slurm {
+        if survey.question == DeviceProbeKind::Slurm {
             return Ok(DEVICES.map(|name| (name.to_owned(), self.slurm_report(name))).into());
         }
         let targets = survey.targets.iter();
@@ -134,7 +136,7 @@ impl SimulatedSite {
             .collect())
     }
 
-    fn slurm_report(&self, name: &str) -> DeviceReport {
+    fn slurm_report(&self, name: &str) -> DeviceCheckReport {
         let machine = &self.machines[name];
         let word = match (self.now_us() < machine.busy_until_us, machine.drain.is_some()) {
             (true, true) => "draining",
@@ -146,10 +148,10 @@ impl SimulatedSite {
             (DeviceCheck::Slurm, Ok(json!(word))),
             (DeviceCheck::Reason, Ok(json!(machine.drain))),
         ];
-        DeviceReport { cells: cells.into(), ..DeviceReport::default() }
+        DeviceCheckReport { cells: cells.into(), ..DeviceCheckReport::default() }
     }
 
-    fn probe_device(&self, target: &ProbeTarget, checks: &[DeviceCheck]) -> DeviceReport {
+    fn probe_device(&self, target: &ProbeTarget, checks: &[DeviceCheck]) -> DeviceCheckReport {
         let state = match self.machines[target.name.as_str()].phase {
             Phase::Up if target.has_liveness_check() => DeviceState::Up,
             Phase::Up => DeviceState::Partly,
@@ -158,7 +160,7 @@ impl SimulatedSite {
             Phase::Unpowered => DeviceState::Unknown,
         };
         let cells = checks.iter().map(|check| (check.clone(), self.cell(target, check))).collect();
-        DeviceReport { cells, state: Some(state), ..DeviceReport::default() }
+        DeviceCheckReport { cells, state: Some(state), ..DeviceCheckReport::default() }
     }
 
     fn cell(&self, target: &ProbeTarget, check: &DeviceCheck) -> Cell {

@@ -15,7 +15,7 @@ use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::{JobDeclaration, Params, Principal};
 use tiebeam_core::raft_proposal::{Body, CommitJobsProposal, JobPlan, ScheduleJobProposal};
 use tiebeam_executor::call_admission::{
-    self, AdmissionError, JobCallContext, RedactedParams, SubmitOutcome,
+    self, JobCallAdmissionError, JobCallContext, RedactedParams, SubmitOutcome,
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver::{
@@ -52,8 +52,8 @@ impl SimulatedSite {
         let call = match call_admission::admit_job_call(state, declaration, caller, kwargs, others)
         {
             Ok(call) => call,
-            Err(AdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
-            Err(AdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
+            Err(JobCallAdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
+            Err(JobCallAdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
         };
         if let Some(id) = call.existing_job_id(state) {
             return Ok(id);

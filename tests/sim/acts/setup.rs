@@ -6,7 +6,7 @@ use super::member::KICK;
 use super::site::Sim;
 use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
-use tiebeam_core::membership::{MemberChange, MemberStep};
+use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::{
     Body, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
@@ -34,7 +34,10 @@ fn add_voter(state: &mut State, node: u32) {
     let added = MemberChange::Add { node, raft_id, key_hash: node.to_string() };
     for change in [added, MemberChange::Promote { node, raft_id }] {
         let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: VOTERS[0] };
-        let (role, body) = (change.raft_id_and_role(), Body::Member(MemberStep::Seated { change }));
+        let (role, body) = (
+            change.raft_id_and_role(),
+            Body::Member(AutomaticMemberStatusChange::Seated { change }),
+        );
         assert!(
             state.apply_conf_change(state.applied + 1, 1, role, Some(&Proposal { header, body })).2
         );

@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{
     Body, CommandRunIntent, ExpireDeviceRequestProposal, LateJobLockProposal, RecordedJobInput,
 };
 use tiebeam_core::{ConfigPath, Job, State};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, SurveyResult};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::ProposalOutcome;
 use tiebeam_executor::node_command_steps::{
-    self, CommandNodeLiveness, IntentOutcome, NextCommandStep,
+    self, CommandIntentOutcome, CommandNodeLiveness, NextCommandStep,
 };
 use tiebeam_jobs::world_traits::stub;
 use tiebeam_jobs::world_traits::{ChildJob, SealedSecret};
@@ -59,8 +59,8 @@ impl JobWorld {
             ProposalOutcome::Applied(&answer),
             site.leadership(),
         ) {
-            IntentOutcome::RetryIn(_) => Ok(()),
-            IntentOutcome::Refused(refusal) => Err(refusal.into()),
+            CommandIntentOutcome::RetryIn(_) => Ok(()),
+            CommandIntentOutcome::Refused(refusal) => Err(refusal.into()),
         }
     }
 
@@ -266,8 +266,12 @@ impl stub::StubCluster for JobWorld {
         Value::Null
     }
 
-    fn node_state(&self, node: u32) -> NodeState {
-        if self.sim.site().seems_online(node) { NodeState::Online } else { NodeState::Offline }
+    fn node_state(&self, node: u32) -> MemberLiveness {
+        if self.sim.site().seems_online(node) {
+            MemberLiveness::Online
+        } else {
+            MemberLiveness::Offline
+        }
     }
 
     fn is_caught_up(&self, _: u32) -> bool {
@@ -282,7 +286,7 @@ impl stub::StubCluster for JobWorld {
 }
 
 impl stub::StubDevices for JobWorld {
-    fn send_probe_request(&self, node: u32, survey: DeviceSurvey) -> Later<SurveyResult> {
+    fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> Later<SurveyResult> {
         let world = self.clone();
         Box::pin(async move {
             // A poll's result is already old when the job gets it.

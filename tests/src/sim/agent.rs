@@ -14,12 +14,12 @@ use tiebeam_core::State;
 use tiebeam_core::raft_proposal::{Body, CommandEnded};
 pub(super) use tiebeam_executor::command_agent::CommandId;
 use tiebeam_executor::command_agent::{
-    AgentAction, CommandAgentActionResult, CommandTracker, TrackedNodeCommands,
+    CommandAgentAction, CommandAgentActionResult, NodeCommandStateMachine, TrackedNodeCommands,
 };
 use tiebeam_executor::command_journal::{
     CommandStartDecision, FailedCommandStartOutcome, JournalLine,
 };
-use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState};
+use tiebeam_executor::command_result::{CommandOutcomeKind, CommandResultAndOutput, CommandState};
 use tiebeam_replica::RaftNodeInput;
 
 /// How long a report waits for the master's answer, in microseconds.
@@ -56,7 +56,7 @@ enum CaughtUp {
 }
 
 struct TrackedCommand {
-    tracker: CommandTracker<InjectedFaults>,
+    tracker: NodeCommandStateMachine<InjectedFaults>,
     /// Nonce of the start attempt whose shim has not reported yet.
     attempt: Option<String>,
     /// Deadline of the current wait.
@@ -161,7 +161,7 @@ impl Simulation {
                 tracked.until_us = None;
             }
             let result = match tracked.tracker.next_action(applied_state) {
-                AgentAction::Leave => {
+                CommandAgentAction::Leave => {
                     if let (Some(agent), Some(tracked)) =
                         (&mut trackers.agent, trackers.tracked.remove(name))
                     {
@@ -174,19 +174,21 @@ impl Simulation {
                     }
                     return Ok(());
                 }
-                AgentAction::Query => Some(match self.command_state(at, name)? {
+                CommandAgentAction::Query => Some(match self.command_state(at, name)? {
                     Ok(state) => CommandAgentActionResult::State(state),
                     Err(why) => CommandAgentActionResult::Failed(why),
                 }),
-                AgentAction::Start => self.start_command(at, name)?,
-                AgentAction::Wait => self.wait_for_end(at, name, applied_state)?,
-                AgentAction::Fence(why) => Some(self.fence(at, name, why)?),
-                AgentAction::Stop => {
+                CommandAgentAction::Start => self.start_command(at, name)?,
+                CommandAgentAction::Wait => self.wait_for_end(at, name, applied_state)?,
+                CommandAgentAction::Fence(why) => Some(self.fence(at, name, why)?),
+                CommandAgentAction::Stop => {
                     self.stop_program(at, name);
                     Some(CommandAgentActionResult::Done)
                 }
-                AgentAction::Report(ended) => self.report_end(at, name, *ended, applied_state)?,
-                AgentAction::Sleep(us) => {
+                CommandAgentAction::Report(ended) => {
+                    self.report_end(at, name, *ended, applied_state)?
+                }
+                CommandAgentAction::Sleep(us) => {
                     self.has_waited(at, name, us).then_some(CommandAgentActionResult::Done)
                 }
             };
@@ -306,11 +308,12 @@ impl Simulation {
         let end = match self.command_state(at, name)? {
             Ok(CommandState::Ended(end)) => *end,
             Ok(CommandState::Refused { why }) => {
-                CommandEnd::without_run_details(CommandResult::Refused, why)
+                CommandResultAndOutput::without_run_details(CommandOutcomeKind::Refused, why)
             }
-            Ok(CommandState::Unknown { evidence }) => {
-                CommandEnd::without_run_details(CommandResult::Indeterminate, evidence)
-            }
+            Ok(CommandState::Unknown { evidence }) => CommandResultAndOutput::without_run_details(
+                CommandOutcomeKind::Indeterminate,
+                evidence,
+            ),
             Ok(CommandState::NotStarted) => {
                 return Ok(Some(CommandAgentActionResult::Failed(
                     "it was not started on this node".to_owned(),

@@ -5,8 +5,8 @@ use super::net::Report;
 use super::simulation::{FIRST_NODE, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::change_propagation::MemberProgress;
-use tiebeam_executor::commit_wait::{self, CommitWait, MemberProgressSource};
+use tiebeam_core::change_propagation::MemberApplyProgress;
+use tiebeam_executor::commit_wait::{self, MemberProgressSource, WaitForMembersToApply};
 
 /// Entries that a member may be behind and count as caught up.
 const MAX_LAG: u64 = 64;
@@ -59,19 +59,19 @@ impl Simulation {
         let reports = &self.machines[at].pipeline.reports;
         let known = |(place, machine): (usize, &super::machine::Machine)| {
             let last_us = reports.heard_us.get(&place);
-            let heard = MemberProgress {
+            let heard = MemberApplyProgress {
                 applied: reports.applied.get(&place).copied().unwrap_or(0),
                 online: place == at || last_us.is_some_and(|us| self.now_us - us < online_us),
             };
             (machine.identity.raft, heard)
         };
-        let heard: BTreeMap<u64, MemberProgress> =
+        let heard: BTreeMap<u64, MemberApplyProgress> =
             self.machines.iter().enumerate().map(known).collect();
         move |raft_id| heard.get(&raft_id).copied().unwrap_or_default()
     }
 
     /// Returns `None` while the commit wait lasts, then whether this node may answer the call.
-    pub(super) fn poll_commit_wait(&self, at: usize, wait: &CommitWait) -> Option<bool> {
+    pub(super) fn poll_commit_wait(&self, at: usize, wait: &WaitForMembersToApply) -> Option<bool> {
         let process = self.machines[at].process.as_ref()?;
         let (applied_state, own, heard) =
             (&process.applied_state, process.identity.node, self.member_view(at));

@@ -8,7 +8,7 @@ use super::clients::USERS;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_executor::call_admission::AdmittedCall;
-use tiebeam_executor::fault_injection::{FaultInjectionStep, FaultInjector};
+use tiebeam_executor::fault_injection::{FaultInjector, SkippableExecutorStep};
 use tiebeam_replica::membership::RaftMemberChange;
 
 /// A deliberately injected bug.
@@ -76,7 +76,7 @@ pub enum InjectedBug {
 pub struct InjectedFaults(pub Option<InjectedBug>);
 
 impl FaultInjector for InjectedFaults {
-    fn should_skip_step(&self, step: FaultInjectionStep) -> bool {
+    fn should_skip_step(&self, step: SkippableExecutorStep) -> bool {
         self.0.and_then(InjectedBug::step) == Some(step)
     }
 }
@@ -152,17 +152,17 @@ impl InjectedBug {
     }
 
     /// The step of the executor that it leaves out.
-    fn step(self) -> Option<FaultInjectionStep> {
+    fn step(self) -> Option<SkippableExecutorStep> {
         Some(match self {
-            InjectedBug::SkipReadsCheck => FaultInjectionStep::SendReads,
+            InjectedBug::SkipReadsCheck => SkippableExecutorStep::SendReads,
             InjectedBug::ReuseRequestId | InjectedBug::ShareRequestIds => {
-                FaultInjectionStep::DigestCall
+                SkippableExecutorStep::DigestCall
             }
-            InjectedBug::DropRequestId => FaultInjectionStep::SendRequestId,
-            InjectedBug::ForgetWaitingJobs => FaultInjectionStep::ScheduleWaiting,
-            InjectedBug::ForgetJournal => FaultInjectionStep::ReadJournal,
-            InjectedBug::GuessTheEnd => FaultInjectionStep::AdmitDoubt,
-            InjectedBug::TellBeforeFence => FaultInjectionStep::FenceFirst,
+            InjectedBug::DropRequestId => SkippableExecutorStep::SendRequestId,
+            InjectedBug::ForgetWaitingJobs => SkippableExecutorStep::ScheduleWaiting,
+            InjectedBug::ForgetJournal => SkippableExecutorStep::ReadJournal,
+            InjectedBug::GuessTheEnd => SkippableExecutorStep::AdmitDoubt,
+            InjectedBug::TellBeforeFence => SkippableExecutorStep::FenceFirst,
             _ => return None,
         })
     }

@@ -21,7 +21,7 @@ use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{CrashMode, MemDisk};
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::RaftHaltReason as Stopped;
-use tiebeam_replica::{OutgoingRaftMessage, RaftNodeInput, Role, RoleReport};
+use tiebeam_replica::{OutgoingRaftMessage, RaftNodeInput, RaftRoleTermAndLeader, Role};
 
 /// Time between two syncs of the history, at least, in microseconds.
 const SYNC_EVERY_US: u64 = 10_000;
@@ -218,7 +218,7 @@ impl Simulation {
         }
     }
 
-    fn role_changed(&mut self, at: usize, role: RoleReport) {
+    fn role_changed(&mut self, at: usize, role: RaftRoleTermAndLeader) {
         self.trace_node(at, || format!("is {:?} in term {}", role.role, role.term));
         if role.role == Role::Leader {
             self.counts.elections += 1;

@@ -15,7 +15,7 @@ use super::pipeline::TicketOwner;
 use super::process::{self, Halt, Process};
 use super::simulation::{Event, Phase, Simulation};
 use tiebeam_core::State;
-use tiebeam_core::membership::{MemberChange, MemberStep};
+use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
@@ -201,7 +201,7 @@ impl Simulation {
             Step::HandOver => self.receive(master, RaftNodeInput::Transfer { to: None }),
             Step::Propose(change, wanted) => {
                 self.trace_node(master, || format!("proposes {wanted:?}"));
-                let body = Body::Member(MemberStep::Seated { change: wanted });
+                let body = Body::Member(AutomaticMemberStatusChange::Seated { change: wanted });
                 self.issue_ticket(master, TicketOwner::Agent, |process, ticket, clock| {
                     process.propose_member(ticket, (change, body), clock);
                 });
@@ -209,7 +209,7 @@ impl Simulation {
             Step::Boot => return self.boot_joined(at, master),
             Step::Joined(raft_id) => {
                 let node = self.machines[at].identity.node;
-                let body = Body::Member(MemberStep::Joined { node, raft_id });
+                let body = Body::Member(AutomaticMemberStatusChange::Joined { node, raft_id });
                 self.propose(master, TicketOwner::Agent, body);
             }
             Step::Done => self.finish_member_change(course),

@@ -4,6 +4,8 @@
 //! steps, so that every interleaving that its tasks can have comes up. What the master does without
 //! a call is in [`super::scheduler`].
 
+mod replies;
+
 use super::clients::{Reply, Request};
 use super::commit::ProgressReports;
 use super::injected_bugs::{self, InjectedBug, InjectedFaults};
@@ -23,10 +25,10 @@ use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{Body, JobPlan, PlannedStateWrite, Submission};
 use tiebeam_executor::call_admission::{
-    self, AdmissionError, AdmittedCall, JobCallContext, JobConflictRetryDecision, PlanAttempts,
-    StartedJob, SubmitOutcome,
+    self, AdmittedCall, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision,
+    JobReplanCounter, StartedJob, SubmitOutcome,
 };
-use tiebeam_executor::commit_wait::{CommitWait, uncommitted_change_index};
+use tiebeam_executor::commit_wait::{WaitForMembersToApply, uncommitted_change_index};
 use tiebeam_jobs::Job;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
@@ -46,7 +48,7 @@ pub(super) struct Call {
     view: Arc<State>,
     /// Its locks are in flight.
     reserved: bool,
-    attempts: PlanAttempts,
+    attempts: JobReplanCounter,
     step: Step,
     /// The newest revision that had been acknowledged when the call came.
     floor: u64,
@@ -63,7 +65,7 @@ enum Step {
     /// It waits for a job's end.
     Wait(String),
     /// It waits until the job's change is committed.
-    Commit(Arc<JobRecord>, CommitWait),
+    Commit(Arc<JobRecord>, WaitForMembersToApply),
 }
 
 /// The owner of a ticket.
@@ -190,8 +192,8 @@ impl Simulation {
         let admitted =
             call_admission::admit_job_call(&view, &job.declaration, caller, kwargs, others);
         let admitted = admitted.map_err(|declined| match declined {
-            AdmissionError::Malformed(error) => error,
-            AdmissionError::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
+            JobCallAdmissionError::Malformed(error) => error,
+            JobCallAdmissionError::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
         })?;
         Ok(Call {
             client,
@@ -201,7 +203,7 @@ impl Simulation {
             admitted,
             view,
             reserved: false,
-            attempts: PlanAttempts::default(),
+            attempts: JobReplanCounter::default(),
             step: Step::Reserve,
             floor: self.ledger.acknowledged_revision,
         })
@@ -502,35 +504,6 @@ impl Simulation {
         let found = (plan.outcome == Outcome::Ok).then_some(plan.output).flatten();
         self.reply(call.client, call.attempt, Reply::Read(found.as_deref().cloned()));
         Ok(())
-    }
-
-    /// Returns the reply once the job has ended and its change, if any, is committed.
-    fn poll_job_reply(
-        &mut self,
-        at: usize,
-        number: u64,
-        call: &mut Call,
-        id: &str,
-    ) -> Option<Reply> {
-        let now_us = self.clock_us(at);
-        let process = self.machines[at].process.as_ref()?;
-        let record = match process.applied_state.live_job(id) {
-            Some(job) if !job.has_ended() => return None,
-            Some(job) => job.record.clone(),
-            None => process.archive.jobs.get(id)?.clone(),
-        };
-        let Some(index) = uncommitted_change_index(&process.applied_state, id) else {
-            return Some(Reply::Done(record));
-        };
-        let wait = CommitWait::begin(&process.applied_state, process.leadership(), index, now_us);
-        if let Some(may) = self.poll_commit_wait(at, &wait) {
-            return Some(commit_reply(record, may));
-        }
-        let left_us = wait.deadline_us().saturating_sub(now_us);
-        call.step = Step::Commit(record, wait);
-        // Add a margin, because a slow clock reaches the deadline later.
-        self.schedule_local(at, left_us + left_us / 1_000 + 1, Event::Call(number));
-        None
     }
 
     /// Polls all waiting calls.

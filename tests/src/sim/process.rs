@@ -34,7 +34,7 @@ use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover_data_folder};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
     EntryKind, LogPosition, RaftLogEntry, RaftLogWriteBatch, RaftNode, RaftNodeInput,
-    RaftNodeOutput, RaftNodeSettings, Role, RoleReport,
+    RaftNodeOutput, RaftNodeSettings, RaftRoleTermAndLeader, Role,
 };
 
 /// Entries between snapshots. Small, so that every process run takes several.
@@ -72,7 +72,7 @@ pub(super) struct Process {
     waiters: BTreeMap<u64, (u64, u64)>,
     /// Locks of plans on their way into the log.
     pub(super) inflight_locks: ProposedJobLocks,
-    pub(super) role: RoleReport,
+    pub(super) role: RaftRoleTermAndLeader,
     stamped_us: u64,
     since_snapshot: u64,
     /// A snapshot's body that was fetched, for the install that follows.

@@ -19,7 +19,7 @@ use tiebeam_core::{Job, State};
 use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime,
 };
-use tiebeam_executor::node_command_steps::{self, CommandGiveUpReason, IntentOutcome};
+use tiebeam_executor::node_command_steps::{self, CommandGiveUpReason, CommandIntentOutcome};
 use tiebeam_executor::scheduler::{
     NextWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerView,
 };
@@ -354,8 +354,8 @@ impl Simulation {
         );
         let Some(running) = machine.pipeline.running.get_mut(&sequence) else { return };
         let again_us = match next {
-            IntentOutcome::RetryIn(us) => us,
-            IntentOutcome::Refused(refusal) => {
+            CommandIntentOutcome::RetryIn(us) => us,
+            CommandIntentOutcome::Refused(refusal) => {
                 running.refused.insert(key.to_owned(), refusal);
                 0
             }

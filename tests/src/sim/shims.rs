@@ -11,7 +11,9 @@ use super::world;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_executor::command_journal::{self, CommandJournalStatus};
-use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState, JournalEndLine};
+use tiebeam_executor::command_result::{
+    CommandOutcomeKind, CommandResultAndOutput, CommandState, JournalEndLine,
+};
 use tiebeam_jobs::CommandRequest;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::io_traits::{Disk, DiskError, OpenMode};
@@ -41,7 +43,7 @@ struct Shim {
     /// When its program ends by itself; `None` before it has begun.
     ends_us: Option<u64>,
     /// How it ended, once it has.
-    end: Option<CommandResult>,
+    end: Option<CommandOutcomeKind>,
 }
 
 impl Shims {
@@ -178,14 +180,18 @@ impl Simulation {
             shim.ends_us = Some(self.now_us + duration_us);
         }
         if stopped {
-            self.schedule_on(at, 0, Event::ProgramEnds(name.clone(), CommandResult::Cancelled));
+            self.schedule_on(
+                at,
+                0,
+                Event::ProgramEnds(name.clone(), CommandOutcomeKind::Cancelled),
+            );
             return Ok(());
         }
         let order = (machine.identity.node, ordered_at);
         invariants::commands_start_once(&mut self.ledger, name, order, &command)?;
         self.counts.commands += 1;
         self.trace_node(at, || format!("starts {} of job {}", name.1, name.0));
-        self.schedule_on(at, duration_us, Event::ProgramEnds(name.clone(), CommandResult::Ok));
+        self.schedule_on(at, duration_us, Event::ProgramEnds(name.clone(), CommandOutcomeKind::Ok));
         Ok(())
     }
 
@@ -198,7 +204,11 @@ impl Simulation {
         let shims = &mut machine.programs.shims;
         shims.stops.insert(name.clone());
         if shims.shims.get(name).is_some_and(|shim| shim.ends_us.is_some()) {
-            self.schedule_on(at, 2_000, Event::ProgramEnds(name.clone(), CommandResult::Cancelled));
+            self.schedule_on(
+                at,
+                2_000,
+                Event::ProgramEnds(name.clone(), CommandOutcomeKind::Cancelled),
+            );
         }
     }
 
@@ -207,13 +217,13 @@ impl Simulation {
         &mut self,
         at: usize,
         name: CommandId,
-        how: CommandResult,
+        how: CommandOutcomeKind,
     ) -> Result<(), Halt> {
         let machine = &mut self.machines[at];
         let shims = &mut machine.programs.shims;
         let Some(shim) = shims.shims.get_mut(&name) else { return Ok(()) };
         let Some(ends_us) = shim.ends_us else { return Ok(()) };
-        if how == CommandResult::Ok && ends_us > self.now_us {
+        if how == CommandOutcomeKind::Ok && ends_us > self.now_us {
             return Ok(());
         }
         let how = *shim.end.get_or_insert(how);
@@ -221,7 +231,7 @@ impl Simulation {
         self.ledger.ended.insert(key, how.as_str());
         let end = JournalEndLine {
             result: how,
-            status: (how == CommandResult::Ok).then_some(0),
+            status: (how == CommandOutcomeKind::Ok).then_some(0),
             signal: None,
             started_us: 0,
             ended_us: 0,
@@ -250,11 +260,11 @@ impl Simulation {
 }
 
 /// Converts a journal's end line to the reported result. Simulated programs have no output.
-fn command_end(end: &JournalEndLine) -> CommandEnd {
-    CommandEnd {
+fn command_end(end: &JournalEndLine) -> CommandResultAndOutput {
+    CommandResultAndOutput {
         status: end.status,
         evidence: end.evidence.clone(),
-        ..CommandEnd::without_run_details(end.result, String::new())
+        ..CommandResultAndOutput::without_run_details(end.result, String::new())
     }
 }
 

@@ -21,7 +21,7 @@ use tiebeam_core::State;
 use tiebeam_core::initial_state::Genesis;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::replicated_state::Member;
-use tiebeam_executor::command_result::CommandResult;
+use tiebeam_executor::command_result::CommandOutcomeKind;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
@@ -70,7 +70,7 @@ pub(super) enum Event {
     /// A frame arrives from a machine, sent under this raft id.
     Deliver { from: usize, peer: u64, frame: Frame },
     /// A program on the machine ends.
-    ProgramEnds(agent::CommandId, CommandResult),
+    ProgramEnds(agent::CommandId, CommandOutcomeKind),
     /// A shim begins, unless its attempt was taken back.
     ShimBegins(agent::CommandId),
     /// The node's clock ticks.

@@ -10,7 +10,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::raft_proposal::JobPlan;
 use tiebeam_core::{ConfigPath, ConfigTree, State, live_job, tree_diff};
 use tiebeam_executor::node_command_steps::{
@@ -309,8 +309,8 @@ impl stub::StubCluster for SimWorld {
         json!({})
     }
 
-    fn node_state(&self, _node: u32) -> NodeState {
-        NodeState::Online
+    fn node_state(&self, _node: u32) -> MemberLiveness {
+        MemberLiveness::Online
     }
 
     fn health(&self) -> Value {

@@ -25,11 +25,11 @@ pub trait ArgumentFileReader {
 
 /// Reads real files and standard input. Contents are cached, because a pipe can be read only once.
 #[derive(Debug, Default)]
-pub struct CachingFileSource {
+pub struct CachingArgumentFileReader {
     cache: BTreeMap<String, Vec<u8>>,
 }
 
-impl ArgumentFileReader for CachingFileSource {
+impl ArgumentFileReader for CachingArgumentFileReader {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, CliError> {
         if let Some(content) = self.cache.get(name) {
             return Ok(content.clone());

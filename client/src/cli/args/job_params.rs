@@ -125,8 +125,9 @@ fn parse_pairs(words: &[String]) -> Result<Parameters, CliError> {
     Ok(parameters)
 }
 
-/// Parses `name:`, or `name: value` in one word. The second form does not apply right after a name,
-/// where the word is that name's value.
+/// Parses a command-line word of the form `name:` or `name: value`. If `after_name` is set, the
+/// previous word was a parameter name. A word of the form `name: value` is then that parameter's
+/// value, and `None` is returned.
 fn parse_pair(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
     if let Some(name) = word.strip_suffix(':').filter(|name| is_param_name(name)) {
         return Some((name.to_owned(), None));

@@ -4,9 +4,10 @@
 //! invoked as `confd_client`. A job name may replace the subcommand (`tiebeam node_list`). After
 //! `exec` and `start`, options may appear between the words of inline YAML (`-j` at any position).
 //!
-//! The options of these two commands are therefore moved to the front, and the other words after a
-//! `--`. A word right after `name:` is always a value, unless it is `-j` or `--json`. So is every
-//! word inside brackets or quotes that the value opened: `argv: [/bin/sh, -c, date]`.
+//! For `exec` and `start`, this module therefore moves the options to the front, and puts the other
+//! words after a `--`. A word right after `name:` is always a value, unless it is `-j` or `--json`.
+//! If a value opens brackets or quotes, every word inside them belongs to that value: `argv:
+//! [/bin/sh, -c, date]`.
 
 use super::job_params::{ends_in_unclosed_value, is_param_key};
 use crate::cli::output::cli_error::CliError;
@@ -77,7 +78,8 @@ fn join_job_name(words: &mut Vec<String>, at: usize, root: &clap::Command) {
             && word.chars().all(|c| c.is_ascii_lowercase() || c == '_' || c == '-')
     };
     let commands = root.get_subcommands().map(clap::Command::get_name);
-    // `device` and `job` begin the names of both commands and jobs.
+    // A word that resembles a command counts as a mistyped command, unless it is only a prefix of
+    // that command. Prefixes such as `device` and `job` are also the first words of job names.
     let is_command = nearest(noun, commands)
         .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
     if is_word(noun) && !noun.contains('_') && is_word(verb) && !is_command {

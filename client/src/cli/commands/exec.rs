@@ -1,6 +1,6 @@
 //! `tiebeam exec`: runs a job, waits for it and prints its output. `confd_client` does the same.
 
-use super::job_invocation::JobInvocation;
+use super::job_invocation::JobInvocationArgs;
 use super::subcommand_trait::RunnableSubcommand;
 use super::{help, result_printer};
 use crate::cli::output::cli_error::CliError;
@@ -40,7 +40,7 @@ const INITIAL_WAIT: Duration = Duration::from_secs(1);
 #[command(name = "exec", verbatim_doc_comment)]
 pub struct ExecJobCommand {
     #[command(flatten)]
-    invocation: JobInvocation,
+    invocation: JobInvocationArgs,
 }
 
 impl RunnableSubcommand for ExecJobCommand {

@@ -2,7 +2,7 @@
 
 use super::result_printer;
 use super::subcommand_trait::RunnableSubcommand;
-use crate::cli::output::child_jobs::ChildJobLines;
+use crate::cli::output::child_jobs::ChildJobProgressLines;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
@@ -50,14 +50,14 @@ impl RunnableSubcommand for FollowCommand {
             return self.follow_events(session);
         }
         let parts = (self.parts || session.screen.terminal && !session.screen.json)
-            .then(ChildJobLines::default);
+            .then(ChildJobProgressLines::default);
         follow_job(&session.job_id_or_newest(self.job)?, parts, session)
     }
 }
 
 fn follow_job(
     job: &str,
-    mut parts: Option<ChildJobLines>,
+    mut parts: Option<ChildJobProgressLines>,
     session: &mut CliSession,
 ) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;

@@ -21,7 +21,7 @@ const WIDTH_MAX: usize = 100;
 /// declaration itself, with the JSON Schema of the parameters.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "help", verbatim_doc_comment)]
-pub struct Help {
+pub struct HelpCommand {
     /// A job or a command (default: an overview of this program)
     #[arg(value_name = "JOB")]
     job: Option<String>,
@@ -30,7 +30,7 @@ pub struct Help {
     below: Option<String>,
 }
 
-impl RunnableSubcommand for Help {
+impl RunnableSubcommand for HelpCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match &self.job {
             None => session.print(&commands::root_command().render_long_help().to_string())?,

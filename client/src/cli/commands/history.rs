@@ -85,8 +85,8 @@ impl RunnableSubcommand for HistoryCommand {
             return verify.run(session);
         }
         let wanted = if self.filter.all { usize::MAX } else { self.filter.limit as usize };
-        // Most of a person's jobs are read-only, so hide read-only jobs unless the filter names a
-        // job.
+        // Most jobs that people run are read-only and would clutter the list. Hide them on a
+        // terminal, unless the filter asks for them or names a job.
         let hides_reads = session.screen.terminal && !session.screen.json;
         let hides_reads = hides_reads && !self.filter.reads && self.filter.name.is_none();
         let mut records = Vec::new();

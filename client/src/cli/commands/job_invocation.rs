@@ -1,7 +1,7 @@
 //! The arguments that `exec` and `start` share: the job, its parameters and its options.
 
 use crate::StartOptions;
-use crate::cli::args::file_placeholders::{self, CachingFileSource};
+use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params::{self, Parameters};
 use crate::cli::args::param_coercion;
 use crate::cli::output::cli_error::CliError;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A job and how it is to run.
 #[derive(Args, Clone, Debug, Default)]
-pub struct JobInvocation {
+pub struct JobInvocationArgs {
     /// The job, unless it is the first word
     #[arg(short = 'c', long = "job", value_name = "JOB")]
     pub job: Option<String>,
@@ -54,7 +54,7 @@ pub struct JobInvocation {
     pub words: Vec<String>,
 }
 
-impl JobInvocation {
+impl JobInvocationArgs {
     /// Splits the arguments into the job's name and its inline parameters.
     ///
     /// # Errors
@@ -117,7 +117,7 @@ impl JobInvocation {
         if parameters.is_empty() {
             return Ok((name.to_owned(), Value::Null));
         }
-        let mut contents = CachingFileSource::default();
+        let mut contents = CachingArgumentFileReader::default();
         // Read the files first, so that an unreadable one is reported before the cluster is
         // contacted.
         file_placeholders::expand_file_placeholders(&mut parameters.clone(), &mut contents)?;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// Prints each job's name, group, kind (read, modify, act) and summary, tab-separated in a pipe.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "jobs", verbatim_doc_comment)]
-pub struct ListJobsCommand {
+pub struct ListJobDeclarationsCommand {
     /// Only this group, e.g. users
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
@@ -22,7 +22,7 @@ pub struct ListJobsCommand {
     text: Option<String>,
 }
 
-impl RunnableSubcommand for ListJobsCommand {
+impl RunnableSubcommand for ListJobDeclarationsCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let client = session.client()?;
         let mut jobs = client.job_descs(&client.job_list()?)?;
@@ -32,7 +32,7 @@ impl RunnableSubcommand for ListJobsCommand {
     }
 }
 
-impl ListJobsCommand {
+impl ListJobDeclarationsCommand {
     fn matches_filter(&self, job: &JobDescription) -> bool {
         let group = self.group.as_ref().is_none_or(|group| *group == job.group);
         let text = self.text.as_ref().is_none_or(|text| {

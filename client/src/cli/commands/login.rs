@@ -8,7 +8,7 @@ use crate::cli::output::prompt;
 use crate::cli::output::screen::OutputSettings;
 use crate::cli::session::CliSession;
 use crate::cli::session::connection_target::{
-    self, ClientConfigFile, ClusterConnectionTarget, ConnectionEnvironment,
+    self, ClientConfigFile, ClientConnectionSources, ClusterConnectionTarget,
 };
 use crate::cli::session::node_address_cache;
 use crate::{Error, Secret, StartOptions, blocking};
@@ -50,7 +50,7 @@ impl RunnableSubcommand for LoginCommand {
         options.user = self.name.or(options.user);
         let mut target = connection_target::resolve_target(
             &options,
-            &ConnectionEnvironment::from_process(&options)?,
+            &ClientConnectionSources::from_process(&options)?,
         )?;
         let user = target
             .user
@@ -70,9 +70,11 @@ impl RunnableSubcommand for LoginCommand {
             })?,
             None => prompt::read_password(&format!("Password of {user}: "))?,
         };
-        // An old token must not be sent, and its file may be gone.
+        // Ignore the saved token. The login request must not carry an old token, and the token's
+        // file may no longer exist.
         target.token_file = None;
-        // The password identifies the user, regardless of the connection's client certificate.
+        // Allow the client certificate even if it belongs to another user, because the password
+        // determines who logs in.
         target.foreign_cert = false;
         let client = target.clone().into_client(&options)?;
         let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
@@ -90,7 +92,7 @@ impl RunnableSubcommand for LogoutCommand {
         let mut options =
             GlobalCliOptions { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
-        let mut environment = ConnectionEnvironment::from_process(&options)?;
+        let mut environment = ClientConnectionSources::from_process(&options)?;
         environment.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
         let mut target = connection_target::resolve_target(&options, &environment)?;
         target.certificate = certificate.or(target.certificate);

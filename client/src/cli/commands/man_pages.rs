@@ -10,13 +10,13 @@ use std::path::PathBuf;
 /// Write a manual page for each command
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "man-pages", hide = true)]
-pub struct ManPages {
+pub struct ManPagesCommand {
     /// The output directory
     #[arg(value_name = "DIR")]
     path: PathBuf,
 }
 
-impl RunnableSubcommand for ManPages {
+impl RunnableSubcommand for ManPagesCommand {
     fn run(self, _: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let written = clap_mangen::generate_to(commands::visible_root_command(), &self.path);
         written

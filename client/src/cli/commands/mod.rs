@@ -63,19 +63,19 @@ pub static COMMANDS: [SubcommandEntry; 23] = [
     subcommand_entry::<what_happened::WhatHappenedCommand>(),
     subcommand_entry::<show::ShowJobCommand>(),
     subcommand_entry::<file::JobFileCommand>(),
-    subcommand_entry::<jobs::ListJobsCommand>(),
-    subcommand_entry::<help::Help>(),
+    subcommand_entry::<jobs::ListJobDeclarationsCommand>(),
+    subcommand_entry::<help::HelpCommand>(),
     subcommand_entry::<config::ConfigCommand>(),
     subcommand_entry::<status::ClusterStatusCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<console::OpenConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),
     subcommand_entry::<login::LogoutCommand>(),
-    subcommand_entry::<whoami::Whoami>(),
+    subcommand_entry::<whoami::WhoamiCommand>(),
     subcommand_entry::<verify::VerifyJobFilesCommand>(),
     subcommand_entry::<completion::CompletionScriptCommand>(),
     subcommand_entry::<completion::CompleteWordsCommand>(),
-    subcommand_entry::<man_pages::ManPages>(),
+    subcommand_entry::<man_pages::ManPagesCommand>(),
 ];
 
 const ABOUT: &str = "Runs jobs on a Tiebeam cluster and shows what happened";

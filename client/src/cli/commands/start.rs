@@ -1,6 +1,6 @@
 //! `tiebeam start`: start a job and print its id.
 
-use super::job_invocation::JobInvocation;
+use super::job_invocation::JobInvocationArgs;
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -18,7 +18,7 @@ use serde_json::json;
 #[command(name = "start", verbatim_doc_comment)]
 pub struct StartJobCommand {
     #[command(flatten)]
-    invocation: JobInvocation,
+    invocation: JobInvocationArgs,
 }
 
 impl RunnableSubcommand for StartJobCommand {

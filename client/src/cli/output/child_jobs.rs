@@ -11,7 +11,7 @@ const LISTED_MAX: usize = 100;
 
 /// The nesting depth and the last printed line of each running child job, by job id.
 #[derive(Debug, Default)]
-pub struct ChildJobLines(BTreeMap<String, (usize, String)>);
+pub struct ChildJobProgressLines(BTreeMap<String, (usize, String)>);
 
 fn render_child_job(child: &Value, depth: usize, screen: &OutputSettings) -> String {
     if screen.json {
@@ -55,7 +55,7 @@ fn running_descendant_jobs(parent: &Value, depth: usize) -> Vec<(usize, &Value)>
         .collect()
 }
 
-impl ChildJobLines {
+impl ChildJobProgressLines {
     /// Renders a line for each child job that has finished or made progress since the last
     /// `job_info`.
     pub fn render_updates(

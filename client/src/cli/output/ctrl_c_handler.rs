@@ -14,10 +14,10 @@ const ID_WAIT: Duration = Duration::from_secs(2);
 
 /// The state that the Ctrl-C handler needs. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct CtrlCHandler(Arc<Mutex<InterruptContext>>);
+pub struct CtrlCHandler(Arc<Mutex<CtrlCHandlerState>>);
 
 #[derive(Debug, Default)]
-struct InterruptContext {
+struct CtrlCHandlerState {
     job: Option<String>,
     bar: Option<ProgressBar>,
     /// The job has ended, so Ctrl-C only interrupts the output.
@@ -42,7 +42,7 @@ impl CtrlCHandler {
         interrupt
     }
 
-    fn lock_context(&self) -> MutexGuard<'_, InterruptContext> {
+    fn lock_context(&self) -> MutexGuard<'_, CtrlCHandlerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -182,7 +182,8 @@ pub fn render_records(
     format: CliOutputFormat,
     screen: &OutputSettings,
 ) -> Option<String> {
-    // The rows of a map are named by their keys.
+    // If `records` is a map, its keys are the row names, so use the column order that starts with
+    // `name`.
     let leading: &[&str] = if records.is_array() { &RECORD_LEADING } else { &LEADING };
     TabularOutput::from_output(records, leading)?.render(format, screen)
 }

@@ -261,8 +261,8 @@ pub fn status_tone(word: &str) -> TextColour {
     }
 }
 
-/// Returns the widest column before the last, if that column must wrap to leave the last column a
-/// readable width.
+/// Returns the index of the column to wrap if the last column would otherwise be too narrow to
+/// read. The widest of the other columns is chosen.
 fn column_to_wrap(widths: &[u16], width: u16) -> Option<usize> {
     let (last, before) = widths.split_last()?;
     let taken: usize = before.iter().map(|width| usize::from(*width) + 2).sum();

@@ -39,7 +39,7 @@ impl CliSession {
     pub fn client(&mut self) -> Result<blocking::Client, CliError> {
         if self.client.is_none() {
             let environment =
-                connection_target::ConnectionEnvironment::from_process(&self.options)?;
+                connection_target::ClientConnectionSources::from_process(&self.options)?;
             let mut target = connection_target::resolve_target(&self.options, &environment)?;
             // A unix socket has no login, so the hint about the stored login does not apply.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
@@ -50,7 +50,8 @@ impl CliSession {
         self.client.clone().ok_or(CliError::Call(Error::NoAddress))
     }
 
-    /// Caches the node addresses for the next run, when the configured node may be down.
+    /// Caches the addresses of the cluster's nodes, so that the next invocation can connect even if
+    /// the configured node is down.
     pub fn refresh_member_cache(&self) {
         if let (Some(members), Some(client)) = (&self.members, &self.client) {
             members.refresh_if_stale(client);

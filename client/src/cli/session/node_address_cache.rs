@@ -49,7 +49,8 @@ impl NodeAddressCacheFile {
 
     /// Fetches the node list from the cluster and caches it, unless the cache is still fresh.
     pub fn refresh_if_stale(&self, client: &blocking::Client) {
-        // If the cache cannot be written, fetching would waste a call on every run.
+        // Do not fetch the node list if the cache is not writable. Every run would otherwise repeat
+        // the call without storing the result.
         if self.is_fresh() || !self.ensure_folder_writable() {
             return;
         }

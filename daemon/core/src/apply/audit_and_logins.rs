@@ -24,8 +24,8 @@ impl State {
         entry: &mut ApplyContext,
         revoke: &RevokeTokenProposal,
     ) -> ApplyResult {
-        // Wake the waiters, so that sockets opened with this token close immediately instead of at
-        // the next change.
+        // Wake the tasks that watch State, so that connections that were opened with this token
+        // close immediately instead of at the next state change.
         entry.wake_scheduler_and_agent();
         if self.revoked.len() < REVOKED_MAX {
             self.revoked.insert(Arc::from(revoke.token.as_str()), revoke.expires_us);

@@ -15,7 +15,8 @@ use crate::device_permit::Permit;
 use crate::live_job::Job;
 use crate::membership::RaftId;
 use crate::raft_proposal::{
-    CommitJobsProposal, FinishJobProposal, JobPlan, RaftProposalHeader, SkippedEntry, Submission,
+    CommitJobsProposal, FinishJobProposal, JobPlan, RaftProposalHeader,
+    SkippedRaftEntryPlaceholder, Submission,
 };
 use crate::replicated_state::{Credential, Member, State};
 use crate::tree_diff;
@@ -26,12 +27,13 @@ use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::{Archived, AuditRecord, FORMAT, Mode, NodesApplied, RequestFacts};
 use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 
-/// A new incarnation's ids and revisions start at the next multiple of this. No cluster uses a
-/// billion of them between a backup and its restore.
+/// After a restore or recovery, ids and revisions continue at the next multiple of this number.
+/// None is reused, because no cluster uses a billion ids or revisions between a backup and its
+/// restore.
 pub const GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IncarnationCause {
+pub enum ClusterIncarnationCause {
     /// The quorum is permanently lost, and this node continues alone with all its data. Unfinished
     /// jobs are kept, and the next master resumes them.
     Recovered,
@@ -44,7 +46,7 @@ pub enum IncarnationCause {
 /// details for the history record.
 #[derive(Clone, Debug)]
 pub struct ClusterRecoveryParams {
-    pub cause: IncarnationCause,
+    pub cause: ClusterIncarnationCause,
     /// A term higher than any in the log.
     pub term: u64,
     /// The member's node id.
@@ -61,7 +63,7 @@ pub struct ClusterRecoveryParams {
     pub wall: Time,
     /// The reason to store in the record.
     pub reason: String,
-    /// Additional parameters for the record.
+    /// Additional parameters to store in the history record of the recovery or restore.
     pub facts: Map<String, Value>,
     /// The new retention floor (the oldest retained record index) and the preceding chain hash, if
     /// older history records are lost.
@@ -70,12 +72,12 @@ pub struct ClusterRecoveryParams {
     pub drop_secrets: bool,
 }
 
-impl IncarnationCause {
+impl ClusterIncarnationCause {
     /// The name of the job that records this cause in the history.
     pub fn job_name(self) -> &'static str {
         match self {
-            IncarnationCause::Recovered => "cluster_recover",
-            IncarnationCause::Restored => "cluster_restore",
+            ClusterIncarnationCause::Recovered => "cluster_recover",
+            ClusterIncarnationCause::Restored => "cluster_restore",
         }
     }
 }
@@ -98,8 +100,8 @@ impl State {
         let revision = next_multiple_of_gap(self.revision);
         let config = self.build_recovered_cluster_config(new, revision)?;
         let header = RaftProposalHeader { wall: new.wall, elapsed_us: 0, proposer: new.node };
-        // The applied index jumps too, so that an event subscriber whose cursor refers to a lost
-        // log entry sees a gap.
+        // Like the revision, the applied index jumps to the next multiple of `GAP`. An event
+        // subscriber whose cursor refers to a lost log entry then detects that it missed events.
         self.applied = next_multiple_of_gap(self.applied) - 1;
         let mut entry = self.begin_applying_entry(self.applied + 1, new.term, header);
         if let Some((index, previous)) = new.floor {
@@ -141,7 +143,7 @@ impl State {
         }
         let own = State::node_path(new.node);
         let entry = match (new.cause, self.config.redacted_value(&own)) {
-            (IncarnationCause::Recovered, Some(mut entry)) => {
+            (ClusterIncarnationCause::Recovered, Some(mut entry)) => {
                 entry["role"] = json!("voter");
                 entry
             }
@@ -161,7 +163,7 @@ impl State {
                 config = config.without_path(&at, revision)?;
             }
         }
-        if new.cause == IncarnationCause::Restored {
+        if new.cause == ClusterIncarnationCause::Restored {
             // Update every user's revision, which invalidates their bearer tokens. The backup does
             // not contain later logouts.
             for user in self.config_section_keys("users") {
@@ -189,7 +191,7 @@ impl State {
             self.doubts.values().flat_map(|doubt| doubt.commands.iter().map(|(_, of)| *of));
         let nodes: BTreeSet<u32> = running.chain(doubts).collect();
         for node in nodes {
-            if new.cause == IncarnationCause::Restored || node != new.node {
+            if new.cause == ClusterIncarnationCause::Restored || node != new.node {
                 self.mark_commands_lost(entry, node);
             }
         }
@@ -205,7 +207,7 @@ impl State {
             entry,
             &CommitJobsProposal { jobs, time, applied, pending: Vec::new() },
         );
-        if new.cause == IncarnationCause::Recovered {
+        if new.cause == ClusterIncarnationCause::Recovered {
             return;
         }
         for sequence in self.waiting.clone().union(self.deferred.clone()) {
@@ -287,7 +289,7 @@ impl State {
         self.members = std::iter::once((new.node, member)).collect();
         // Drop the join tokens, because they pin a CA certificate that may have changed.
         self.join_tokens = imbl::OrdMap::new();
-        if new.cause == IncarnationCause::Restored {
+        if new.cause == ClusterIncarnationCause::Restored {
             // Drop one-time secrets, because they may have been used after the backup.
             let used = |(user, credential): (Arc<str>, Credential)| {
                 (user, Credential { hash: credential.hash, ..Credential::default() })
@@ -295,8 +297,8 @@ impl State {
             self.credentials = self.credentials.clone().into_iter().map(used).collect();
             self.derived = imbl::OrdMap::new();
         }
-        // Drop permits with an expiry or a use limit. Cluster time stood still during the outage,
-        // and uses may have been consumed meanwhile.
+        // Drop the permits (delegated rights) that have an expiry or a use limit. Cluster time
+        // stood still during the outage, and the recovered State may not include every use.
         let is_unlimited = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued =
             self.permits.issued.clone().into_iter().filter(is_unlimited).collect();
@@ -321,9 +323,9 @@ impl State {
     pub(super) fn apply_skipped_entry(
         &mut self,
         entry: &mut ApplyContext,
-        skipped: &SkippedEntry,
+        skipped: &SkippedRaftEntryPlaceholder,
     ) -> ApplyResult {
-        let SkippedEntry { number, digest } = skipped;
+        let SkippedRaftEntryPlaceholder { number, digest } = skipped;
         let fact = AuditRecord {
             audit: "entry_skipped".to_owned(),
             count: 1,
@@ -371,7 +373,7 @@ mod tests {
     use tiebeam_proto::chain::{self, Head};
     use tiebeam_proto::record::JobRecord;
 
-    fn new_incarnation(cause: IncarnationCause, node: u32) -> ClusterRecoveryParams {
+    fn new_incarnation(cause: ClusterIncarnationCause, node: u32) -> ClusterRecoveryParams {
         ClusterRecoveryParams {
             cause,
             term: 9,
@@ -431,8 +433,9 @@ mod tests {
         let mut state = three_member_state();
         let before = state.clone();
         let mut head = Head { index: state.chain.index, hash: state.chain.head };
-        let records =
-            state.begin_incarnation(&new_incarnation(IncarnationCause::Recovered, 12)).unwrap();
+        let records = state
+            .begin_incarnation(&new_incarnation(ClusterIncarnationCause::Recovered, 12))
+            .unwrap();
         for record in &records {
             assert_eq!(record.link, head.extend(&record.canonical), "the chain goes on");
         }
@@ -468,9 +471,11 @@ mod tests {
         };
         assert_eq!(ends(&state), [(false, false), (false, false)]);
         let mut recovered = state.clone();
-        recovered.begin_incarnation(&new_incarnation(IncarnationCause::Recovered, 12)).unwrap();
+        recovered
+            .begin_incarnation(&new_incarnation(ClusterIncarnationCause::Recovered, 12))
+            .unwrap();
         assert_eq!(ends(&recovered), [(false, false), (true, true)], "12 has its journal");
-        state.begin_incarnation(&new_incarnation(IncarnationCause::Restored, 12)).unwrap();
+        state.begin_incarnation(&new_incarnation(ClusterIncarnationCause::Restored, 12)).unwrap();
         let doubt = state.doubts.values().next().expect("the job ended without a known end");
         assert_eq!((doubt.commands.len(), &doubt.gone[..]), (2, &[12, 13][..]));
     }
@@ -486,7 +491,7 @@ mod tests {
         state.config = state.config.set(&at, &json!("PEM"), 2).unwrap();
         let request = ClusterRecoveryParams {
             drop_secrets: true,
-            ..new_incarnation(IncarnationCause::Restored, 31)
+            ..new_incarnation(ClusterIncarnationCause::Restored, 31)
         };
         let records = read(&state.begin_incarnation(&request).unwrap());
         assert_eq!((state.jobs.len(), state.doubts.len()), (0, 0));
@@ -500,7 +505,7 @@ mod tests {
         assert_eq!((&own["name"], &own["role"]), (&json!("n31"), &json!("voter")));
         assert!(state.bases.is_empty() && state.locks_held == Default::default());
         // A second restore leaves the next gap.
-        state.begin_incarnation(&new_incarnation(IncarnationCause::Restored, 31)).unwrap();
+        state.begin_incarnation(&new_incarnation(ClusterIncarnationCause::Restored, 31)).unwrap();
         assert_eq!((state.revision, state.last_job), (2 * GAP, 2 * GAP));
         assert_eq!(state.members[&31].raft_id, 31 << 16 | 2);
         let decoded =

@@ -38,8 +38,9 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Retains the newest configuration until its job is archived, if the history is to store a
-    /// full copy of this revision.
+    /// If the history must store a full copy of the configuration at `revision`, keeps that
+    /// configuration in State until the job that created it is archived. `revision` is the newest
+    /// revision.
     pub(super) fn retain_config_for_archive(&mut self, revision: u64) {
         if is_full_config_revision(revision) {
             self.retain_base_config(revision);

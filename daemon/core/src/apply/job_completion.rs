@@ -136,9 +136,10 @@ impl State {
         self.prune_in_doubt_jobs();
     }
 
-    /// Stops tracking indeterminate jobs that hold no locks, if their record was truncated from the
-    /// history, or if they are the oldest beyond the limit. An indeterminate job that holds locks
-    /// is tracked until a late result arrives or `lock_release` runs.
+    /// Stops tracking a job with an indeterminate outcome and no locks once its record is truncated
+    /// from the history. If there are more than `UNLOCKED_DOUBTS_MAX` such jobs, the oldest are
+    /// dropped too. An indeterminate job that holds locks is tracked until a late result arrives or
+    /// `lock_release` runs.
     pub(super) fn prune_in_doubt_jobs(&mut self) {
         let floor = self.chain.floor_index;
         let unlocked = self.doubts.iter().filter(|(_, doubt)| doubt.locks.is_empty());
@@ -152,8 +153,9 @@ impl State {
         }
     }
 
-    /// Whether the entry ends the job as indeterminate although State has the results of all its
-    /// commands. The master then missed the last result, and must decide the outcome again.
+    /// Whether `finish` would end the job as indeterminate although State has a definite result for
+    /// each of the job's commands. In that case the master proposed `finish` before it saw the last
+    /// result, and must decide the outcome again.
     fn is_indeterminate_outcome_stale(&self, finish: &FinishJobProposal) -> bool {
         let Some(job) = self.jobs.get(&finish.job).filter(|_| !finish.plan.open.is_empty()) else {
             return false;
@@ -174,7 +176,8 @@ impl State {
             }
             let job = self.jobs.remove(sequence).expect("an uncommitted job is live");
             job.stage.next(Move::Commit).expect("a finished job commits");
-            // The published State still shares this job, so copy only its record.
+            // Copy only the record. Modifying the job would copy the whole job, because the
+            // published State still references it.
             let mut record = job.record.clone();
             let stamped = Arc::make_mut(&mut record);
             stamped.stages.committed = Some(committed.time);

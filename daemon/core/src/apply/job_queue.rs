@@ -170,8 +170,9 @@ impl State {
             entry.wake_scheduler_and_agent();
             return ApplyResult::Cancel(if cancel.late { "too_late" } else { "cancelled" });
         }
-        // A cancellation for a missed deadline ignores a job that has started meanwhile, because
-        // the task that runs the job enforces the deadline.
+        // `cancel.late` means that the job missed its deadline in the queue. If the job has started
+        // meanwhile, ignore that cancellation, because the task that runs the job enforces the
+        // deadline.
         if cancel.late || !self.running.contains(&cancel.job) {
             return ApplyResult::Cancel("too_late");
         }

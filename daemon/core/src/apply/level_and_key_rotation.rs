@@ -70,7 +70,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use crate::fixture::{apply_next_entry, single_node_state};
-    use crate::membership::{MemberChange, MemberStep};
+    use crate::membership::{AutomaticMemberStatusChange, MemberChange};
     use crate::raft_proposal::{Body, ClusterKeyRotationStep, RaiseFeatureLevel};
     use crate::replicated_state::{Member, State};
 
@@ -87,7 +87,8 @@ mod tests {
         let (mut state, other) = with_member(12);
         let (own, before) = (state.members[&11].raft_id, state.feature_level);
         let next = before + 1;
-        let supports = |raft_id, level| Body::Member(MemberStep::Supports { raft_id, level });
+        let supports =
+            |raft_id, level| Body::Member(AutomaticMemberStatusChange::Supports { raft_id, level });
         let raise = |level| Body::Raise(RaiseFeatureLevel { level });
         apply_next_entry(&mut state, supports(own, next));
         assert_eq!(

@@ -4,7 +4,7 @@
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, ClusterEventBody, RaftApplyEffect};
 use crate::live_job::Job;
-use crate::membership::{MemberChange, MemberRole, MemberStep};
+use crate::membership::{AutomaticMemberStatusChange, MemberChange, MemberRole};
 use crate::raft_proposal::{Body, Proposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 fn proposed_member_change(body: &Body) -> Option<&MemberChange> {
     match body {
         Body::Finish(finish) => finish.plan.member.as_ref(),
-        Body::Member(MemberStep::Seated { change }) => Some(change),
+        Body::Member(AutomaticMemberStatusChange::Seated { change }) => Some(change),
         _ => None,
     }
 }
@@ -103,14 +103,14 @@ impl State {
     pub(super) fn apply_member_status(
         &mut self,
         entry: &mut ApplyContext,
-        step: &MemberStep,
+        step: &AutomaticMemberStatusChange,
     ) -> ApplyResult {
         let (node, raft_id) = match step {
-            MemberStep::Joined { node, raft_id } => (node, raft_id),
-            MemberStep::Supports { raft_id, level } => {
+            AutomaticMemberStatusChange::Joined { node, raft_id } => (node, raft_id),
+            AutomaticMemberStatusChange::Supports { raft_id, level } => {
                 return self.apply_supported_level(*raft_id, *level);
             }
-            MemberStep::Seated { .. } => {
+            AutomaticMemberStatusChange::Seated { .. } => {
                 let text = "a change of membership needs an entry of raft's own";
                 return ApplyResult::Refused(RpcError::new(ErrorCode::Internal, text));
             }
@@ -143,7 +143,7 @@ mod tests {
     fn apply_change(state: &mut State, change: MemberChange) -> (ApplyResult, bool) {
         let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let role = change.raft_id_and_role();
-        let body = Body::Member(MemberStep::Seated { change });
+        let body = Body::Member(AutomaticMemberStatusChange::Seated { change });
         let proposal = Proposal { header, body };
         let (answer, _, accepted) =
             state.apply_conf_change(state.applied + 1, 1, role, Some(&proposal));
@@ -245,7 +245,7 @@ mod tests {
         let raft_id = state.next_raft_id(12);
         let change = MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
         let header = RaftProposalHeader { wall: Time(0), elapsed_us: 1, proposer: 11 };
-        let body = Body::Member(MemberStep::Seated { change });
+        let body = Body::Member(AutomaticMemberStatusChange::Seated { change });
         let proposal = Proposal { header, body };
         let (_, _, accepted) =
             state.apply_conf_change(2, 1, (raft_id, MemberRole::Voter), Some(&proposal));

@@ -3,8 +3,8 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::node_observation::{
-    AuditObservation, CLOCK_SLACK_US, ObservationBatch, ObservationCursor, ObservationRow,
-    ObservedEvent,
+    AuditObservation, AuditObservationBatch, AuditObservationRow, CLOCK_SLACK_US,
+    NodeObservedClusterEvent, ObservationCursor,
 };
 use crate::replicated_state::State;
 use tiebeam_proto::record::{AuditRecord, EventRecord, FORMAT};
@@ -13,7 +13,7 @@ impl State {
     pub(super) fn apply_observations(
         &mut self,
         entry: &mut ApplyContext,
-        batch: &ObservationBatch,
+        batch: &AuditObservationBatch,
     ) -> ApplyResult {
         if !self.is_audit_trail_enabled() || !self.members.contains_key(&batch.node) {
             return ApplyResult::Done;
@@ -33,8 +33,8 @@ impl State {
     fn archive_observation(
         &mut self,
         entry: &mut ApplyContext,
-        batch: &ObservationBatch,
-        row: &ObservationRow,
+        batch: &AuditObservationBatch,
+        row: &AuditObservationRow,
     ) {
         let (by, after) = (batch.node, Some(row.after));
         let ahead_us = batch.sent.0.saturating_sub(entry.header.wall.0);
@@ -48,7 +48,14 @@ impl State {
                     None,
                 );
             }
-            AuditObservation::Event(ObservedEvent { event, node, other, reason, text, time }) => {
+            AuditObservation::Event(NodeObservedClusterEvent {
+                event,
+                node,
+                other,
+                reason,
+                text,
+                time,
+            }) => {
                 let event = EventRecord {
                     after,
                     by,
@@ -76,16 +83,21 @@ mod tests {
     use serde_json::Value;
 
     fn batch(file: &str, numbers: &[u64]) -> Body {
-        let row = |number: &u64| ObservationRow {
+        let row = |number: &u64| AuditObservationRow {
             number: *number,
             after: 0,
-            fact: AuditObservation::Event(ObservedEvent {
+            fact: AuditObservation::Event(NodeObservedClusterEvent {
                 event: format!("e{number}"),
-                ..ObservedEvent::default()
+                ..NodeObservedClusterEvent::default()
             }),
         };
         let rows = numbers.iter().map(row).collect();
-        Body::Told(ObservationBatch { node: 11, file: file.into(), rows, sent: Default::default() })
+        Body::Told(AuditObservationBatch {
+            node: 11,
+            file: file.into(),
+            rows,
+            sent: Default::default(),
+        })
     }
 
     #[test]
@@ -104,6 +116,6 @@ mod tests {
         assert_eq!(events(batch("a", &[3])), none);
         assert_eq!(events(batch("b", &[1])), ["e1"]);
         let Body::Told(stranger) = batch("a", &[9]) else { unreachable!() };
-        assert_eq!(events(Body::Told(ObservationBatch { node: 99, ..stranger })), none);
+        assert_eq!(events(Body::Told(AuditObservationBatch { node: 99, ..stranger })), none);
     }
 }

@@ -13,8 +13,8 @@ use crate::replicated_state::{ReadJobRetentionCheckpoint, State};
 /// The interval between retention checkpoints in cluster time, while there are few read-only jobs.
 const CHECKPOINT_INTERVAL_US: u64 = 3_600_000_000;
 
-/// The number of retention checkpoints per `reads_keep_count` read-only jobs, while there are many
-/// such jobs.
+/// While there are many read-only jobs, a retention checkpoint is added every `reads_keep_count /
+/// MARKS_PER_KEEP_COUNT` such jobs.
 const MARKS_PER_KEEP_COUNT: u64 = 16;
 
 /// The minimum number of read-only jobs between two count-based retention checkpoints. The settings
@@ -27,8 +27,8 @@ const MARKS_MAX: usize = 10_000;
 
 const DAY_US: u64 = 24 * CHECKPOINT_INTERVAL_US;
 
-/// A read's record is retained for this multiple of the job deadline, regardless of the count,
-/// because its caller may still ask for the result.
+/// The record of a read-only job is retained for at least this multiple of the job deadline, even
+/// beyond the limit `reads_keep_count`, because the job's caller may still ask for the result.
 const DEADLINES_KEPT: u64 = 5;
 
 impl State {
@@ -44,8 +44,9 @@ impl State {
             let above = self.chain.reads.saturating_sub(mark.reads);
             old_us >= age_us || (above >= count && old_us >= young_us)
         };
-        // Age and read count both decrease from one checkpoint to the next, so the due checkpoints
-        // form a prefix.
+        // Checkpoints are sorted oldest first, so each one is younger than its predecessor and has
+        // fewer read jobs after it. The search can therefore stop at the first one that is not due
+        // for pruning.
         let due = self.read_marks.iter().take_while(|(_, mark)| is_due(mark)).last();
         due.map(|(index, _)| TruncateHistoryProposal {
             reads_below: index + 1,
@@ -70,8 +71,8 @@ impl State {
     pub(super) fn add_read_retention_checkpoint(&mut self) {
         let chain = &self.chain;
         let due = match self.read_marks.get_max() {
-            // Add the first checkpoint immediately. It also covers the records that an older
-            // version archived without counting them.
+            // Add the first checkpoint immediately. That checkpoint also covers the records that an
+            // older daemon version archived without counting them in `chain.reads`.
             None => chain.index > 0 && chain.index >= chain.reads_below,
             Some((_, mark)) => {
                 let reads = chain.reads.saturating_sub(mark.reads);

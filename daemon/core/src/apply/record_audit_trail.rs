@@ -6,11 +6,11 @@ use crate::apply_effects::{ClusterEventBody, RaftApplyEffect};
 use crate::config_tree::Hash;
 use crate::feature_level;
 use crate::live_job::Job;
-use crate::replicated_state::{HistoryChain, HistoryDigestChainHead, State};
+use crate::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, State};
 use tiebeam_proto::proof;
 use tiebeam_proto::record::{EventRecord, FORMAT};
 
-impl HistoryChain {
+impl HistoryChainEnds {
     /// Appends the newest record's digest to the second hash chain. `previous` is the hash before
     /// that record in the first chain. If the second chain is empty, it starts from that hash.
     fn extend_digest_chain(&mut self, previous: &Hash, canonical: &[u8]) {

@@ -23,8 +23,9 @@ impl State {
             return result;
         }
         if self.has_lock_conflict(&submission.locks) {
-            // The entry lacks the parameters that a queued job needs. The master still has them,
-            // and submits the job again.
+            // The job must wait for its locks, but it can be queued only if the log entry includes
+            // its parameters. Without them, return `Stale`, so that the master, which still has the
+            // parameters, submits the job again.
             if submission.inputs.is_none() {
                 return ApplyResult::Stale;
             }

@@ -35,8 +35,8 @@ pub struct BmcFirmwareInventory {
     /// Whether the BMC restarts the machine by itself when an update is applied with `when: now`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restarts_host_itself: bool,
-    /// Components that this BMC flashes only during a host restart, although they need no restart
-    /// by default.
+    /// Component kinds that normally update without a restart, but that this BMC flashes only while
+    /// the host restarts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<FirmwareComponentKind>,
     /// Whether `firmware_queue_clear` works on this BMC.

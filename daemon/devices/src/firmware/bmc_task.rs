@@ -129,7 +129,7 @@ impl BmcTask {
         Some(BmcTask { percent, is_unclear, ..BmcTask::new(path.to_owned(), phase, summary) })
     }
 
-    /// The state of an update service, as a task.
+    /// Builds a `BmcTask` that represents the status reported by the Redfish update service itself.
     pub fn from_update_service(service: &Value, phase: BmcTaskPhase, message: String) -> BmcTask {
         let path = sanitized_string(&service["@odata.id"]).unwrap_or_default();
         BmcTask { is_service_state: true, ..BmcTask::new(path, phase, message) }

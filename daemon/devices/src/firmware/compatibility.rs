@@ -11,7 +11,7 @@ use serde::Deserialize;
 /// `daemon/docs/firmware.md` has the rules.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct FirmwareCompatibility {
+pub struct FirmwareMatchPatterns {
     classes: Vec<String>,
     ids: Vec<String>,
     makers: Vec<String>,
@@ -21,9 +21,10 @@ pub struct FirmwareCompatibility {
     targets: Vec<String>,
 }
 
-/// The rule that excludes an image. Later variants are closer to a match.
+/// The rule that makes an image incompatible. The variants are ordered so that a later one means
+/// that the image came closer to matching.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ImageMismatch {
+pub enum FirmwareMismatchReason {
     Target,
     Maker,
     Id,
@@ -39,7 +40,7 @@ fn matches_any_text(patterns: &[String], texts: &[String]) -> bool {
     texts.iter().any(|text| matches_any_pattern(patterns, text))
 }
 
-impl FirmwareCompatibility {
+impl FirmwareMatchPatterns {
     /// Whether the patterns are specific enough to identify the intended machines.
     pub fn is_specific(&self) -> bool {
         let names_machines = !self.makers.is_empty() || !self.models.is_empty();
@@ -48,17 +49,24 @@ impl FirmwareCompatibility {
 
     /// The rule that makes the image incompatible with this firmware component of this machine;
     /// `None` if the image is compatible.
-    pub fn find_mismatch(&self, system: &BmcSystem, item: &FirmwareItem) -> Option<ImageMismatch> {
+    pub fn find_mismatch(
+        &self,
+        system: &BmcSystem,
+        item: &FirmwareItem,
+    ) -> Option<FirmwareMismatchReason> {
         match self.matches_by_id(item) {
             Some(true) if self.targets.is_empty() || item.matches_name_patterns(&self.targets) => {
                 let needs_model = system.models_share_ids || !self.systems.is_empty();
-                (needs_model && !self.matches_model(system)).then_some(ImageMismatch::Model)
+                (needs_model && !self.matches_model(system))
+                    .then_some(FirmwareMismatchReason::Model)
             }
-            _ if !item.matches_name_patterns(&self.targets) => Some(ImageMismatch::Target),
-            Some(_) => Some(ImageMismatch::Id),
-            None if self.makers.is_empty() && self.models.is_empty() => Some(ImageMismatch::Id),
+            _ if !item.matches_name_patterns(&self.targets) => Some(FirmwareMismatchReason::Target),
+            Some(_) => Some(FirmwareMismatchReason::Id),
+            None if self.makers.is_empty() && self.models.is_empty() => {
+                Some(FirmwareMismatchReason::Id)
+            }
             None if !self.systems.is_empty() && !self.matches_model(system) => {
-                Some(ImageMismatch::Model)
+                Some(FirmwareMismatchReason::Model)
             }
             None => {
                 let by_alias = system.alias.as_ref().map(|alias| self.identity_mismatch(alias));
@@ -80,11 +88,12 @@ impl FirmwareCompatibility {
         by_id.max(pci.map(|pci| matches_any_pattern(&self.pci, pci)))
     }
 
-    fn identity_mismatch(&self, is: &MachineIdentity) -> Option<ImageMismatch> {
+    fn identity_mismatch(&self, is: &MachineIdentity) -> Option<FirmwareMismatchReason> {
         if is_excluded_by_patterns(&self.makers, is.maker.as_ref()) {
-            return Some(ImageMismatch::Maker);
+            return Some(FirmwareMismatchReason::Maker);
         }
-        is_excluded_by_patterns(&self.models, is.model.as_ref()).then_some(ImageMismatch::Model)
+        is_excluded_by_patterns(&self.models, is.model.as_ref())
+            .then_some(FirmwareMismatchReason::Model)
     }
 
     /// Whether the image lists the machine's model. The vendor's system id takes precedence over
@@ -107,15 +116,15 @@ impl FirmwareCompatibility {
     /// Describes a mismatch for the operator.
     pub fn describe_mismatch(
         &self,
-        mismatch: ImageMismatch,
+        mismatch: FirmwareMismatchReason,
         is: &MachineIdentity,
         item: &FirmwareItem,
     ) -> String {
         let (rule, wanted, found) = match mismatch {
-            ImageMismatch::Target => ("target", &self.targets, Some(&item.target)),
-            ImageMismatch::Maker => ("maker", &self.makers, is.maker.as_ref()),
-            ImageMismatch::Id => ("software id", &self.ids, item.software_ids().next()),
-            ImageMismatch::Model => ("model", &self.models, is.model.as_ref()),
+            FirmwareMismatchReason::Target => ("target", &self.targets, Some(&item.target)),
+            FirmwareMismatchReason::Maker => ("maker", &self.makers, is.maker.as_ref()),
+            FirmwareMismatchReason::Id => ("software id", &self.ids, item.software_ids().next()),
+            FirmwareMismatchReason::Model => ("model", &self.models, is.model.as_ref()),
         };
         format!(
             "is for the {rule} {:.200}, not {}",
@@ -125,7 +134,7 @@ impl FirmwareCompatibility {
     }
 
     /// Whether both images list machine models, and have no model in common.
-    fn is_for_other_models(&self, other: &FirmwareCompatibility) -> bool {
+    fn is_for_other_models(&self, other: &FirmwareMatchPatterns) -> bool {
         let own = &self.models;
         let theirs = &other.models;
         !own.is_empty()
@@ -136,12 +145,12 @@ impl FirmwareCompatibility {
 
     /// Whether two images share a software id but list different machine models. An iDRAC needs
     /// both images in that case.
-    pub fn differs_by_model_alone(&self, other: &FirmwareCompatibility) -> bool {
+    pub fn differs_by_model_alone(&self, other: &FirmwareMatchPatterns) -> bool {
         matches_any_text(&self.ids, &other.ids) && self.is_for_other_models(other)
     }
 
     /// Whether two images apply to some of the same components and machines.
-    pub fn overlaps(&self, other: &FirmwareCompatibility) -> bool {
+    pub fn overlaps(&self, other: &FirmwareMatchPatterns) -> bool {
         (self.targets == other.targets || matches_any_text(&self.targets, &other.targets))
             && (matches_any_text(&self.models, &other.models)
                 || matches_any_text(&self.ids, &other.ids))
@@ -169,7 +178,7 @@ mod tests {
                 json!({"ids": ["159"], "models": ["* R640"]}),
                 &r750,
                 &bios,
-                Some(ImageMismatch::Model),
+                Some(FirmwareMismatchReason::Model),
             ),
             (json!({"ids": ["159"], "models": ["* R640"]}), &blade, &bios, None),
             (json!({"ids": ["159"], "systems": ["090e"], "models": ["x"]}), &r750, &bios, None),
@@ -177,30 +186,30 @@ mod tests {
                 json!({"ids": ["159"], "systems": ["0716"], "models": ["x"]}),
                 &blade,
                 &bios,
-                Some(ImageMismatch::Model),
+                Some(FirmwareMismatchReason::Model),
             ),
             (
                 json!({"ids": ["159"], "systems": ["0716"]}),
                 &blade,
                 &bios,
-                Some(ImageMismatch::Model),
+                Some(FirmwareMismatchReason::Model),
             ),
             (
                 json!({"makers": ["Dell*"], "systems": ["0716"], "targets": ["BIOS"]}),
                 &r750,
                 &bios,
-                Some(ImageMismatch::Model),
+                Some(FirmwareMismatchReason::Model),
             ),
-            (json!({"ids": ["0"]}), &r750, &port, Some(ImageMismatch::Target)),
+            (json!({"ids": ["0"]}), &r750, &port, Some(FirmwareMismatchReason::Target)),
             (json!({"ids": ["1"], "makers": ["Dell*"], "targets": ["NIC"]}), &r750, &port, None),
             (json!({"ids": ["1"], "pci": ["15b3:a2d6:*:*"]}), &r750, &port, None),
-            (json!({"pci": ["15B3:1015:*:*"]}), &r750, &port, Some(ImageMismatch::Target)),
+            (json!({"pci": ["15B3:1015:*:*"]}), &r750, &port, Some(FirmwareMismatchReason::Target)),
             (json!({"ids": ["g1"], "classes": ["rom"]}), &blade, &rom, None),
             (
                 json!({"ids": ["g1"], "classes": ["cpld"]}),
                 &blade,
                 &rom,
-                Some(ImageMismatch::Target),
+                Some(FirmwareMismatchReason::Target),
             ),
             (
                 json!({"makers": ["cray*"], "models": ["WNC"], "targets": ["ROM"]}),
@@ -209,7 +218,7 @@ mod tests {
                 None,
             ),
         ] {
-            let read: FirmwareCompatibility = from_value(fits.clone()).unwrap();
+            let read: FirmwareMatchPatterns = from_value(fits.clone()).unwrap();
             let found = read.find_mismatch(
                 &from_value(system.clone()).unwrap(),
                 &from_value(item.clone()).unwrap(),

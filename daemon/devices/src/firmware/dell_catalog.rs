@@ -28,7 +28,7 @@ pub struct XmlElement {
     pub attributes: BTreeMap<String, String>,
     /// The character data directly in the element.
     pub text: String,
-    /// The elements directly in the element.
+    /// The direct child elements.
     pub children: Vec<XmlElement>,
 }
 

@@ -36,7 +36,7 @@ pub enum FirmwareWriteOutcome {
 /// The next step of a firmware update after an attempt to transfer the image has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepAfterImageTransfer {
-    /// The attempt has written nothing and never will.
+    /// Try again, because this attempt has written no firmware and cannot write any later.
     Retry,
     /// The update has failed.
     GiveUp,
@@ -76,7 +76,7 @@ pub fn upload_transfer_state(status: Option<u16>) -> ImageServedExtent {
 /// The firmware version that the updated component reports in one poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RunningVersion {
+pub enum ObservedFirmwareVersion {
     /// The image's version, as the BMC reports it.
     New(String),
     /// The version from before the update.
@@ -85,7 +85,7 @@ pub enum RunningVersion {
     Other(String),
 }
 
-impl RunningVersion {
+impl ObservedFirmwareVersion {
     /// Classifies the component's version by comparing the polls before and after the update;
     /// `None` if the later poll lacks the component.
     pub fn from_polls(
@@ -93,16 +93,18 @@ impl RunningVersion {
         target: &str,
         before: &BmcFirmwareInventory,
         now: &BmcFirmwareInventory,
-    ) -> Option<RunningVersion> {
+    ) -> Option<ObservedFirmwareVersion> {
         let version = &now
             .find_item_by_target(target)
             .filter(|item| !is_not_installed(&item.version))?
             .version;
         if image.matches_version(version) {
-            return Some(RunningVersion::New(version.clone()));
+            return Some(ObservedFirmwareVersion::New(version.clone()));
         }
         if *version != before.find_item_by_target(target)?.version {
-            return Some(RunningVersion::Other(format!("a third version runs: {version}")));
+            return Some(ObservedFirmwareVersion::Other(format!(
+                "a third version runs: {version}"
+            )));
         }
         let changed = now.items.iter().find(|item| {
             let old = before
@@ -110,8 +112,8 @@ impl RunningVersion {
                 .filter(|old| !is_not_installed(&old.version));
             !is_not_installed(&item.version) && old.is_some_and(|old| old.version != item.version)
         });
-        Some(changed.map_or(RunningVersion::Old, |item| {
-            RunningVersion::Other(format!(
+        Some(changed.map_or(ObservedFirmwareVersion::Old, |item| {
+            ObservedFirmwareVersion::Other(format!(
                 "another target has changed: {} runs {}",
                 item.target, item.version
             ))

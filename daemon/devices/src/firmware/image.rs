@@ -1,6 +1,6 @@
 //! A firmware image: one file and its metadata. `daemon/docs/firmware.md` has the table of fields.
 
-use super::compatibility::FirmwareCompatibility;
+use super::compatibility::FirmwareMatchPatterns;
 use super::version_ordering::VersionKey;
 use crate::device_config::deserialize_fields;
 use crate::device_selector;
@@ -27,11 +27,11 @@ pub type Images = BTreeMap<String, FirmwareImageMetadata>;
 pub struct FirmwareImageMetadata {
     pub bmc_keeps_previous: bool,
     pub catalog: Option<String>,
-    compare: VersionComparison,
+    compare: FirmwareVersionCompareMode,
     pub component: FirmwareComponentKind,
     pub evacuate: Option<bool>,
-    pub file: ImageFile,
-    pub fits: FirmwareCompatibility,
+    pub file: FirmwareFileNameSizeHash,
+    pub fits: FirmwareMatchPatterns,
     pub needs: ImageRequirements,
     order: Option<String>,
     released: Option<String>,
@@ -59,11 +59,11 @@ pub const CATALOG_FIELDS: [&str; 9] = [
 /// The method for comparing a device's firmware version with an image's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum VersionComparison {
+enum FirmwareVersionCompareMode {
     /// Compares the entire version strings.
     #[default]
     Text,
-    /// The first dotted number in each version, if both have one.
+    /// Compares only the first dotted number in each version string, if both strings have one.
     Number,
 }
 
@@ -100,7 +100,7 @@ pub enum FirmwareRestartKind {
 
 /// The name, size and checksum of an image's file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImageFile {
+pub struct FirmwareFileNameSizeHash {
     /// The vendor's file name. Some BMCs depend on its extension.
     pub name: String,
     pub bytes: u64,
@@ -108,7 +108,7 @@ pub struct ImageFile {
     pub sha256: String,
 }
 
-impl ImageFile {
+impl FirmwareFileNameSizeHash {
     /// The file name, with `_` in place of characters that are unsafe in a URL or a header.
     pub fn url_safe_name(&self) -> String {
         self.name.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_")
@@ -168,7 +168,7 @@ impl FirmwareImageMetadata {
     /// Whether a version string that a device reports matches this image.
     pub fn matches_version(&self, text: &str) -> bool {
         let (version, text) = (self.version.trim(), text.trim());
-        if self.compare == VersionComparison::Number
+        if self.compare == FirmwareVersionCompareMode::Number
             && let Some((own, theirs)) = VersionKey::parse(version).zip(VersionKey::parse(text))
         {
             return own == theirs;
@@ -213,8 +213,9 @@ impl FirmwareImageMetadata {
     /// Whether both images are the same release for the same components, even if their files
     /// differ.
     pub fn is_same_release(&self, other: &FirmwareImageMetadata) -> bool {
-        // Different builds often share a dotted number, so equal keys count only if an image has an
-        // explicit `order`.
+        // Different builds often share a dotted version number. Images with different version
+        // strings are therefore the same release only if their version sort keys are equal and at
+        // least one image has an explicit `order`.
         let is_release = self.version == other.version
             || self.order.as_ref().or(other.order.as_ref()).is_some()
                 && self.version_key() == other.version_key();

@@ -1,7 +1,7 @@
 //! Selects the image for a component, or names the rule that prevents an update.
 
 use super::bmc_inventory::FirmwareItem;
-use super::compatibility::ImageMismatch;
+use super::compatibility::FirmwareMismatchReason;
 use super::image::{DEFAULT_TAG, FirmwareImageMetadata, Images};
 use super::version_ordering::{VersionKey, is_not_installed};
 use crate::probe_protocol::BmcSystem;
@@ -23,7 +23,7 @@ pub struct FirmwareSelectionOptions {
 /// The order of an image's version relative to the running version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum VersionOrder {
+pub enum ImageVersusRunningVersion {
     Newer,
     Same,
     Older,
@@ -57,8 +57,9 @@ impl<'a> ImageSelector<'a> {
         image.fits.find_mismatch(self.system, self.item).is_none()
     }
 
-    /// Compares an image with the running version by a catalog's dates. `None` if the image
-    /// has no date, or if both versions are dotted numbers.
+    /// Compares an image with the running version by their release dates from a vendor catalog.
+    /// Returns `None` if the image has no date, or if both versions are dotted numbers and so can
+    /// be compared directly.
     fn compare_release_dates(self, image: &FirmwareImageMetadata) -> Option<Ordering> {
         let released = image.release_time()?;
         if VersionKey::parse_strict(&image.version)
@@ -71,7 +72,8 @@ impl<'a> ImageSelector<'a> {
         {
             return Some(released.cmp(&running));
         }
-        // Only the catalog's newest image is assumed to be newer than an unknown version.
+        // The release date of the running version is unknown. Treat the image as newer only if no
+        // compatible image was released after it, and otherwise as equal.
         let is_newer = |other: &FirmwareImageMetadata| {
             other.release_time() > Some(released) && self.is_compatible(other)
         };
@@ -84,7 +86,10 @@ impl<'a> ImageSelector<'a> {
     }
 
     /// Compares an image with the installed version.
-    pub fn compare_with_installed(self, image: &FirmwareImageMetadata) -> VersionOrder {
+    pub fn compare_with_installed(
+        self,
+        image: &FirmwareImageMetadata,
+    ) -> ImageVersusRunningVersion {
         let by_number = || {
             image
                 .version_key()
@@ -92,10 +97,10 @@ impl<'a> ImageSelector<'a> {
                 .map(|(theirs, own)| theirs.cmp(&own))
         };
         match self.compare_release_dates(image).or_else(by_number) {
-            _ if image.matches_version(&self.item.version) => VersionOrder::Same,
-            Some(Ordering::Greater) => VersionOrder::Newer,
-            Some(Ordering::Less) => VersionOrder::Older,
-            Some(Ordering::Equal) | None => VersionOrder::NoOrder,
+            _ if image.matches_version(&self.item.version) => ImageVersusRunningVersion::Same,
+            Some(Ordering::Greater) => ImageVersusRunningVersion::Newer,
+            Some(Ordering::Less) => ImageVersusRunningVersion::Older,
+            Some(Ordering::Equal) | None => ImageVersusRunningVersion::NoOrder,
         }
     }
 
@@ -107,8 +112,8 @@ impl<'a> ImageSelector<'a> {
     ) -> Option<(ImageExclusionRule, String)> {
         let (to, tag) = (request.to.as_deref(), request.tag.as_deref().unwrap_or(DEFAULT_TAG));
         let is_named = to == Some(name);
-        let counts = |rule: &ImageMismatch| {
-            !(is_named && request.any_device) || *rule == ImageMismatch::Target
+        let counts = |rule: &FirmwareMismatchReason| {
+            !(is_named && request.any_device) || *rule == FirmwareMismatchReason::Target
         };
         if let Some(rule) = image.fits.find_mismatch(self.system, self.item).filter(counts) {
             return Some((
@@ -179,7 +184,8 @@ impl<'a> ImageSelector<'a> {
             }
             (Some(best), _) => Ok((*best, None)),
             (None, Some((rule, _, why)))
-                if named.is_some() || rule > ImageExclusionRule::Fit(ImageMismatch::Target) =>
+                if named.is_some()
+                    || rule > ImageExclusionRule::Fit(FirmwareMismatchReason::Target) =>
             {
                 Err(format!("nearest: {why}"))
             }
@@ -205,10 +211,10 @@ impl<'a> ImageSelector<'a> {
             _ if !image.needs.power.is_empty() && !image.needs.power.contains(&power) => {
                 &format!("the power is {power}; the image needs {}", image.needs.power.join(" or "))
             }
-            VersionOrder::Older if !request.older => {
+            ImageVersusRunningVersion::Older if !request.older => {
                 "the image is older; `older: true` allows that"
             }
-            VersionOrder::NoOrder if !request.older => {
+            ImageVersusRunningVersion::NoOrder if !request.older => {
                 "the versions have no order; see `older: true`"
             }
             _ if !request.no_way_back
@@ -223,10 +229,11 @@ impl<'a> ImageSelector<'a> {
     }
 }
 
-/// The rule that excludes an image. Later variants are closer to being selected.
+/// The rule that excludes an image from selection. The later the variant, the closer the image came
+/// to being selected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ImageExclusionRule {
-    Fit(ImageMismatch),
+    Fit(FirmwareMismatchReason),
     Version,
     Tag,
     MinimumVersion,

@@ -2,7 +2,7 @@
 //! so fields may only be added, each with a default.
 
 use super::bmc_inventory::FirmwareItem;
-use super::image::ImageFile;
+use super::image::FirmwareFileNameSizeHash;
 use crate::network_address::ValidatedNetworkAddress;
 use crate::probe_protocol::{BmcSystem, DeviceCredentials};
 use serde::{Deserialize, Serialize};
@@ -22,10 +22,10 @@ const URL_BYTES_MAX: usize = 128;
 #[serde(rename_all = "snake_case")]
 pub enum FirmwareImageStoreRequest {
     /// Imports files. The response is an [`FirmwareImportResult`].
-    Load(Box<ImportRequest>),
+    Load(Box<FirmwareImportRequest>),
     /// Verifies the node's copy of the image file, and fetches the file from another node if
     /// needed. The response says whether the node serves images to BMCs.
-    Keep(ImageFile),
+    Keep(FirmwareFileNameSizeHash),
     /// Returns the `IP:PORT` at which this BMC can reach the node.
     Locate(ValidatedNetworkAddress),
     /// Returns the current [`ImageServedExtent`] of an attempt to transfer an image to a BMC.
@@ -43,7 +43,7 @@ pub struct ImageTransferId {
     pub nth: u32,
 }
 
-/// The part of a file that a node served in one attempt.
+/// The amount of an image file that a node sent to the BMC in one transfer attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageServedExtent {
@@ -58,18 +58,18 @@ pub enum ImageServedExtent {
 /// The parts of an image's download URL for a BMC. A job starts a transfer attempt by recording
 /// this value in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ImageOffer {
+pub struct FirmwareDownloadUrlParts {
     /// The member that serves the file.
     pub node: u32,
     /// The node's address as the BMC reaches it.
     pub address: String,
     /// The authentication code that proves that the master issued the URL.
     pub code: String,
-    pub file: ImageFile,
+    pub file: FirmwareFileNameSizeHash,
 }
 
 impl ImageTransferId {
-    /// The key under which the job records this attempt's [`ImageOffer`].
+    /// The key under which the job records this attempt's [`FirmwareDownloadUrlParts`].
     pub fn image_offer_key(self) -> String {
         format!("offer-{}", self.nth)
     }
@@ -80,7 +80,10 @@ impl ImageTransferId {
     }
 
     /// The download URL for the BMC. An overlong file name is truncated at its start.
-    pub fn download_url(self, ImageOffer { address, code, file, .. }: &ImageOffer) -> String {
+    pub fn download_url(
+        self,
+        FirmwareDownloadUrlParts { address, code, file, .. }: &FirmwareDownloadUrlParts,
+    ) -> String {
         let start = format!("http://{address}/i/{}/{}/{code}/", self.job, self.nth);
         let name = file.url_safe_name();
         let cut = (start.len() + name.len()).saturating_sub(URL_BYTES_MAX);
@@ -99,7 +102,7 @@ impl ImageTransferId {
 /// A directory or S3 bucket, as stored under `remote_volumes` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RemoteVolume {
+pub struct DirectoryOrS3Volume {
     /// The volume's id in ConfD.
     pub id: u32,
     /// `file` or `s3`.
@@ -118,16 +121,17 @@ pub struct RemoteVolume {
 /// The request to the process that imports files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ImportRequest {
+pub struct FirmwareImportRequest {
     /// A path, a URL, or a key in `bucket`.
     pub from: String,
     /// The volume of type s3 that has the files.
-    pub bucket: Option<RemoteVolume>,
+    pub bucket: Option<DirectoryOrS3Volume>,
     /// The credential for the S3 volume in `bucket`.
     pub logins: DeviceCredentials,
     /// The image's name and fields, if `from` is a single file without metadata.
     pub bare: Option<(String, Value)>,
-    /// The `images.folder` setting of the importing node, which fills in this field.
+    /// The directory from which images may be loaded. The importing node fills in this field from
+    /// its `images.folder` setting.
     pub folder: Option<PathBuf>,
     /// The SHA-256 that the file `from` must have.
     pub sha256: Option<String>,

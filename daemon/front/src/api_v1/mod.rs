@@ -23,7 +23,7 @@ use super::web_console;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use routes::{ApiQuery, Route, RouteHandler};
+use routes::{ApiRouteAction, ParsedApiQueryString, Route};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::outcome::UNFINISHED;
@@ -104,7 +104,7 @@ pub async fn handle_request(connection: &HttpConnection, parts: &Parts) -> HttpR
     let node_id = connection.shared.service.node_id();
     let facts = request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), 0);
     let context = RequestContext::new(connection, Some(caller), Arc::new(facts));
-    let query = ApiQuery::from_request(parts);
+    let query = ParsedApiQueryString::from_request(parts);
     match serve_route(&context, parts, &query).await {
         Ok(answer) => answer,
         Err(ApiRefusal(StatusCode::UNAUTHORIZED, _)) => basic_challenge_response(parts),
@@ -121,7 +121,7 @@ pub async fn handle_request(connection: &HttpConnection, parts: &Parts) -> HttpR
 async fn serve_route(
     context: &RequestContext,
     parts: &Parts,
-    query: &ApiQuery,
+    query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiRefusal> {
     let (route, name) = Route::find(parts.uri.path())?;
     post_routes::reject_post_body(parts)?;
@@ -131,10 +131,10 @@ async fn serve_route(
         run_unrecorded_read_job(context, "device_status", params)
     };
     let table = match route.source {
-        RouteHandler::Status { devices, checks } => {
+        ApiRouteAction::Status { devices, checks } => {
             status(devices, &checks.replace("{}", &name)).await?
         }
-        RouteHandler::CheckOrDevice => match status("", &name).await {
+        ApiRouteAction::CheckOrDevice => match status("", &name).await {
             Err(ApiRefusal(_, error))
                 if error.field.as_deref() == Some("checks") && !query.has_device_filter() =>
             {
@@ -142,22 +142,22 @@ async fn serve_route(
             }
             table => table?,
         },
-        RouteHandler::Groups => {
+        ApiRouteAction::Groups => {
             run_unrecorded_read_job(context, "device_list", json!({"by": "group"})).await?
         }
-        RouteHandler::Start(_) => return post_routes::start_job_from_post(context, query).await,
-        RouteHandler::Job if parts.method == Method::DELETE => {
+        ApiRouteAction::Start(_) => return post_routes::start_job_from_post(context, query).await,
+        ApiRouteAction::Job if parts.method == Method::DELETE => {
             context.dispatch_rpc_call("job_cancel", Params::Positional(vec![name.into()])).await?;
             return Ok(http_response::no_content());
         }
-        RouteHandler::Job => {
+        ApiRouteAction::Job => {
             return Ok(response_rendering::object_response(
                 route,
                 &fetch_job_status(context, &name).await?,
                 query,
             ));
         }
-        RouteHandler::OpenApi => {
+        ApiRouteAction::OpenApi => {
             return Ok(http_response::json(StatusCode::OK, &openapi::build_openapi_document()));
         }
     };

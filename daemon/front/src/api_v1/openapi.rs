@@ -1,7 +1,7 @@
 //! The OpenAPI document of the routes.
 
 use super::PREFIX;
-use super::routes::{ROUTES, Route, RouteHandler};
+use super::routes::{ApiRouteAction, ROUTES, Route};
 use serde_json::{Map, Value, json};
 
 const ERROR_RESPONSES: [(&str, &str); 8] = [
@@ -33,8 +33,8 @@ pub fn build_openapi_document() -> Value {
 
 fn route_operations(route: &Route) -> Value {
     match route.source {
-        RouteHandler::Start(_) => json!({"post": operation_object(route, "201")}),
-        RouteHandler::Job => {
+        ApiRouteAction::Start(_) => json!({"post": operation_object(route, "201")}),
+        ApiRouteAction::Job => {
             let mut cancel = operation_object(route, "204");
             cancel["summary"] = json!("Cancel a job");
             cancel["responses"]["204"] = json!({"description": "the job stops, or has ended"});
@@ -59,7 +59,7 @@ fn operation_object(route: &Route, success: &str) -> Value {
         },
     );
     let mut content = json!({"application/json": {"schema": response_schema(route.source)}});
-    if route.source != RouteHandler::OpenApi {
+    if route.source != ApiRouteAction::OpenApi {
         (content["text/plain"], content["text/html"]) = (json!({}), json!({}));
     }
     let mut responses = json!({success: {"description": route.summary, "content": content}});
@@ -70,19 +70,19 @@ fn operation_object(route: &Route, success: &str) -> Value {
     json!({"summary": route.summary, "parameters": parameters, "responses": responses})
 }
 
-fn response_schema(source: RouteHandler) -> Value {
+fn response_schema(source: ApiRouteAction) -> Value {
     let (text, count) = (json!({"type": "string"}), json!({"type": "integer"}));
     let object = |key: &str, all| json!({"type": "object", "required": [key], "properties": all});
     let rows = |key, all| json!({"type": "array", "items": object(key, all)});
     match source {
-        RouteHandler::Status { .. } | RouteHandler::CheckOrDevice => {
+        ApiRouteAction::Status { .. } | ApiRouteAction::CheckOrDevice => {
             let state = json!({"enum": ["up", "partly", "off", "hung", "unknown", null]});
             rows("device", json!({"device": text, "state": state, "why": text, "bad": count}))
         }
-        RouteHandler::Groups => {
+        ApiRouteAction::Groups => {
             rows("group", json!({"group": text, "count": count, "devices": text}))
         }
-        RouteHandler::Job => {
+        ApiRouteAction::Job => {
             let status = json!({"enum": ["RUNNING", "COMPLETE"]});
             let text = json!({"type": ["string", "null"]});
             object(
@@ -90,9 +90,9 @@ fn response_schema(source: RouteHandler) -> Value {
                 json!({"status": status, "outcome": text, "error": text, "result": {}}),
             )
         }
-        RouteHandler::Start(_) => {
+        ApiRouteAction::Start(_) => {
             object("task_id", json!({"task_id": text, "task_name": text, "tc_worker_id": text}))
         }
-        RouteHandler::OpenApi => json!({"type": "object"}),
+        ApiRouteAction::OpenApi => json!({"type": "object"}),
     }
 }

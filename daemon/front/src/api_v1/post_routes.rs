@@ -1,6 +1,6 @@
 //! The POST routes. Each starts one job, and responds with that job's URL.
 
-use super::routes::{ApiQuery, ResponseFormat};
+use super::routes::{ParsedApiQueryString, ResponseFormat};
 use super::{ApiRefusal, PREFIX, run_unrecorded_read_job};
 use crate::http_response::{self, HttpResponse};
 use crate::rpc_dispatch::RequestContext;
@@ -25,7 +25,7 @@ pub fn reject_post_body(parts: &Parts) -> Result<(), RpcError> {
 /// Starts the job that a validated query specifies.
 pub(super) async fn start_job_from_post(
     context: &RequestContext,
-    query: &ApiQuery,
+    query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiRefusal> {
     let device = query.last_value("tc_worker_id").or(query.last_value("h")).unwrap_or_default();
     let (rule, task) =
@@ -52,7 +52,8 @@ pub(super) async fn start_job_from_post(
     };
     let id = match (start(call).await, job_call_for_loan_or_return(device, task, reason.as_deref()))
     {
-        // Fall back to the built-in loan task only if the site has no program of that name.
+        // Fall back to the built-in task `loan` or `return` only if no site-defined program has the
+        // task's name.
         (Err(error), Some(call))
             if error.is_no_such() && error.field.as_deref() == Some("program") =>
         {

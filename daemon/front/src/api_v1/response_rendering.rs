@@ -5,7 +5,7 @@
 //! forbids scripts.
 
 use super::PREFIX;
-use super::routes::{ApiQuery, ResponseFormat, Route};
+use super::routes::{ParsedApiQueryString, ResponseFormat, Route};
 use crate::http_response::{self, HttpResponse};
 use http::StatusCode;
 use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFRESH};
@@ -21,7 +21,7 @@ const STYLE: &str = include_str!("page.css");
 pub fn table_response(
     route: &Route,
     table: &Value,
-    query: &ApiQuery,
+    query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, RpcError> {
     let mut columns = rows::columns(table);
     let mut rows: Vec<&Value> = table["rows"].as_array().into_iter().flatten().collect();
@@ -50,7 +50,7 @@ pub fn table_response(
 }
 
 /// Renders a single value as a response.
-pub fn object_response(route: &Route, value: &Value, query: &ApiQuery) -> HttpResponse {
+pub fn object_response(route: &Route, value: &Value, query: &ParsedApiQueryString) -> HttpResponse {
     let yaml = || tiebeam_proto::jobfile::yaml(value);
     match query.format {
         ResponseFormat::Json => http_response::json(StatusCode::OK, value),
@@ -70,7 +70,11 @@ pub fn object_response(route: &Route, value: &Value, query: &ApiQuery) -> HttpRe
 }
 
 /// Renders an error as a response.
-pub fn error_response(status: StatusCode, error: &RpcError, query: &ApiQuery) -> HttpResponse {
+pub fn error_response(
+    status: StatusCode,
+    error: &RpcError,
+    query: &ParsedApiQueryString,
+) -> HttpResponse {
     let text = error.with_hint();
     match query.format {
         ResponseFormat::Json => http_response::json(status, &json!({"error": error.to_json()})),
@@ -117,7 +121,7 @@ fn html_link<'a>(
     format!("<a href=\"{path}?{}\">{}</a>", escape_html(&query), escape_html(text))
 }
 
-fn html_table(columns: &[&str], rows: &[&Value], query: &ApiQuery) -> String {
+fn html_table(columns: &[&str], rows: &[&Value], query: &ParsedApiQueryString) -> String {
     let heading = |column: &&str| {
         let is_sorted = query.values(&["sort"]).last() == Some(column);
         let order = format!("{}{column}", if is_sorted { "-" } else { "" });

@@ -13,11 +13,11 @@ pub struct Route {
     pub path: &'static str,
     /// The title of the route's HTML page.
     pub summary: &'static str,
-    pub source: RouteHandler,
+    pub source: ApiRouteAction,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum RouteHandler {
+pub enum ApiRouteAction {
     /// Runs the job `device_status` with these devices and checks, in addition to those in the
     /// query string. `{}` is replaced by the rest of the request path.
     Status { devices: &'static str, checks: &'static str },
@@ -28,18 +28,18 @@ pub enum RouteHandler {
     Groups,
     /// GET calls `job_info`, and DELETE calls `job_cancel`.
     Job,
-    /// A POST that starts a job. Holds the mandatory parameters that select the job.
+    /// A POST that starts a job. Holds the name and description of each mandatory query parameter.
     Start(&'static [(&'static str, &'static str)]),
     /// The OpenAPI document of this table.
     OpenApi,
 }
 
-const fn route(path: &'static str, summary: &'static str, source: RouteHandler) -> Route {
+const fn route(path: &'static str, summary: &'static str, source: ApiRouteAction) -> Route {
     Route { path, summary, source }
 }
 
-const fn device_status_handler(checks: &'static str) -> RouteHandler {
-    RouteHandler::Status { devices: "", checks }
+const fn device_status_handler(checks: &'static str) -> ApiRouteAction {
+    ApiRouteAction::Status { devices: "", checks }
 }
 
 /// All routes. The first route also handles a request for `/api/v1` itself.
@@ -48,7 +48,7 @@ pub static ROUTES: [Route; 16] = [
     route("/status/cmd/uptime", "One check", device_status_handler("uptime")),
     route("/status/cmd/df", "Free space in GiB", device_status_handler("df")),
     route("/status/cmd/df/{path}", "Free space in GiB", device_status_handler("df:/{}")),
-    route("/status/{name}", "One check, or one device", RouteHandler::CheckOrDevice),
+    route("/status/{name}", "One check, or one device", ApiRouteAction::CheckOrDevice),
     route("/status-{check}", "One check", device_status_handler("{}")),
     route("/df", "Free space in GiB", device_status_handler("df")),
     route("/df/{path}", "Free space in GiB", device_status_handler("df:/{}")),
@@ -60,22 +60,26 @@ pub static ROUTES: [Route; 16] = [
     route(
         "/sinfo",
         "Devices that Slurm has a reason for",
-        RouteHandler::Status { devices: "group:sinfo", checks: "state,slurm,reason,since" },
+        ApiRouteAction::Status { devices: "group:sinfo", checks: "state,slurm,reason,since" },
     ),
-    route("/group-list", "Groups", RouteHandler::Groups),
-    route("/jobs/{id}", "One job", RouteHandler::Job),
+    route("/group-list", "Groups", ApiRouteAction::Groups),
+    route("/jobs/{id}", "One job", ApiRouteAction::Job),
     route(
         "/jobs",
         "Start a task",
-        RouteHandler::Start(&[("tc_worker_id", "a device"), ("task_name", TASKS)]),
+        ApiRouteAction::Start(&[("tc_worker_id", "a device"), ("task_name", TASKS)]),
     ),
-    route("/reboot", "Reboot devices", RouteHandler::Start(&[("h", "names, ranges, label=value")])),
+    route(
+        "/reboot",
+        "Reboot devices",
+        ApiRouteAction::Start(&[("h", "names, ranges, label=value")]),
+    ),
     route(
         "/advice",
         "Follow advice",
-        RouteHandler::Start(&[("h", "a device"), ("rule", "the advice that its row showed")]),
+        ApiRouteAction::Start(&[("h", "a device"), ("rule", "the advice that its row showed")]),
     ),
-    route("/openapi.json", "These routes", RouteHandler::OpenApi),
+    route("/openapi.json", "These routes", ApiRouteAction::OpenApi),
 ];
 
 const TASKS: &str =
@@ -119,32 +123,34 @@ impl Route {
     /// The value of the route's `Allow` header.
     pub fn allowed_methods(&self) -> &'static str {
         match self.source {
-            RouteHandler::Start(_) => "POST, OPTIONS",
-            RouteHandler::Job => "GET, HEAD, DELETE, OPTIONS",
+            ApiRouteAction::Start(_) => "POST, OPTIONS",
+            ApiRouteAction::Job => "GET, HEAD, DELETE, OPTIONS",
             _ => "GET, HEAD, OPTIONS",
         }
     }
 
     /// The names and meanings of the query's mandatory parameters.
     pub fn required_params(&self) -> &'static [(&'static str, &'static str)] {
-        if let RouteHandler::Start(own) = self.source { own } else { &[] }
+        if let ApiRouteAction::Start(own) = self.source { own } else { &[] }
     }
 
     /// The names and meanings of the query's optional parameters.
     pub fn optional_params(&self) -> &'static [(&'static str, &'static str)] {
         match self.source {
-            RouteHandler::Status { devices: "", .. } | RouteHandler::CheckOrDevice => &PARAMETERS,
-            RouteHandler::Status { .. } => &PARAMETERS[..5],
-            RouteHandler::Groups => &PARAMETERS[..2],
-            RouteHandler::Job => &PARAMETERS[..1],
-            RouteHandler::Start(_) => &POST_PARAMETERS,
-            RouteHandler::OpenApi => &[],
+            ApiRouteAction::Status { devices: "", .. } | ApiRouteAction::CheckOrDevice => {
+                &PARAMETERS
+            }
+            ApiRouteAction::Status { .. } => &PARAMETERS[..5],
+            ApiRouteAction::Groups => &PARAMETERS[..2],
+            ApiRouteAction::Job => &PARAMETERS[..1],
+            ApiRouteAction::Start(_) => &POST_PARAMETERS,
+            ApiRouteAction::OpenApi => &[],
         }
     }
 
     /// Validates the query. Unknown parameters are rejected, so that a misspelt filter does not
     /// select all devices.
-    pub fn validate_query(&self, query: &ApiQuery) -> Result<(), RpcError> {
+    pub fn validate_query(&self, query: &ParsedApiQueryString) -> Result<(), RpcError> {
         let known: Vec<&str> = self
             .required_params()
             .iter()
@@ -203,22 +209,25 @@ impl ResponseFormat {
     }
 }
 
-pub struct ApiQuery {
+pub struct ParsedApiQueryString {
     /// Names and values, decoded.
     pub pairs: Vec<(String, String)>,
     /// The requested response format.
     pub format: ResponseFormat,
 }
 
-impl ApiQuery {
+impl ParsedApiQueryString {
     /// Reads the query and `Accept`.
-    pub fn from_request(parts: &Parts) -> ApiQuery {
+    pub fn from_request(parts: &Parts) -> ParsedApiQueryString {
         let pairs = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
-        let query = ApiQuery { pairs: pairs.into_owned().collect(), format: ResponseFormat::Json };
+        let query = ParsedApiQueryString {
+            pairs: pairs.into_owned().collect(),
+            format: ResponseFormat::Json,
+        };
         let accept = parts.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let named = query.values(&["format"]).find_map(ResponseFormat::from_name);
         let format = named.or(accept.and_then(ResponseFormat::from_accept)).unwrap_or(query.format);
-        ApiQuery { format, ..query }
+        ParsedApiQueryString { format, ..query }
     }
 
     /// The values of the parameters with these names.

@@ -3,7 +3,8 @@
 
 use crate::service_trait::{
     AuthMethod, AuthenticatedCaller, CallDestination, DaemonApiService, Events, LoginError,
-    LoginStatus, MasterInfo, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    MasterHostAndName, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    WebSocketLoginValidity,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -20,7 +21,7 @@ pub const PASSWORD: &str = "geheim:ü";
 /// State of the service double, which tests set and inspect.
 pub struct ServiceDouble {
     pub routing: Mutex<CallDestination>,
-    pub status: Mutex<LoginStatus>,
+    pub status: Mutex<WebSocketLoginValidity>,
     pub revoked: CancellationToken,
     /// Names of the called methods, in the order in which the calls started.
     pub started: Mutex<Vec<String>>,
@@ -37,7 +38,7 @@ impl ServiceDouble {
     pub fn new() -> Arc<ServiceDouble> {
         Arc::new(ServiceDouble {
             routing: Mutex::new(CallDestination::Here),
-            status: Mutex::new(LoginStatus::Valid),
+            status: Mutex::new(WebSocketLoginValidity::Valid),
             revoked: CancellationToken::new(),
             started: Mutex::default(),
             logins: AtomicUsize::new(0),
@@ -50,7 +51,7 @@ impl ServiceDouble {
 
     /// Makes the login valid again until the next subscription is accepted.
     pub fn expire_at_event(&self) {
-        *self.status.lock().unwrap() = LoginStatus::Valid;
+        *self.status.lock().unwrap() = WebSocketLoginValidity::Valid;
         self.expires.store(true, Ordering::Relaxed);
     }
 
@@ -155,7 +156,7 @@ impl DaemonApiService for ServiceDoubleHandle {
         async move { verified }.boxed()
     }
 
-    fn login_status(&self, _caller: &AuthenticatedCaller) -> LoginStatus {
+    fn login_status(&self, _caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
         *self.0.status.lock().unwrap()
     }
 
@@ -211,7 +212,7 @@ impl DaemonApiService for ServiceDoubleHandle {
         let double = Arc::clone(&self.0);
         async move {
             if double.expires.load(Ordering::Relaxed) {
-                *double.status.lock().unwrap() = LoginStatus::Expired;
+                *double.status.lock().unwrap() = WebSocketLoginValidity::Expired;
             }
             if filter["jobs"] == "none" {
                 return Err(RpcError::new(ErrorCode::InvalidArguments, "no such jobs"));
@@ -224,10 +225,10 @@ impl DaemonApiService for ServiceDoubleHandle {
         .boxed()
     }
 
-    fn master(&self) -> Option<MasterInfo> {
+    fn master(&self) -> Option<MasterHostAndName> {
         match self.routing() {
             CallDestination::NoMaster => None,
-            _ => Some(MasterInfo { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
+            _ => Some(MasterHostAndName { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
         }
     }
 

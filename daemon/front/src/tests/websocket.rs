@@ -1,7 +1,7 @@
 //! Tests of `/ws`: the upgrade, calls, subscriptions and session termination.
 
 use super::client::{RunningFront, admin, read_response, start};
-use crate::service_trait::{CallDestination, LoginStatus};
+use crate::service_trait::{CallDestination, WebSocketLoginValidity};
 use serde_json::{Value, json};
 use soketto::handshake::{Client, ServerResponse};
 use std::sync::Arc;
@@ -107,7 +107,7 @@ async fn calls_mean_the_same_as_over_http() {
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32005);
     session.send(&call(json!(1), "job_list", json!([]))).await;
     assert_eq!(session.next().await.unwrap()["result"], json!(["node_list"]));
-    *running.double.status.lock().unwrap() = LoginStatus::Expired;
+    *running.double.status.lock().unwrap() = WebSocketLoginValidity::Expired;
     session.send(&call(json!(1), "job_list", json!([]))).await;
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32008);
 }
@@ -167,7 +167,7 @@ async fn a_session_closes_on_drain_and_on_login_revocation() {
 async fn a_subscription_reports_an_expired_login() {
     let running = start().await;
     let mut session = open(&running).await;
-    *running.double.status.lock().unwrap() = LoginStatus::Expired;
+    *running.double.status.lock().unwrap() = WebSocketLoginValidity::Expired;
     session.send(&call(json!(1), "subscribe", json!([{}]))).await;
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32008);
     running.double.expire_at_event();

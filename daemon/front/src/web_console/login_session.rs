@@ -8,7 +8,9 @@ use crate::request_credentials::UnverifiedCredentials;
 use crate::request_metadata::request_facts;
 use crate::request_router::authenticate;
 use crate::rpc_dispatch::RequestContext;
-use crate::service_trait::{DaemonApiService, LoginError, RequestCredentials, SessionCredential};
+use crate::service_trait::{
+    DaemonApiService, LoginError, RequestCredentials, WebConsoleLoginCredential,
+};
 use http::header::{COOKIE, HeaderValue, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
@@ -91,14 +93,17 @@ pub async fn handle_session(
         }
         (&Method::DELETE, ..) => return http_response::unauthorized(None),
         (_, Some(LoginForm { name: Some(user), password, .. }), _) => {
-            SessionCredential::Login(RequestCredentials::Basic {
+            WebConsoleLoginCredential::Login(RequestCredentials::Basic {
                 user,
                 password: Zeroizing::new(password.unwrap_or_default()),
             })
         }
-        (_, Some(LoginForm { code: Some(code), .. }), _) => SessionCredential::Code(code),
+        (_, Some(LoginForm { code: Some(code), .. }), _) => WebConsoleLoginCredential::Code(code),
         (_, Some(_), Some(token)) => {
-            SessionCredential::Login(RequestCredentials::Session { token, key: key.clone() })
+            WebConsoleLoginCredential::Login(RequestCredentials::Session {
+                token,
+                key: key.clone(),
+            })
         }
         _ => return http_response::unauthorized(None),
     };

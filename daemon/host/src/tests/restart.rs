@@ -32,7 +32,7 @@ fn a_command_outlives_the_daemon_and_runs_once() {
         host.start(shell("long", &script)).await.unwrap();
         fs::write(&gate, "").unwrap();
         let end = host.wait(JOB, "long").await.unwrap();
-        assert_eq!((end.result, end.output.as_str()), (CommandResult::Ok, "done\n"));
+        assert_eq!((end.result, end.output.as_str()), (CommandOutcomeKind::Ok, "done\n"));
     });
     assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
     assert_eq!(data.open().1[0].state, RecoveredCommandState::Ended);
@@ -52,7 +52,7 @@ async fn a_killed_shim_leaves_an_indeterminate_result_and_no_processes() {
     .await;
     data.shim_process("doubt").signal(Signal::KILL).unwrap();
     let end = host.wait(JOB, "doubt").await.unwrap();
-    assert_eq!((end.result, end.status), (CommandResult::Indeterminate, None));
+    assert_eq!((end.result, end.status), (CommandOutcomeKind::Indeterminate, None));
     assert_eq!((end.output.as_str(), end.output_sha256), ("half\n", None));
     let evidence = end.evidence.unwrap();
     assert!(evidence.contains("ended without a result"), "{evidence}");
@@ -85,7 +85,7 @@ async fn a_command_fenced_before_its_start_is_refused_permanently() {
     for host in [host, data.open().0] {
         let refused = host.start(shell("fenced", "true")).await.unwrap_err();
         assert!(matches!(refused, CommandHostError::Refused { .. }), "{refused}");
-        assert_eq!(host.wait(JOB, "fenced").await.unwrap().result, CommandResult::Refused);
+        assert_eq!(host.wait(JOB, "fenced").await.unwrap().result, CommandOutcomeKind::Refused);
         assert_eq!(
             host.fence(JOB, "fenced", 9, "again").await.unwrap(),
             CommandFenceResult::Refused

@@ -4,7 +4,7 @@ use super::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -35,7 +35,7 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         let reported = run.cluster().node_facts(*node)["problems"].clone();
         if *node != master
             && reported.get(0).is_some()
-            && run.cluster().node_state(*node) == NodeState::Online
+            && run.cluster().node_state(*node) == MemberLiveness::Online
         {
             problems.insert(node.to_string(), reported);
         }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_proto::RpcError;
@@ -86,7 +86,10 @@ pub(crate) async fn check_quorum_without(run: &Run, node: u32) -> Result<(), Job
 /// has not heard from every node yet.
 pub(crate) async fn check_online_majority(run: &Run, remaining: &[u32]) -> Result<(), JobError> {
     let count_online = || {
-        remaining.iter().filter(|id| run.cluster().node_state(**id) == NodeState::Online).count()
+        remaining
+            .iter()
+            .filter(|id| run.cluster().node_state(**id) == MemberLiveness::Online)
+            .count()
     };
     for _ in 0..POLLS_MAX {
         if count_online() > remaining.len() / 2 {
@@ -105,7 +108,7 @@ pub(crate) async fn check_online_majority(run: &Run, remaining: &[u32]) -> Resul
 /// nodes as offline until it hears from them.
 pub(crate) async fn wait_for_any_contact(run: &Run, nodes: &[u32]) {
     let is_silent =
-        || nodes.iter().all(|node| run.cluster().node_state(*node) == NodeState::Offline);
+        || nodes.iter().all(|node| run.cluster().node_state(*node) == MemberLiveness::Offline);
     for _ in 0..POLLS_MAX {
         if !is_silent() {
             return;

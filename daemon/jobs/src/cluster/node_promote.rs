@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{JobDeclaration, Param};
 use tiebeam_core::membership::MemberChange;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 
 /// The interval for polling the node's progress, in milliseconds.
 const POLL_EVERY_MS: u64 = 200;
@@ -59,8 +59,10 @@ async fn wait_until_caught_up(run: &Run, node: u32) -> Result<(), JobError> {
     membership_checks::wait_for_any_contact(run, &[node]).await;
     for _ in 0..POLLS_MAX {
         match run.cluster().node_state(node) {
-            NodeState::Online if run.cluster().is_caught_up(node) => return Ok(()),
-            NodeState::Online | NodeState::Joining => run.clock().sleep(POLL_EVERY_MS).await,
+            MemberLiveness::Online if run.cluster().is_caught_up(node) => return Ok(()),
+            MemberLiveness::Online | MemberLiveness::Joining => {
+                run.clock().sleep(POLL_EVERY_MS).await
+            }
             _ => return Err(JobError::Failed(format!("node {node} is offline"))),
         }
     }

@@ -5,7 +5,7 @@
 //! reports their outcomes.
 
 use crate::cluster::membership_checks;
-use crate::node_batches::{self, NodeBatchPolicy, NodeResult};
+use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits};
 use crate::node_selector;
 use crate::world_traits::ChildJob;
 use crate::{Job, JobError, Run};
@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::membership::MemberChange;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::Outcome;
 
@@ -97,7 +97,7 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
 async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
     let force = run.bool_param("force", false);
     let nodes = memoized_removal_order(run, force).await?;
-    let one_by_one = NodeBatchPolicy { size: 1, failures_max: 1 };
+    let one_by_one = RollingNodeBatchLimits { size: 1, failures_max: 1 };
     node_batches::run_in_batches(run, &nodes, one_by_one, |node| {
         let run = run.clone();
         Box::pin(async move { remove_via_child_job(&run, node, force).await })
@@ -123,7 +123,7 @@ fn removal_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
     let (master, _) = run.cluster().master_and_term();
     nodes.sort_by_key(|node| {
         let votes = state.members.get(node).is_some_and(|member| member.voter);
-        (*node == master, votes, run.cluster().node_state(*node) == NodeState::Online, *node)
+        (*node == master, votes, run.cluster().node_state(*node) == MemberLiveness::Online, *node)
     });
     nodes
 }
@@ -150,7 +150,7 @@ async fn check_quorum_after_removals(
 }
 
 /// Removes one node by a child job, and returns its result.
-async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> NodeResult {
+async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> JobResultOnNode {
     let params = json!({"nid": [node.to_string()], "force": force});
     let child = ChildJob {
         child_options: Default::default(),
@@ -161,7 +161,7 @@ async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> NodeResult {
     };
     let record = match run.world().run_child(child).await {
         Ok(record) => record,
-        Err(error) => return NodeResult::from_result(&Err(error)),
+        Err(error) => return JobResultOnNode::from_result(&Err(error)),
     };
     let ended = record.outcome.unwrap_or(Outcome::Indeterminate);
     let mut output = json!({"result": ended.name(), "job": record.job});
@@ -176,8 +176,8 @@ async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> NodeResult {
         // A cancelled or timed-out child job counts as a failure of the parent job.
         Outcome::Cancelled | Outcome::Timeout => {
             let why = format!("its job {}: {why}", record.job);
-            NodeResult { output, outcome: Outcome::Failed, error: why, stops_job: false }
+            JobResultOnNode { output, outcome: Outcome::Failed, error: why, stops_job: false }
         }
-        outcome => NodeResult { output, outcome, error: why, stops_job: false },
+        outcome => JobResultOnNode { output, outcome, error: why, stops_job: false },
     }
 }

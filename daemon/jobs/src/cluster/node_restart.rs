@@ -10,7 +10,7 @@ use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 
 const POLL_MS: u64 = 200;
@@ -62,8 +62,8 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
             Ok(version) => output[node.to_string()] = json!({"result": "ok", "version": version}),
             Err(error) => {
                 output[node.to_string()]["result"] = json!(error.outcome().name());
-                // Report a decline after the first restart as a failure, because "declined" tells
-                // callers that nothing was done.
+                // Once a node has been restarted, report the outcome `Declined` as `Failed`,
+                // because `Declined` tells callers that nothing was done.
                 let outcome =
                     Some(error.outcome()).filter(|end| done == 0 || *end != Outcome::Declined);
                 let (outcome, text) =
@@ -100,7 +100,7 @@ async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobEr
         let voters = Vec::from_iter(world.latest_state().voters().map(|(voter, _)| voter));
         let is_available = |other: &&u32| {
             **other != node
-                && world.cluster().node_state(**other) == NodeState::Online
+                && world.cluster().node_state(**other) == MemberLiveness::Online
                 && world.cluster().is_caught_up(**other)
                 && world.cluster().seen_since(**other, since_us)
         };

@@ -4,7 +4,7 @@ use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -37,7 +37,7 @@ async fn node_state(run: Run) -> Result<Value, JobError> {
 /// A node's state in one word.
 pub(crate) fn node_state_name(run: &Run, node: u32) -> &'static str {
     match run.cluster().node_state(node) {
-        NodeState::Online if node_selector::is_suspended(run, node) => "suspended",
+        MemberLiveness::Online if node_selector::is_suspended(run, node) => "suspended",
         other => other.as_str(),
     }
 }

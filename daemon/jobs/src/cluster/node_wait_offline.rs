@@ -7,7 +7,7 @@ use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -31,7 +31,7 @@ async fn node_wait_offline(run: Run) -> Result<Value, JobError> {
     membership_checks::wait_for_any_contact(&run, &node_selector::nodes_from_param(&run, "nids")?)
         .await;
     wait_for_nodes(&run, "offline", |run, node| {
-        run.cluster().node_state(node) == NodeState::Offline
+        run.cluster().node_state(node) == MemberLiveness::Offline
     })
     .await
 }

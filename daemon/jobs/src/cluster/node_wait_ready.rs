@@ -6,7 +6,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Param, ParamType};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 
 /// Poll interval in milliseconds.
@@ -51,7 +51,7 @@ fn is_node_ready(run: &Run, node: u32) -> bool {
     let state = run.world().latest_state();
     let votes = state.members.get(&node).is_some_and(|member| member.voter);
     let role = state.config.redacted_value(&State::node_path(node).child("role"));
-    run.cluster().node_state(node) == NodeState::Online
+    run.cluster().node_state(node) == MemberLiveness::Online
         && run.cluster().is_caught_up(node)
         && (votes || role != Some(json!("voter")))
 }

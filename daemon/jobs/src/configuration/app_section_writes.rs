@@ -91,8 +91,8 @@ pub(crate) fn write_value_sealing_secrets(
     value: Value,
 ) -> Result<(), JobError> {
     check_path_lengths(path.as_str().len(), &value)?;
-    // Record a read of the schemas. Otherwise a plan made before a schema marked a field as secret
-    // would store it in plaintext.
+    // Add `schemas` to the job's read set, so that a concurrent schema change causes a conflict.
+    // Otherwise a field that has just been marked as secret could be stored in plaintext.
     run.last_change_revision(&ConfigPath::root().child("schemas"));
     let config = run.config();
     let marked = secret_paths(&config, path, &value);

@@ -54,28 +54,28 @@ pub(crate) static JOB: Job = Job {
 };
 
 #[derive(Clone, Copy)]
-enum ConfigLogStart {
+enum ConfigLogSinceBound {
     Revision(u64),
     Time(Time),
 }
 
-impl ConfigLogStart {
-    fn parse(text: &str) -> Option<ConfigLogStart> {
-        let revision = text.parse().ok().map(ConfigLogStart::Revision);
-        revision.or_else(|| Time::parse(text).map(ConfigLogStart::Time))
+impl ConfigLogSinceBound {
+    fn parse(text: &str) -> Option<ConfigLogSinceBound> {
+        let revision = text.parse().ok().map(ConfigLogSinceBound::Revision);
+        revision.or_else(|| Time::parse(text).map(ConfigLogSinceBound::Time))
     }
 
     fn includes(self, revision: u64, time: Option<Time>) -> bool {
         match self {
-            ConfigLogStart::Revision(first) => revision >= first,
-            ConfigLogStart::Time(first) => time.is_none_or(|time| time >= first),
+            ConfigLogSinceBound::Revision(first) => revision >= first,
+            ConfigLogSinceBound::Time(first) => time.is_none_or(|time| time >= first),
         }
     }
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let since = params.get("since").and_then(Value::as_str);
-    if since.is_some_and(|text| ConfigLogStart::parse(text).is_none()) {
+    if since.is_some_and(|text| ConfigLogSinceBound::parse(text).is_none()) {
         let error = invalid_param("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
     }
@@ -88,8 +88,8 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
     let limit = run.int_param("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(50);
     let since = run
         .str_param("since")
-        .and_then(ConfigLogStart::parse)
-        .unwrap_or(ConfigLogStart::Revision(0));
+        .and_then(ConfigLogSinceBound::parse)
+        .unwrap_or(ConfigLogSinceBound::Revision(0));
     let before = run.int_param("before").map(|revision| revision.unsigned_abs() - 1);
     let mut query = ConfigChangeQuery {
         path: path.clone(),
@@ -97,8 +97,8 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
         ..ConfigChangeQuery::default()
     };
     match since {
-        ConfigLogStart::Revision(first) => query.first_revision = first,
-        ConfigLogStart::Time(first) => query.since = Some(first),
+        ConfigLogSinceBound::Revision(first) => query.first_revision = first,
+        ConfigLogSinceBound::Time(first) => query.since = Some(first),
     }
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {

@@ -111,8 +111,8 @@ pub(crate) fn plaintext_secret_paths(
     places
 }
 
-/// Whether the schema has a secret mark in a position that [`schema::collect_secret_paths`]
-/// ignores.
+/// Whether the schema marks a value as secret (`"secret": true` or `"writeOnly": true`) in a place
+/// where [`schema::collect_secret_paths`] does not look.
 fn has_ignored_secret_mark(wanted: &Value) -> bool {
     let Some(object) = wanted.as_object().filter(|_| !config_validation::is_secret(wanted)) else {
         return false;

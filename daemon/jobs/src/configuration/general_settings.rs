@@ -3,7 +3,7 @@
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::general_settings::{Setting, SettingError};
+use tiebeam_core::general_settings::{ClusterSettingError, Setting};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
@@ -69,7 +69,7 @@ fn parse_setting_changes(params: &Params) -> Result<Vec<(&'static Setting, Value
     Ok(wanted)
 }
 
-fn setting_error(field: &str, error: &SettingError) -> RpcError {
+fn setting_error(field: &str, error: &ClusterSettingError) -> RpcError {
     invalid_param(field, error.to_string())
 }
 

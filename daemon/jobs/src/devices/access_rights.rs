@@ -7,7 +7,7 @@ use tiebeam_core::State;
 use tiebeam_core::device_action::JobDeviceAuthorization;
 use tiebeam_core::device_permit::Permit;
 use tiebeam_core::job_declaration::{Params, Principal};
-use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// The groups that may view all devices.
@@ -30,7 +30,7 @@ impl<'a> CallerDevicePermits<'a> {
         registry: &DeviceRegistry,
     ) -> CallerDevicePermits<'a> {
         let selector = LazyCell::new(|| {
-            let mut selector = DeviceSelector::new(&registry.devices);
+            let mut selector = DeviceSelectorResolver::new(&registry.devices);
             selector.skips_unknown = true;
             selector
         });
@@ -78,8 +78,9 @@ pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRe
     CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry)
 }
 
-/// The permit scope of a read-only device job. Any of the caller's permits allows such a job, which
-/// shows only the devices that the caller may see.
+/// Returns the permits (delegated device rights) that authorize a read-only device job. Any valid
+/// permit of the caller is enough, because such a job shows only the devices that the caller may
+/// see.
 pub(crate) fn read_only_permit_scope(
     state: &State,
     caller: Principal<'_>,

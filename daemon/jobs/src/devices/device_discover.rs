@@ -12,9 +12,11 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheck;
-use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, Device, ProbeTarget};
+use tiebeam_devices::device_config::{BmcConnectionSettings, BmcProtocol, Device, ProbeTarget};
 use tiebeam_devices::network_address::{self, ValidatedNetworkAddress};
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{
+    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeKind,
+};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
@@ -144,9 +146,13 @@ async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
     let credentials = run.list_param("credentials");
     let count = addresses.len();
     let logins = registry.select_credentials(&credentials);
-    let question = ProbeRequestKind::Discover(credentials);
-    let base =
-        DeviceSurvey { question, logins, timeout_s: ADDRESS_TIMEOUT_S, ..DeviceSurvey::default() };
+    let question = DeviceProbeKind::Discover(credentials);
+    let base = DevicePollRequest {
+        question,
+        logins,
+        timeout_s: ADDRESS_TIMEOUT_S,
+        ..DevicePollRequest::default()
+    };
     let at_once = run.int_param("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
     let probes = addresses
         .into_iter()
@@ -195,10 +201,10 @@ async fn devices_with_resolved_ips(
         })
     };
     let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
-    let base = DeviceSurvey {
-        question: ProbeRequestKind::Machine,
+    let base = DevicePollRequest {
+        question: DeviceProbeKind::Machine,
         timeout_s: ADDRESS_TIMEOUT_S,
-        ..DeviceSurvey::default()
+        ..DevicePollRequest::default()
     };
     for (name, found) in
         probe_requests::probe_devices(run, registry, &hosts, &base, &|_| Vec::new()).await
@@ -214,10 +220,11 @@ async fn devices_with_resolved_ips(
 
 async fn probe_address(
     run: &Run,
-    base: &DeviceSurvey,
+    base: &DevicePollRequest,
     target: ProbeTarget,
-) -> Result<BTreeMap<String, DeviceReport>, JobError> {
-    let survey = DeviceSurvey { targets: vec![(target, vec![DeviceCheck::Bmc])], ..base.clone() };
+) -> Result<BTreeMap<String, DeviceCheckReport>, JobError> {
+    let survey =
+        DevicePollRequest { targets: vec![(target, vec![DeviceCheck::Bmc])], ..base.clone() };
     probe_requests::send_probe_request(run, &run.list_param("via"), survey)
         .await
         .map_err(|failure| JobError::Failed(failure.why))
@@ -232,12 +239,15 @@ fn build_probe_target(address: ValidatedNetworkAddress, devices: &[Device]) -> P
         |known: &&ProbeTarget| known.bmc.as_ref().is_some_and(|bmc| bmc.address == address);
     let mut known = devices.iter().map(|device| &device.target).filter(is_there);
     target.pins.bmc = known.find_map(|known| known.pins.bmc.clone());
-    ProbeTarget { bmc: Some(BmcConnection { address, ..BmcConnection::default() }), ..target }
+    ProbeTarget {
+        bmc: Some(BmcConnectionSettings { address, ..BmcConnectionSettings::default() }),
+        ..target
+    }
 }
 
 fn build_discovered_system(
     address: &str,
-    finding: &DeviceReport,
+    finding: &DeviceCheckReport,
     system: &BmcSystem,
     devices: &[Device],
 ) -> DiscoveredSystem {

@@ -6,7 +6,7 @@ use crate::Job;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_devices::device_selector::{DeviceSelector, json_array_strings};
+use tiebeam_devices::device_selector::{DeviceSelectorResolver, json_array_strings};
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::inventory::{
     self, ParsedDeviceInventory, device_fields::merge_missing_fields,
@@ -62,7 +62,11 @@ pub(crate) static JOB: Job = Job {
 
 /// Renames an imported device that is already stored under one of its aliases. For example, a hosts
 /// file has the long name first, while genders uses the short one.
-fn use_stored_name(known: &DeviceSelector<'_>, name: String, mut fields: Value) -> (String, Value) {
+fn use_stored_name(
+    known: &DeviceSelectorResolver<'_>,
+    name: String,
+    mut fields: Value,
+) -> (String, Value) {
     let aliases: Vec<&str> =
         [name.as_str()].into_iter().chain(json_array_strings(&fields["also"])).collect();
     let stored = aliases.iter().find_map(|alias| known.canonical_name(alias));
@@ -80,7 +84,7 @@ fn import_devices(
     let ParsedDeviceInventory { devices: mut listed, lines, mut warnings, .. } =
         inventory::parse_inventory(format, shared_params::str_param(params, "text"))?;
     if params.contains_key("only") {
-        let mut selector = DeviceSelector::new(&listed);
+        let mut selector = DeviceSelectorResolver::new(&listed);
         selector.field = "only";
         let wanted =
             selector.select_device_names(&shared_params::string_list_param(params, "only"))?;
@@ -88,7 +92,7 @@ fn import_devices(
     }
     let shared = json!({"profile": params.get("profile"), "groups": params.get("groups")});
     registry_edit::check_config_size_limit(listed.len(), &shared)?;
-    let known = DeviceSelector::new(&registry.devices);
+    let known = DeviceSelectorResolver::new(&registry.devices);
     let named = |(name, mut fields): (String, Value)| {
         merge_missing_fields(&mut fields, &shared);
         use_stored_name(&known, name, fields)

@@ -4,7 +4,7 @@ use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
 use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
@@ -27,7 +27,7 @@ fn remove_devices(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let names = DeviceSelector::new(&registry.devices)
+    let names = DeviceSelectorResolver::new(&registry.devices)
         .select_device_names(&shared_params::device_selectors(params))?;
     if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
     {

@@ -6,7 +6,7 @@ use crate::Job;
 use serde_json::Value;
 use tiebeam_core::config_tree::merge_patch;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};
 use tiebeam_proto::RpcError;
 
@@ -151,7 +151,7 @@ fn set_device_fields(
         }
         removal[field] = Value::Null;
     }
-    let mut selector = DeviceSelector::new(&registry.devices);
+    let mut selector = DeviceSelectorResolver::new(&registry.devices);
     selector.accepts_new = true;
     let names = selector.select_device_names(&shared_params::device_selectors(params))?;
     registry_edit::check_config_size_limit(names.len(), &patch)?;

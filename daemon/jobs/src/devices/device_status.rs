@@ -3,7 +3,7 @@
 use super::access_rights::{self, VIEWER_GROUPS};
 use super::probe_requests;
 use super::shared_params::{self, DEVICES_OR_ALL};
-use super::status_advice::{self, StatusAdviser};
+use super::status_advice::{self, DeviceStatusAdviser};
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -13,8 +13,8 @@ use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::DeviceCheckFailure;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::{self, DeviceSelector, SINFO};
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey};
+use tiebeam_devices::device_selector::{self, DeviceSelectorResolver, SINFO};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::RpcError;
@@ -87,7 +87,7 @@ fn select_device_names(
     params: &Params,
     sinfo: Vec<&str>,
 ) -> Result<Vec<String>, RpcError> {
-    let mut selector = DeviceSelector::new(&registry.devices);
+    let mut selector = DeviceSelectorResolver::new(&registry.devices);
     selector.sinfo = Some(sinfo);
     selector.select_device_names(&shared_params::device_selectors(params)).map(Vec::from_iter)
 }
@@ -101,7 +101,7 @@ fn check_params(state: &State, caller: Principal<'_>, params: &Params) -> Result
 /// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
 /// rather than an empty table.
 fn drained_devices(
-    reports: &BTreeMap<String, Result<DeviceReport, DeviceCheckFailure>>,
+    reports: &BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
 ) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
     for (name, finding) in reports {
@@ -120,10 +120,10 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     if query.is_overview() {
         query.hidden_checks = status_advice::checks_used_by_rules(&registry.advice_rules());
     }
-    let limits = |usual_s: i64| DeviceSurvey {
+    let limits = |usual_s: i64| DevicePollRequest {
         timeout_s: run.int_param("timeout_s").unwrap_or(usual_s).unsigned_abs(),
         max_age_s: run.int_param("max_age_s").unwrap_or(5).unsigned_abs(),
-        ..DeviceSurvey::default()
+        ..DevicePollRequest::default()
     };
     let mut reports = BTreeMap::new();
     if device_selector::split_selectors(&shared_params::device_selectors(params))
@@ -143,7 +143,7 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         probe_requests::collect_status_reports(&run, &registry, (&query, &devices), &base, reports)
             .await;
     let state = run.world().latest_state();
-    let adviser = query.is_overview().then(|| StatusAdviser::new(&state, &run, &registry));
+    let adviser = query.is_overview().then(|| DeviceStatusAdviser::new(&state, &run, &registry));
     Ok(query.build_table(&devices, findings, |device, row| {
         adviser
             .iter()

@@ -14,7 +14,7 @@ use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -55,10 +55,10 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
             (target.pins, target.is) = Default::default();
         }
     }
-    let base = DeviceSurvey {
-        question: ProbeRequestKind::Trust,
+    let base = DevicePollRequest {
+        question: DeviceProbeKind::Trust,
         timeout_s: POLL_TIMEOUT_S,
-        ..DeviceSurvey::default()
+        ..DevicePollRequest::default()
     };
     let checks = |_: &Device| vec![DeviceCheck::Bmc];
     let findings = probe_requests::probe_devices(&run, &registry, &devices, &base, &checks).await;
@@ -90,7 +90,7 @@ fn store_keys_and_identity(
     run: &Run,
     registry: &DeviceRegistry,
     name: &str,
-    finding: &DeviceReport,
+    finding: &DeviceCheckReport,
 ) -> Result<bool, JobError> {
     let without_nulls = |value: Value| merge_patch(None, &value);
     let mut patch = json!({});

@@ -4,11 +4,13 @@ use crate::{Run, node_selector};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind, SurveyResult};
+use tiebeam_devices::probe_protocol::{
+    DeviceCheckReport, DevicePollRequest, DeviceProbeKind, SurveyResult,
+};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::DeviceStatusQuery;
 
@@ -28,7 +30,7 @@ pub(crate) fn online_nodes_reaching_device(
     let named = node_selector::nodes_from_selectors(run, "via", &json!(via));
     let mut nodes =
         named.map_err(|error| DeviceCheckFailureKind::Failed.into_failure(error.to_string()))?;
-    nodes.retain(|node| run.cluster().node_state(*node) == NodeState::Online);
+    nodes.retain(|node| run.cluster().node_state(*node) == MemberLiveness::Online);
     nodes.sort_by_key(|node| *node != master);
     Ok(nodes)
 }
@@ -42,7 +44,7 @@ fn no_node_online_failure() -> DeviceCheckFailure {
 pub(crate) async fn send_probe_request(
     run: &Run,
     via: &[String],
-    survey: DeviceSurvey,
+    survey: DevicePollRequest,
 ) -> SurveyResult {
     Ok(send_probe_returning_node(run, via, survey).await?.1)
 }
@@ -51,8 +53,8 @@ pub(crate) async fn send_probe_request(
 pub(crate) async fn send_probe_returning_node(
     run: &Run,
     via: &[String],
-    survey: DeviceSurvey,
-) -> Result<(u32, BTreeMap<String, DeviceReport>), DeviceCheckFailure> {
+    survey: DevicePollRequest,
+) -> Result<(u32, BTreeMap<String, DeviceCheckReport>), DeviceCheckFailure> {
     let mut first_failure = None;
     for node in online_nodes_reaching_device(run, via)? {
         match run.device_requests().send_probe_request(node, survey.clone()).await {
@@ -78,9 +80,9 @@ fn group_by_proxy_nodes<'a>(
 pub(crate) fn build_probe_request(
     registry: &DeviceRegistry,
     devices: &[&Device],
-    base: &DeviceSurvey,
+    base: &DevicePollRequest,
     checks: impl Fn(&Device) -> Vec<DeviceCheck>,
-) -> DeviceSurvey {
+) -> DevicePollRequest {
     let mut survey = base.clone();
     survey.targets = devices.iter().map(|device| (device.target.clone(), checks(device))).collect();
     for check in survey.targets.iter().flat_map(|(_, checks)| checks) {
@@ -104,9 +106,9 @@ pub(crate) async fn probe_devices(
     run: &Run,
     registry: &DeviceRegistry,
     devices: &[Device],
-    base: &DeviceSurvey,
+    base: &DevicePollRequest,
     checks: &(impl Fn(&Device) -> Vec<DeviceCheck> + Sync),
-) -> BTreeMap<String, DeviceReport> {
+) -> BTreeMap<String, DeviceCheckReport> {
     let groups = group_by_proxy_nodes(devices.iter());
     let mut requests = Vec::new();
     for (via, devices) in &groups {
@@ -119,8 +121,9 @@ pub(crate) async fn probe_devices(
                 )
                 .await;
                 found.unwrap_or_else(|failure| {
-                    let missed =
-                        |one: &Device| DeviceReport::with_all_checks_failed(&checks(one), &failure);
+                    let missed = |one: &Device| {
+                        DeviceCheckReport::with_all_checks_failed(&checks(one), &failure)
+                    };
                     devices.iter().map(|one| (one.target.name.clone(), missed(one))).collect()
                 })
             });
@@ -135,9 +138,9 @@ pub(crate) async fn collect_status_reports(
     run: &Run,
     registry: &DeviceRegistry,
     (query, chosen): (&DeviceStatusQuery, &[Device]),
-    base: &DeviceSurvey,
-    reports: BTreeMap<String, Result<DeviceReport, DeviceCheckFailure>>,
-) -> BTreeMap<String, DeviceReport> {
+    base: &DevicePollRequest,
+    reports: BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
+) -> BTreeMap<String, DeviceCheckReport> {
     let slurm_checks: Vec<DeviceCheck> =
         query.checks_to_run(chosen).into_iter().filter(DeviceCheck::uses_slurm).collect();
     let unasked = if slurm_checks.is_empty() || !reports.is_empty() { &[] } else { chosen };
@@ -146,7 +149,7 @@ pub(crate) async fn collect_status_reports(
     let (mut findings, slurm_reports) = join(probes, query_slurm(run, unasked, base)).await;
     for (name, reports) in reports.into_iter().chain(slurm_reports) {
         let reports = reports.unwrap_or_else(|failure| {
-            DeviceReport::with_all_checks_failed(&slurm_checks, &failure)
+            DeviceCheckReport::with_all_checks_failed(&slurm_checks, &failure)
         });
         findings.entry(name).or_default().cells.extend(reports.cells);
     }
@@ -163,11 +166,11 @@ pub(crate) fn slurm_query_selectors(via: &[String]) -> Vec<String> {
 pub(crate) async fn query_slurm(
     run: &Run,
     devices: &[Device],
-    base: &DeviceSurvey,
-) -> BTreeMap<String, Result<DeviceReport, DeviceCheckFailure>> {
+    base: &DevicePollRequest,
+) -> BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>> {
     let groups =
         group_by_proxy_nodes(devices.iter().filter(|device| device.entry.scheduler.is_some()));
-    let survey = DeviceSurvey { question: ProbeRequestKind::Slurm, ..base.clone() };
+    let survey = DevicePollRequest { question: DeviceProbeKind::Slurm, ..base.clone() };
     let mut requests = Vec::new();
     for via in groups.keys() {
         requests.push(async {
@@ -175,7 +178,7 @@ pub(crate) async fn query_slurm(
         });
     }
     let answers = join_all(requests).await;
-    let unknown = DeviceReport::with_all_checks_failed(
+    let unknown = DeviceCheckReport::with_all_checks_failed(
         &[DeviceCheck::Slurm],
         &DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"),
     );

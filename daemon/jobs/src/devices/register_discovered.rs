@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
 use tiebeam_devices::device_config::check_name;
-use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_devices::probe_protocol::BmcSystem;
@@ -48,7 +48,7 @@ pub(super) fn register_systems(
     let rows = output.systems.clone();
     let mut added = Vec::new();
     let stored = registry.devices.clone();
-    let taken = DeviceSelector::new(&stored);
+    let taken = DeviceSelectorResolver::new(&stored);
     for (at, row) in rows.iter().enumerate().filter(|(_, row)| row.device.is_none()) {
         let has_neighbours = rows.iter().filter(|other| other.address == row.address).count() > 1;
         let system = row.details.system.as_deref().filter(|_| has_neighbours);

@@ -17,7 +17,7 @@ fn to_hostlist(names: &[String]) -> Value {
 }
 
 impl DeviceResultSummary {
-    /// Adds a device under `result`.
+    /// Adds the device `name` to the list of devices that had this result.
     pub fn add_device(&mut self, result: &'static str, name: &str) {
         self.results.entry(result).or_default().push(name.to_owned());
     }

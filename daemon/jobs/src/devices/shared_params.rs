@@ -6,7 +6,7 @@ use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Param, ParamType, Params, Principal};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::{self, DeviceSelector};
+use tiebeam_devices::device_selector::{self, DeviceSelectorResolver};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
@@ -54,8 +54,8 @@ pub(crate) fn selected_devices(
     registry: &DeviceRegistry,
     params: &Params,
 ) -> Result<Vec<Device>, RpcError> {
-    let names =
-        DeviceSelector::new(&registry.devices).select_device_names(&device_selectors(params))?;
+    let names = DeviceSelectorResolver::new(&registry.devices)
+        .select_device_names(&device_selectors(params))?;
     names.iter().map(|name| registry.resolve_device(name)).collect()
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn check_device_selectors(
     caller: Principal<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    DeviceSelector::new(&access_rights::visible_registry(state, caller).devices)
+    DeviceSelectorResolver::new(&access_rights::visible_registry(state, caller).devices)
         .select_device_names(&device_selectors(params))
         .map(drop)
 }

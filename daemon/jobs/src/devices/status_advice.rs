@@ -16,7 +16,7 @@ use tiebeam_core::job_declaration::{Params, Principal};
 use tiebeam_devices::advice_rule::DeviceAdviceRule;
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::probe_protocol::DeviceSurvey;
+use tiebeam_devices::probe_protocol::DevicePollRequest;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
@@ -70,10 +70,10 @@ pub(super) async fn find_recommending_rule(
     }
     let mut query = DeviceStatusQuery::parse(registry, &[], &Value::Null).ok()?;
     query.hidden_checks = checks_used_by_rules(&rules);
-    let base = DeviceSurvey {
+    let base = DevicePollRequest {
         timeout_s: ADVICE_MAX_AGE_S,
         max_age_s: ADVICE_MAX_AGE_S,
-        ..DeviceSurvey::default()
+        ..DevicePollRequest::default()
     };
     let devices = std::slice::from_ref(device);
     let findings = probe_requests::collect_status_reports(
@@ -90,20 +90,24 @@ pub(super) async fn find_recommending_rule(
 }
 
 /// Annotates status rows with past actions and advice for one caller.
-pub(super) struct StatusAdviser<'a> {
+pub(super) struct DeviceStatusAdviser<'a> {
     state: &'a State,
     caller: Principal<'a>,
     viewer: JobViewer,
     rights: CallerDevicePermits<'a>,
-    /// Each advice rule, with the counts of successful and of all device actions that it
-    /// recommended.
+    /// Each advice rule, with two counts of the device actions that the rule recommended: the
+    /// successful ones, and the total.
     rules: Vec<(DeviceAdviceRule, (usize, usize))>,
 }
 
-impl<'a> StatusAdviser<'a> {
+impl<'a> DeviceStatusAdviser<'a> {
     /// Creates an adviser for the job's caller. `visible` holds the devices that the caller may
     /// see, and only actions on those devices count towards a rule's success rate.
-    pub fn new(state: &'a State, run: &'a Run, visible: &DeviceRegistry) -> StatusAdviser<'a> {
+    pub fn new(
+        state: &'a State,
+        run: &'a Run,
+        visible: &DeviceRegistry,
+    ) -> DeviceStatusAdviser<'a> {
         let caller = run.principal();
         let viewer = run.caller_as_viewer();
         let counted = |rule: DeviceAdviceRule| {
@@ -112,7 +116,7 @@ impl<'a> StatusAdviser<'a> {
             (rule, record)
         };
         let rules = visible.advice_rules().into_iter().map(counted).collect();
-        StatusAdviser {
+        DeviceStatusAdviser {
             state,
             caller,
             viewer,

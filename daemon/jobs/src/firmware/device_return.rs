@@ -1,9 +1,9 @@
 //! `device_return`: returns a held (reserved) machine to service. Every firmware update ends with
 //! this job, whether the update succeeded, failed, was cancelled or crashed.
 //!
-//! The job does not take the device's action lock. The job may have to wait for the machine's next
-//! update, whose child jobs would deadlock on that lock. The hold blocks other device actions
-//! instead.
+//! This job does not take the device's action lock, because it may have to wait for another update
+//! of the same machine. That update's child jobs need the lock, so holding it would cause a
+//! deadlock. The hold on the machine blocks other device actions instead.
 
 use super::evacuation::{self, STALL_POLLS};
 use super::inventory::{self, FirmwareStatus};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
@@ -100,7 +100,8 @@ fn versions_by_target(status: &FirmwareStatus) -> Value {
 }
 
 /// Waits until the BMC is idle and the machine is back in its previous state, then returns the
-/// running versions. Returns `None` if the machine stays off and `can_start_job` is set.
+/// running firmware versions. Returns `None` if `may_start` is set and a machine that was on before
+/// stays powered off.
 async fn wait_until_idle_and_restored(
     machine: &DeviceActionContext<'_>,
     hold: &DeviceHold,
@@ -172,7 +173,7 @@ async fn wait_until_idle_and_restored(
 /// Whether the machine is a cluster node whose daemon is not online.
 fn is_node_offline(machine: &DeviceActionContext<'_>) -> bool {
     quorum_guard::affected_cluster_node(machine)
-        .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
+        .is_some_and(|node| machine.run.cluster().node_state(node) != MemberLiveness::Online)
 }
 
 /// Reverts one step that took the machine out of service. Returns false if the step is skipped

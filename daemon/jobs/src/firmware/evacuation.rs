@@ -1,7 +1,7 @@
 //! Takes a machine out of service for a firmware update. The hold (reservation) and its list of
 //! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
-use super::plan_format::PlanRow;
+use super::plan_format::FirmwarePlanRow;
 use super::poll_timer::PollTimer;
 use super::update_options::ACT_PARAMS;
 use super::{flash, preconditions};
@@ -19,7 +19,7 @@ use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::DeviceCheckFailure;
 use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
 use tiebeam_devices::firmware::image::images_from_config;
-use tiebeam_devices::probe_protocol::ProbeRequestKind;
+use tiebeam_devices::probe_protocol::DeviceProbeKind;
 use tiebeam_devices::vcenter::VcenterHost;
 
 /// Number of polls after which a wait that makes no progress is abandoned.
@@ -29,13 +29,13 @@ pub const STALL_POLLS: u32 = 30;
 /// moved away.
 pub async fn enter_maintenance(
     machine: &DeviceActionContext<'_>,
-    rows: &[PlanRow],
+    rows: &[FirmwarePlanRow],
     child_options: &ChildJobOptions,
 ) -> Result<(), JobError> {
     let is_shared = rows.iter().any(|row| row.shared);
     let neighbours = if is_shared { machine.run.list_param("neighbours") } else { Vec::new() };
     let images = images_from_config(&machine.run.state().config);
-    let stays_in_service = |row: &PlanRow| {
+    let stays_in_service = |row: &FirmwarePlanRow| {
         row.image
             .as_ref()
             .and_then(|name| images.get(name))
@@ -153,7 +153,7 @@ pub async fn poll_vcenter_host(
     let (vcenter, name) = machine.registry.resolve_vcenter_host(host)?;
     let vcenter = DeviceActionContext::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
     let mut found =
-        vcenter.probe_once(ProbeRequestKind::Hosts(Some(name)), &[DeviceCheck::Bmc]).await?;
+        vcenter.probe_once(DeviceProbeKind::Hosts(Some(name)), &[DeviceCheck::Bmc]).await?;
     let failure = found.failures().next().cloned();
     Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }
@@ -191,7 +191,8 @@ async fn wait_for_vm_evacuation(
         let state = match polled {
             Ok(host) if host.is_in_maintenance => break,
             Ok(VcenterHost { guests, failure, progress, .. }) => {
-                // On vSAN the task moves data after the last VM has left.
+                // Restart the stall timer when a VM leaves or the task's progress rises. On vSAN,
+                // the maintenance mode task still moves data after the last VM has left.
                 if guests.len() < fewest || progress > furthest {
                     wait = PollTimer::new(machine);
                     fewest = fewest.min(guests.len());

@@ -42,8 +42,8 @@ pub(crate) static JOB: Job = Job {
             lookups::find_image(state, params).map(drop)
         },
         scope: Some(device_scope),
-        // The deadline exceeds any `limit_s`, so that `limit_s` expires while the job can still
-        // poll the BMC.
+        // The job's deadline is longer than any allowed `limit_s` parameter. The time limit for
+        // flashing therefore expires first, while the job can still poll the BMC.
         deadline_s: Some(2 * LIMIT_S.1),
         ..update_options::ACT
     },
@@ -57,8 +57,9 @@ pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPat
     [device_action::device_action_lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
 
-/// Returns the device that the job affects, without any permits. A permit (delegated right) never
-/// covers a direct call of this job, but a child job inherits its parent's permits.
+/// Returns the device that the job affects, with an empty list of permits (delegated rights). No
+/// permit authorizes a direct call of this job. When it runs as a child job, it inherits its
+/// parent's permits.
 fn device_scope(state: &State, _: Principal<'_>, params: &Params) -> JobDeviceAuthorization {
     let takes_down =
         |_: &u32| lookups::find_image(state, params).is_ok_and(|image| image.restarts_host());

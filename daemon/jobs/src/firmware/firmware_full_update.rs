@@ -2,7 +2,7 @@
 //! order.
 
 use super::evacuation;
-use super::plan_format::PlanRow;
+use super::plan_format::FirmwarePlanRow;
 use super::update_options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
 use crate::devices::action::device_handle::DeviceActionContext;
 use crate::firmware::target_result::FirmwareTargetOutcome;
@@ -58,7 +58,7 @@ struct FirmwareTargetFlashResult {
     job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
-    /// The id of the permit (delegated right) whose use count the child job consumed.
+    /// The id of the permit (delegated right) of which the child job consumed one use.
     #[serde(skip_serializing_if = "Option::is_none")]
     permit: Option<u64>,
 }
@@ -97,9 +97,9 @@ impl FirmwareTargetFlashResult {
     }
 }
 
-fn parse_plan_rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
-    let rows = params.get("rows").and_then(|rows| Vec::<PlanRow>::deserialize(rows).ok());
-    let is_complete = |row: &PlanRow| row.image.is_some() && !row.target.is_empty();
+fn parse_plan_rows(params: &Params) -> Result<Vec<FirmwarePlanRow>, RpcError> {
+    let rows = params.get("rows").and_then(|rows| Vec::<FirmwarePlanRow>::deserialize(rows).ok());
+    let is_complete = |row: &FirmwarePlanRow| row.image.is_some() && !row.target.is_empty();
     let rows = rows.filter(|rows| !rows.is_empty() && rows.iter().all(is_complete));
     let mut rows =
         rows.ok_or_else(|| RpcError::invalid("rows", "give a list of {target, image}"))?;
@@ -198,7 +198,7 @@ fn job_result(results: &[(&String, FirmwareTargetFlashResult)]) -> Result<Value,
 
 async fn run_flash_child_job(
     machine: &DeviceActionContext<'_>,
-    row: &PlanRow,
+    row: &FirmwarePlanRow,
     child_options: &ChildJobOptions,
 ) -> Result<FirmwareTargetFlashResult, JobError> {
     let params = json!({

@@ -18,7 +18,7 @@ use tiebeam_devices::firmware::image::{
 };
 use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
 use tiebeam_devices::firmware::image_store_protocol::{
-    DryRunFirmwarePackage, FirmwareImageStoreRequest, FirmwareImportResult, ImportRequest,
+    DryRunFirmwarePackage, FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult,
 };
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Outcome, RpcError};
@@ -85,16 +85,16 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(firmware_image_load(run)),
 };
 
-fn build_import_request(state: &State, params: &Params) -> Result<ImportRequest, RpcError> {
+fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImportRequest, RpcError> {
     let from = shared_params::str_param(params, "from");
     let catalogs =
         images_from_config(&state.config).into_values().filter_map(|image| image.catalog);
-    let mut load = ImportRequest {
+    let mut load = FirmwareImportRequest {
         from: from.to_owned(),
         bare: parse_bare_file_params(params)?,
         sha256: parse_sha256(state, params)?,
         known_catalogs: BTreeSet::from_iter(catalogs).into_iter().collect(),
-        ..ImportRequest::default()
+        ..FirmwareImportRequest::default()
     };
     if let Some((_, fields)) = &load.bare {
         lookups::check_image_fields_supported(state, fields)?;
@@ -170,7 +170,7 @@ fn parse_bare_file_params(params: &Params) -> Result<Option<(String, Value)>, Rp
 /// Asks each node in turn to import the files, until one succeeds.
 async fn import_on_any_node(
     run: &Run,
-    load: &ImportRequest,
+    load: &FirmwareImportRequest,
 ) -> Result<FirmwareImportResult, JobError> {
     let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.list_param("via"));
     let mut failures = Vec::new();
@@ -232,8 +232,9 @@ fn find_duplicate_image<'a>(
     added: &'a Images,
 ) -> Option<&'a String> {
     let has_file = |other: &FirmwareImageMetadata| other.file.sha256 == image.file.sha256;
-    // A catalog image has more metadata than a manually described one, so the same file under
-    // another name is not a duplicate.
+    // An image from a vendor's catalog is a duplicate only if both its name and its file match. The
+    // same file under another name may have been described manually, with less metadata than the
+    // catalog provides.
     if image.catalog.is_some() {
         return stored
             .get_key_value(name)

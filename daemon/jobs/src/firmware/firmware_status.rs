@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::firmware::image_selection::{
-    FirmwareSelectionOptions, ImageSelector, VersionOrder,
+    FirmwareSelectionOptions, ImageSelector, ImageVersusRunningVersion,
 };
 use tiebeam_proto::Kind;
 
@@ -39,7 +39,7 @@ struct FirmwareStatusRow<'a> {
     runs: Option<&'a str>,
     image: Option<&'a str>,
     newest: Option<&'a str>,
-    compared: Option<VersionOrder>,
+    compared: Option<ImageVersusRunningVersion>,
     why: Option<String>,
 }
 

@@ -147,9 +147,9 @@ fn has_no_admin_params(params: &Params) -> bool {
     ADMIN_PARAMS.iter().all(|name| params.get(*name).is_none_or(|value| value == false))
 }
 
-/// Returns the permits (delegated rights) that may cover the call. The job checks the permits again
-/// when it runs, because the replicated state does not list a plan's devices, and planning consumes
-/// no permit.
+/// Returns the caller's permits (delegated rights) that may authorize the call. This check is
+/// preliminary, and the job checks the permits again when it runs: the replicated state does not
+/// list the devices of an update plan, and creating a plan does not count as a use of a permit.
 fn permit_scope_for_call(
     state: &State,
     caller: Principal<'_>,
@@ -221,7 +221,8 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         };
         params.extend(run.params().clone());
         let all = plan.rows_by_device();
-        let ready = all.iter().filter(|(_, rows)| rows.iter().any(plan_format::PlanRow::is_ready));
+        let ready =
+            all.iter().filter(|(_, rows)| rows.iter().any(plan_format::FirmwarePlanRow::is_ready));
         let permits = rollout::caller_permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
         if permits.is_some_and(|permits| permits.is_empty() || !has_no_admin_params(&params)) {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));

@@ -3,8 +3,8 @@
 use crate::{JobError, Run};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
-use tiebeam_core::membership::NodeState;
-use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_core::membership::MemberLiveness;
+use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 
 /// The error message when no node can serve images to BMCs.
@@ -30,15 +30,16 @@ pub fn online_nodes(run: &Run) -> Vec<u32> {
         .members
         .keys()
         .copied()
-        .filter(|node| run.cluster().node_state(*node) == NodeState::Online)
+        .filter(|node| run.cluster().node_state(*node) == MemberLiveness::Online)
         .collect()
 }
 
-/// Returns the nodes that have the complete file and serve BMCs. Nodes that lack the file fetch it
-/// first. The inner error means that there are too few copies.
+/// Makes every online node fetch the image file if it lacks it. Returns the nodes that then have
+/// the complete file and can serve it to BMCs. The inner error means that too few nodes have a
+/// copy.
 pub async fn ensure_replicated(
     run: &Run,
-    file: &ImageFile,
+    file: &FirmwareFileNameSizeHash,
 ) -> Result<Result<Vec<u32>, String>, JobError> {
     let state = run.world().latest_state();
     let mut round = 0;

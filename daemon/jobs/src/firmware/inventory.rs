@@ -14,7 +14,9 @@ use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareItem, FirmwarePollDepth,
 };
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{
+    BmcSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeKind,
+};
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// Number of devices that are polled between two progress reports.
@@ -30,7 +32,7 @@ pub struct FirmwareStatus {
 }
 
 impl FirmwareStatus {
-    fn from_report(mut report: DeviceReport) -> Result<FirmwareStatus, DeviceCheckFailure> {
+    fn from_report(mut report: DeviceCheckReport) -> Result<FirmwareStatus, DeviceCheckFailure> {
         report.cells.remove(&DeviceCheck::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
         let (system, firmware) = both.ok_or_else(|| {
@@ -82,7 +84,8 @@ impl FirmwareStatus {
 /// password to the wrong host.
 pub fn is_permanent_failure(failure: &DeviceCheckFailure) -> bool {
     match failure.fault {
-        // A BMC that restarts closes its port.
+        // A closed port is not a permanent failure, because a BMC closes its port while it
+        // restarts. Neither is a denied login with a credential that has worked before.
         DeviceCheckFailureKind::Refused => {
             !failure.why.contains("closed") && !failure.why.contains(TRIED_AGAIN)
         }
@@ -96,7 +99,7 @@ pub async fn poll_firmware_status(
     depth: FirmwarePollDepth,
 ) -> Result<Result<FirmwareStatus, DeviceCheckFailure>, JobError> {
     Ok(FirmwareStatus::from_report(
-        machine.probe_once(ProbeRequestKind::Firmware(depth), &[DeviceCheck::Bmc]).await?,
+        machine.probe_once(DeviceProbeKind::Firmware(depth), &[DeviceCheck::Bmc]).await?,
     ))
 }
 
@@ -106,9 +109,12 @@ pub async fn poll_fleet_firmware(
     registry: &DeviceRegistry,
     devices: &[Device],
 ) -> Result<Vec<Result<FirmwareStatus, String>>, JobError> {
-    let question = ProbeRequestKind::Firmware(FirmwarePollDepth::Full);
-    let base =
-        DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
+    let question = DeviceProbeKind::Firmware(FirmwarePollDepth::Full);
+    let base = DevicePollRequest {
+        timeout_s: question.timeout_s(),
+        question,
+        ..DevicePollRequest::default()
+    };
     let mut statuses = Vec::new();
     for batch in devices.chunks(BATCH_SIZE) {
         let done = statuses.len();

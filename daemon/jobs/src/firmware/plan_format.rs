@@ -21,7 +21,7 @@ pub const ANY_TARGET: &str = "*";
 /// machine's targets are updated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PlanRow {
+pub struct FirmwarePlanRow {
     /// The image's component.
     pub component: FirmwareComponentKind,
     /// The stable name of the firmware item.
@@ -44,9 +44,9 @@ pub struct PlanRow {
 }
 
 /// The rows of each device.
-pub type PlanRows = BTreeMap<String, Vec<PlanRow>>;
+pub type PlanRows = BTreeMap<String, Vec<FirmwarePlanRow>>;
 
-impl PlanRow {
+impl FirmwarePlanRow {
     /// Whether the row is waiting to be applied.
     pub fn is_ready(&self) -> bool {
         self.result == FirmwareTargetOutcome::Ready
@@ -127,7 +127,7 @@ impl FirmwareUpdateReport {
         let mut rows = PlanRows::new();
         for folded in &self.rows {
             for device in row_device_names(folded) {
-                rows.entry(device).or_default().extend(PlanRow::deserialize(folded));
+                rows.entry(device).or_default().extend(FirmwarePlanRow::deserialize(folded));
             }
         }
         rows

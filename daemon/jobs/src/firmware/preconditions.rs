@@ -12,7 +12,7 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
-use tiebeam_devices::probe_protocol::{DeviceSurvey, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
@@ -45,9 +45,9 @@ pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<St
 }
 
 /// Whether a flash job on the device recently ended as indeterminate, so that the BMC may still be
-/// writing. Polling cannot detect a write without a BMC task, or a shutdown that has just begun.
-/// The time window is one poll shorter than the timeout in `device_return`, so that job does not
-/// time out first.
+/// writing. This check is needed because polls cannot detect a write that has no BMC task, or a
+/// shutdown that has just begun. "Recently" is one poll interval shorter than the timeout of
+/// `device_return`, so that `device_return` does not time out while it waits.
 pub fn may_still_be_flashing(machine: &DeviceActionContext<'_>, device: &str) -> bool {
     let world = machine.run.world();
     let lasts_us =
@@ -95,8 +95,10 @@ pub async fn unmet_requirements(
     let Some(query) = parse_required_checks(registry, run.params())? else {
         return Ok(BTreeMap::new());
     };
-    let base =
-        DeviceSurvey { timeout_s: ProbeRequestKind::Checks.timeout_s(), ..DeviceSurvey::default() };
+    let base = DevicePollRequest {
+        timeout_s: DeviceProbeKind::Checks.timeout_s(),
+        ..DevicePollRequest::default()
+    };
     let probes = probe_requests::collect_status_reports(
         run,
         registry,

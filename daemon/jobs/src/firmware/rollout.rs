@@ -1,7 +1,7 @@
 //! Applies a firmware update plan with one child job for each machine, in a sliding window. Cluster
 //! nodes are updated last.
 
-use super::plan_format::{self, FirmwareUpdateReport, PlanRow, PlanRows};
+use super::plan_format::{self, FirmwarePlanRow, FirmwareUpdateReport, PlanRows};
 use super::shared_bmc;
 use super::update_options::{self, ACT_PARAMS, WEEK_S};
 use crate::devices::access_rights::CallerDevicePermits;
@@ -9,7 +9,7 @@ use crate::devices::action::device_handle::DeviceActionContext;
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, partition_cluster_nodes_last};
 use crate::devices::action::slurm_drain;
 use crate::firmware::target_result::FirmwareTargetOutcome;
-use crate::node_batches::NodeBatchPolicy;
+use crate::node_batches::RollingNodeBatchLimits;
 use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{JobError, Run};
 use futures_util::future::{Either, select};
@@ -109,7 +109,7 @@ pub async fn run_rollout(
         .filter_map(|name| Some((name.clone(), registry.resolve_device(name).ok()?)));
     let devices = BTreeMap::from_iter(known);
     let order = async {
-        let ready = rows.iter().filter(|(_, rows)| rows.iter().any(PlanRow::is_ready));
+        let ready = rows.iter().filter(|(_, rows)| rows.iter().any(FirmwarePlanRow::is_ready));
         let ready = ready.filter_map(|(name, _)| devices.get(name).cloned()).collect();
         let names = |some: Vec<Device>| Vec::from_iter(some.into_iter().map(|one| one.target.name));
         Ok(<[_; 2]>::from(partition_cluster_nodes_last(run, &ACT_PARAMS, ready)).map(names))
@@ -131,7 +131,7 @@ pub async fn run_rollout(
     };
     let at_once = run
         .param("batch")
-        .map_or(1, |_| NodeBatchPolicy::from_params(run, count).size.min(CONCURRENCY_MAX));
+        .map_or(1, |_| RollingNodeBatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX));
     let mut outcomes = MachineResults::new();
     rollout.update_machines(&others, at_once, &mut outcomes).await?;
     rollout.update_machines(&members, 1, &mut outcomes).await?;
@@ -151,8 +151,8 @@ impl Rollout<'_> {
             |what: &str, name: &str| world.recorded_value(&format!("{what} {name}")).is_some();
         let mut live = FuturesUnordered::new();
         let mut new = Vec::new();
-        // Resume the child jobs that a previous master started first, so that their failures count
-        // toward the failure limit immediately.
+        // First resume the child jobs that a previous master has started, so that their failures
+        // count toward the failure limit before any new child job starts.
         for name in names.iter().rev() {
             match (is_recorded("begun", name), is_recorded("end", name)) {
                 (_, true) => outcomes.extend([self.update_machine(name).await?]),
@@ -202,7 +202,7 @@ impl Rollout<'_> {
     ) -> Option<MachineUpdateResult> {
         let other = self.bmc_updaters.get(name)?;
         let targets = &outcomes.get(other)?.targets;
-        let is_updated = |row: &PlanRow| {
+        let is_updated = |row: &FirmwarePlanRow| {
             FirmwareTargetOutcome::from_output(&targets[&row.target])
                 .is_some_and(FirmwareTargetOutcome::is_up_to_date)
         };
@@ -295,7 +295,7 @@ impl Rollout<'_> {
     }
 
     /// Queries Slurm for the machine's node status. Returns `None` if the status is unavailable.
-    async fn query_slurm_node(&self, name: &str) -> Option<slurm_drain::SlurmNode> {
+    async fn query_slurm_node(&self, name: &str) -> Option<slurm_drain::DeviceSlurmStatus> {
         let machine =
             DeviceActionContext::new(self.run, self.registry, &ACT_PARAMS, self.devices.get(name)?);
         slurm_drain::query_slurm_status(&machine, 0).await.ok()
@@ -386,7 +386,7 @@ impl Rollout<'_> {
         // Do not decline the job because of an unresponsive BMC if the rest of the fleet is up to
         // date.
         let has = |result: FirmwareTargetOutcome| output.counts.contains_key(result.as_str());
-        let is_refused = |row: &PlanRow| {
+        let is_refused = |row: &FirmwarePlanRow| {
             row.result == FirmwareTargetOutcome::Declined && row.target != plan_format::ANY_TARGET
         };
         let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);

@@ -1,7 +1,7 @@
 //! Handles blades, which are devices that share one BMC. An update plan assigns the shared BMC's
 //! update to a single blade.
 
-use super::plan_format::{PlanRow, PlanRows};
+use super::plan_format::{FirmwarePlanRow, PlanRows};
 use std::collections::BTreeMap;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::FirmwareComponentKind;
@@ -12,7 +12,7 @@ pub fn bmc_address(devices: &BTreeMap<String, Device>, name: &str) -> Option<Str
 }
 
 /// Whether this row of an update plan updates a BMC that several devices share.
-pub fn updates_shared_bmc(row: &PlanRow) -> bool {
+pub fn updates_shared_bmc(row: &FirmwarePlanRow) -> bool {
     row.is_ready() && row.shared && row.component == FirmwareComponentKind::Bmc
 }
 

@@ -9,7 +9,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::firmware::image_selection::FirmwareSelectionOptions;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
@@ -100,8 +100,8 @@ pub const ACT: JobDeclaration = JobDeclaration {
     ..JobDeclaration::ACT
 };
 
-/// The device action parameters of all firmware jobs. Each job is treated as a restart, so that a
-/// node never sends the requests for its own machine.
+/// The device action parameters of all firmware jobs. Each job is classified as a restart, so that
+/// a cluster node never sends the BMC requests that update its own machine.
 pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     job: "firmware_flash",
     verb_name: String::new(),
@@ -118,7 +118,7 @@ pub fn child_job_params(params: &Params, own: serde_json::Value) -> Params {
     params
 }
 
-/// Validates the inherited parameters.
+/// Validates `when` and `limit_s`, parameters that a firmware job passes on to its child jobs.
 pub fn check_inherited_params(params: &Params) -> Result<(), RpcError> {
     if !["", "restart", "now"].contains(&shared_params::str_param(params, "when")) {
         return Err(RpcError::invalid("when", "give restart or now"));
@@ -138,7 +138,7 @@ pub fn resolve_device(
 ) -> Result<(DeviceRegistry, Device), RpcError> {
     let name = shared_params::str_param(params, "device");
     let registry = DeviceRegistry::from_config_for_device(&state.config, name);
-    let own = DeviceSelector::new(&registry.devices).canonical_name(name).unwrap_or(name);
+    let own = DeviceSelectorResolver::new(&registry.devices).canonical_name(name).unwrap_or(name);
     let device = registry.resolve_device(own).map_err(|error| error.field("device"))?;
     Ok((registry, device))
 }

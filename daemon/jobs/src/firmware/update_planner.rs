@@ -2,7 +2,7 @@
 //! each device.
 
 use super::inventory::{self, FirmwareStatus};
-use super::plan_format::{self, ANY_TARGET, FirmwareUpdateReport, PlanRow, PlanRows};
+use super::plan_format::{self, ANY_TARGET, FirmwarePlanRow, FirmwareUpdateReport, PlanRows};
 use super::update_options::{self, WEEK_S};
 use super::{image_replicas, lookups, preconditions};
 use crate::devices::{access_rights, probe_requests, shared_params};
@@ -17,7 +17,7 @@ use tiebeam_devices::firmware::image::{
 };
 use tiebeam_devices::firmware::image_selection::{FirmwareSelectionOptions, ImageSelector};
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::probe_protocol::{DeviceSurvey, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
 /// Rough estimate of the seconds that one image takes, including the restart.
@@ -90,8 +90,8 @@ fn snapshot_versions(run: &Run) -> Result<SnapshotVersions, JobError> {
     Ok(known)
 }
 
-fn declined_row(target: &str, why: &str) -> PlanRow {
-    let mut row = PlanRow { target: target.to_owned(), ..PlanRow::default() };
+fn declined_row(target: &str, why: &str) -> FirmwarePlanRow {
+    let mut row = FirmwarePlanRow { target: target.to_owned(), ..FirmwarePlanRow::default() };
     row.set_result(FirmwareTargetOutcome::Declined, Some(why));
     row
 }
@@ -101,17 +101,17 @@ fn plan_device_rows(
     images: &Images,
     polled: &FirmwareStatus,
     known: Option<&BTreeMap<String, Value>>,
-) -> Result<Vec<PlanRow>, String> {
+) -> Result<Vec<FirmwarePlanRow>, String> {
     let request = update_options::image_selection_options(run.params());
     let mut rows = Vec::new();
     for item in polled.selected_items(run.params())? {
         let choice = ImageSelector { images, system: &polled.system, item };
-        let mut row = PlanRow {
+        let mut row = FirmwarePlanRow {
             target: item.target.clone(),
             from: Some(item.version.clone()),
             shared: item.is_shared,
             upload: polled.firmware.needs_upload,
-            ..PlanRow::default()
+            ..FirmwarePlanRow::default()
         };
         match known.map(|known| known.get(&item.target).and_then(Value::as_str)) {
             None => choose_row_image(&mut row, choice, &request),
@@ -145,7 +145,7 @@ fn plan_device_rows(
 }
 
 fn choose_row_image(
-    row: &mut PlanRow,
+    row: &mut FirmwarePlanRow,
     choice: ImageSelector<'_>,
     request: &FirmwareSelectionOptions,
 ) {
@@ -212,7 +212,7 @@ fn warn_of_bmc_risks(
             clocks.push(target.name.as_str());
         }
         let updates_bmc =
-            |row: &PlanRow| row.is_ready() && row.component == FirmwareComponentKind::Bmc;
+            |row: &FirmwarePlanRow| row.is_ready() && row.component == FirmwareComponentKind::Bmc;
         if entry.repin.is_none() && all[&target.name].iter().any(updates_bmc) {
             keys.push(target.name.as_str());
         }
@@ -259,7 +259,7 @@ async fn warn_of_active_users(
     (devices, images): (&[Device], &Images),
     all: &PlanRows,
 ) {
-    let restarts = |row: &PlanRow| {
+    let restarts = |row: &FirmwarePlanRow| {
         let image = row.image.as_ref().and_then(|name| images.get(name));
         row.is_ready() && image.is_some_and(FirmwareImageMetadata::restarts_host)
     };
@@ -269,8 +269,10 @@ async fn warn_of_active_users(
             && all[&target.name].iter().any(restarts)
     };
     let devices = Vec::from_iter(devices.iter().filter(is_affected).cloned());
-    let base =
-        DeviceSurvey { timeout_s: ProbeRequestKind::Checks.timeout_s(), ..DeviceSurvey::default() };
+    let base = DevicePollRequest {
+        timeout_s: DeviceProbeKind::Checks.timeout_s(),
+        ..DevicePollRequest::default()
+    };
     let found = probe_requests::probe_devices(run, registry, &devices, &base, &|_| {
         vec![DeviceCheck::Users]
     })
@@ -288,7 +290,7 @@ async fn warn_of_active_users(
 fn build_plan_report(run: &Run, all: &PlanRows) -> FirmwareUpdateReport {
     let mut output = FirmwareUpdateReport::from_rows(all);
     let id = run.job_id();
-    let count = |matches: fn(&PlanRow) -> bool| {
+    let count = |matches: fn(&FirmwarePlanRow) -> bool| {
         all.values().flatten().filter(|row| matches(row)).count() as u64
     };
     let mut summary = vec![output.summary];
@@ -297,7 +299,7 @@ fn build_plan_report(run: &Run, all: &PlanRows) -> FirmwareUpdateReport {
     {
         summary.push(format!("{lacking} need `no_way_back: true`"));
     }
-    let seconds = count(PlanRow::is_ready) * FLASH_ESTIMATE_S;
+    let seconds = count(FirmwarePlanRow::is_ready) * FLASH_ESTIMATE_S;
     summary.extend(
         (seconds > 0)
             .then(|| format!("one machine at a time takes roughly {} h", seconds.div_ceil(3600))),

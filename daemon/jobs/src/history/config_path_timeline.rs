@@ -16,12 +16,13 @@ const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
 const DIFFERS_AT: &str = "; it differs at ";
 
 /// The changes of a path, newest first.
-struct PathChanges<'a> {
+struct ConfigPathChangeCollector<'a> {
     question: &'a TimelineRequest<'a>,
     path: ConfigPath,
-    /// The last job that changed the path. Only that job's first change under the path is retained.
+    /// The last job that changed the path. Of that job's changes, this copy holds only the first
+    /// one under the path.
     last: Option<Seen>,
-    /// The job that wrote the value which the job in `last` replaced.
+    /// The job that wrote the path's previous value, before the job in `last` replaced that value.
     previous: Option<Seen>,
     listed: Vec<(u64, Seen)>,
     /// Number of changes in the period that exceed the row limit.
@@ -40,10 +41,11 @@ pub(super) fn build_path_timeline(
         owner: question.owner_filter(),
         ..ConfigChangeQuery::default()
     };
-    let (mut changes, mut coverage) = PathChanges::scan_history(question, &query)?;
-    // The value may have been written before the period.
+    let (mut changes, mut coverage) = ConfigPathChangeCollector::scan_history(question, &query)?;
+    // If the authors were not found, the value may have been written before the requested period.
+    // Scan again without a start time.
     if question.viewer.sees_all && !changes.has_found_authors() && query.since.take().is_some() {
-        (changes, coverage) = PathChanges::scan_history(question, &query)?;
+        (changes, coverage) = ConfigPathChangeCollector::scan_history(question, &query)?;
     }
     let mut sentences = Vec::new();
     if question.viewer.sees_all {
@@ -62,13 +64,13 @@ pub(super) fn build_path_timeline(
     })
 }
 
-impl<'a> PathChanges<'a> {
+impl<'a> ConfigPathChangeCollector<'a> {
     fn scan_history(
         question: &'a TimelineRequest<'a>,
         query: &ConfigChangeQuery,
-    ) -> Result<(PathChanges<'a>, HistoryScanCoverage), JobError> {
+    ) -> Result<(ConfigPathChangeCollector<'a>, HistoryScanCoverage), JobError> {
         let path = query.path.clone();
-        let mut changes = PathChanges {
+        let mut changes = ConfigPathChangeCollector {
             question,
             path,
             last: None,

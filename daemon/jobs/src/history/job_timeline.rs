@@ -2,12 +2,12 @@
 //! call last succeeded.
 
 use super::node_timeline::offline_event_before;
-use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
+use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::reader::HistoryScanCoverage;
 use super::timeline_request::{DEFAULT_PERIOD_US, TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::collections::BTreeSet;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{self, Compared, UNCHANGED, touches};
@@ -54,8 +54,8 @@ pub(super) fn build_job_timeline(
             has_failed || is_itself || is_child || changes_locked || shares_lock,
         )
     };
-    let PeriodScanResult { placed, mut answer } =
-        PeriodScanResult::scan_history(question, from, until, listing)?;
+    let TimelineScanResult { placed, mut answer } =
+        TimelineScanResult::scan_history(question, from, until, listing)?;
 
     let compared = Compared {
         worked: last_success.as_ref(),
@@ -107,7 +107,7 @@ fn describe_wait_reasons(
     let mut sentences = Vec::new();
     for node in open.map(|command| command.node).collect::<BTreeSet<u32>>() {
         let name = name_of(&question.names, node);
-        if question.run.cluster().node_state(node) != NodeState::Offline {
+        if question.run.cluster().node_state(node) != MemberLiveness::Offline {
             sentences.push(format!("It waits for its command on {name}."));
             continue;
         }

@@ -2,7 +2,7 @@
 //! read from the replicated state.
 
 use super::timeline_request::TimelineRequest;
-use super::timeline_subject::HistorySubject;
+use super::timeline_subject::TimelineSubject;
 use tiebeam_core::Job;
 use tiebeam_proto::Kind;
 use tiebeam_proto::record::{JobRecord, Mode};
@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 3;
 /// `until`.
 pub(super) fn describe_live_jobs(
     question: &TimelineRequest<'_>,
-    about: &HistorySubject,
+    about: &TimelineSubject,
 ) -> Vec<String> {
     let state = &question.state;
     let is_relevant = |job: &&Job| {

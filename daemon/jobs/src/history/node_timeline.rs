@@ -1,11 +1,11 @@
 //! Builds the `what_happened` report for a node: its last outage, its problems, and the commands
 //! that failed on it.
 
-use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
+use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::reader::{HistoryScanCoverage, RecordQuery};
 use super::timeline_request::{TimelineReport, TimelineRequest};
 use crate::JobError;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{author, incidents_of_node};
 use tiebeam_proto::timeline::outages::outages;
@@ -30,8 +30,8 @@ pub(super) fn build_node_timeline(
         }
         TimelineRowInclusion::counted_if(involves_node(record, node))
     };
-    let PeriodScanResult { mut placed, mut answer } =
-        PeriodScanResult::scan_history(question, question.start_time(), question.until, listing)?;
+    let TimelineScanResult { mut placed, mut answer } =
+        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?;
     if !question.viewer.sees_all {
         return Ok(answer);
     }
@@ -107,7 +107,7 @@ fn describe_no_outage(
             format!("The records that were read have no outage of {name}.")
         }
         _ if question.until.is_none()
-            && question.run.cluster().node_state(node) == NodeState::Offline =>
+            && question.run.cluster().node_state(node) == MemberLiveness::Offline =>
         {
             format!("{name} does not answer now.")
         }

@@ -14,8 +14,8 @@ use tiebeam_proto::timeline::{Placed, Row, Seen, Tally, in_order, rows};
 
 /// Maximum number of events in one report. Each takes about 1 KiB.
 const EVENTS_MAX: usize = 10_000;
-/// Maximum number of other records in memory. Similar logins are merged into one row, so one row
-/// may need many records.
+/// Maximum number of records in memory, not counting events. The row limit does not bound this
+/// number, because many similar logins are merged into one row.
 const RETAINED_MAX: usize = 5_000;
 /// Extra rows collected beyond the limit, because the order of the history differs slightly from
 /// time order.
@@ -37,8 +37,9 @@ impl TimelineRowInclusion {
     }
 }
 
-pub(super) struct PeriodScanResult {
-    /// The events and the newest other records, in the order in which they happened.
+pub(super) struct TimelineScanResult {
+    /// The period's event records, and the newest of its records of other kinds, in chronological
+    /// order.
     pub placed: Vec<Placed>,
     /// The timeline rows and totals. The summary sentences are not filled in yet.
     pub answer: TimelineReport,
@@ -60,7 +61,7 @@ struct TimelineRecordCollector<'a> {
     cut_at: Option<Time>,
 }
 
-impl PeriodScanResult {
+impl TimelineScanResult {
     /// Scans a period of the history. The callback `listing` decides for each record that the
     /// caller may see, newest first, whether it gets a row.
     pub fn scan_history(
@@ -68,7 +69,7 @@ impl PeriodScanResult {
         since: Time,
         until: Option<Time>,
         mut listing: impl FnMut(&Seen) -> TimelineRowInclusion,
-    ) -> Result<PeriodScanResult, JobError> {
+    ) -> Result<TimelineScanResult, JobError> {
         let mut collector = TimelineRecordCollector {
             question,
             since,
@@ -146,7 +147,7 @@ impl TimelineRecordCollector<'_> {
     fn into_period_scan(
         mut self,
         coverage: HistoryScanCoverage,
-    ) -> Result<PeriodScanResult, JobError> {
+    ) -> Result<TimelineScanResult, JobError> {
         let question = self.question;
         let oldest = self.retained.iter().map(|(index, _)| *index).min().unwrap_or(u64::MAX);
         let later_steps =
@@ -177,7 +178,7 @@ impl TimelineRecordCollector<'_> {
                 .cut_at
                 .map_or(coverage, |time| HistoryScanCoverage::Limit { time, revision: None }),
         };
-        Ok(PeriodScanResult { placed, answer })
+        Ok(TimelineScanResult { placed, answer })
     }
 }
 

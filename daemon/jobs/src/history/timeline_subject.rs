@@ -13,7 +13,7 @@ use tiebeam_proto::timeline::Seen;
 /// The jobs that can delete an account.
 const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback"];
 
-pub(super) enum HistorySubject {
+pub(super) enum TimelineSubject {
     Everything,
     Path(ConfigPath),
     Node(u32),
@@ -22,35 +22,35 @@ pub(super) enum HistorySubject {
     Job(String),
 }
 
-impl HistorySubject {
-    pub fn from_params(question: &TimelineRequest<'_>) -> Result<HistorySubject, JobError> {
+impl TimelineSubject {
+    pub fn from_params(question: &TimelineRequest<'_>) -> Result<TimelineSubject, JobError> {
         let Some(text) = question.run.str_param("about") else {
-            return Ok(HistorySubject::Everything);
+            return Ok(TimelineSubject::Everything);
         };
         let unknown = || JobError::failed(format!("there is no {text}"));
         match text.split_once(':') {
-            Some(("user", name)) => Ok(HistorySubject::User(name.to_owned())),
-            Some(("device", name)) => Ok(HistorySubject::Device(name.to_owned())),
-            Some(("job", id)) => Ok(HistorySubject::Job(id.to_owned())),
+            Some(("user", name)) => Ok(TimelineSubject::User(name.to_owned())),
+            Some(("device", name)) => Ok(TimelineSubject::Device(name.to_owned())),
+            Some(("job", id)) => Ok(TimelineSubject::Job(id.to_owned())),
             Some(("node", name)) => {
-                resolve_node(question, name).map(HistorySubject::Node).ok_or_else(|| {
+                resolve_node(question, name).map(TimelineSubject::Node).ok_or_else(|| {
                     JobError::failed(format!(
                         "{text} never was a member; node_list has the members"
                     ))
                 })
             }
             Some(("path", at)) => {
-                parse_non_root_path(at).map(HistorySubject::Path).ok_or_else(unknown)
+                parse_non_root_path(at).map(TimelineSubject::Path).ok_or_else(unknown)
             }
-            _ if parse_job_id(text).is_some() => Ok(HistorySubject::Job(text.to_owned())),
-            _ => HistorySubject::infer_from_name(question, text),
+            _ if parse_job_id(text).is_some() => Ok(TimelineSubject::Job(text.to_owned())),
+            _ => TimelineSubject::infer_from_name(question, text),
         }
     }
 
     fn infer_from_name(
         question: &TimelineRequest<'_>,
         text: &str,
-    ) -> Result<HistorySubject, JobError> {
+    ) -> Result<TimelineSubject, JobError> {
         let state = &question.state;
         // A caller who sees only their own jobs must not learn whether another user exists.
         let may_know = text == question.viewer.user || question.viewer.sees_all;
@@ -60,16 +60,16 @@ impl HistorySubject {
         let known_path = parse_non_root_path(text)
             .filter(|at| text.contains('/') || state.config.get(at).is_some());
         match (is_user, known_node, known_path) {
-            (true, None, None) => Ok(HistorySubject::User(text.to_owned())),
-            (false, Some(node), None) => Ok(HistorySubject::Node(node)),
-            (false, None, Some(path)) => Ok(HistorySubject::Path(path)),
+            (true, None, None) => Ok(TimelineSubject::User(text.to_owned())),
+            (false, Some(node), None) => Ok(TimelineSubject::Node(node)),
+            (false, None, Some(path)) => Ok(TimelineSubject::Path(path)),
             (false, None, None)
                 if may_know && state.config.get_by_segments(&["devices", text]).is_some() =>
             {
-                Ok(HistorySubject::Device(text.to_owned()))
+                Ok(TimelineSubject::Device(text.to_owned()))
             }
             (false, None, None) if may_know && is_former_user(question, text)? => {
-                Ok(HistorySubject::User(text.to_owned()))
+                Ok(TimelineSubject::User(text.to_owned()))
             }
             (false, None, None) => Err(JobError::failed(format!(
                 "{text} is no path, node, user or job. Give a path from its top, such as \
@@ -81,26 +81,26 @@ impl HistorySubject {
         }
     }
 
-    /// Whether an unfinished job is relevant to this subject. In most cases a parent job represents
-    /// its children.
+    /// Whether an unfinished job is relevant to this subject. For most subjects, child jobs are
+    /// left out and only their parent job matches.
     pub fn matches_job(&self, job: &Job) -> bool {
         let record = &job.record;
         let aim = job.own_device_action();
         match self {
-            HistorySubject::Everything => record.part_of().is_none(),
-            HistorySubject::User(user) => *record.user == **user && record.part_of().is_none(),
-            HistorySubject::Device(device) => {
+            TimelineSubject::Everything => record.part_of().is_none(),
+            TimelineSubject::User(user) => *record.user == **user && record.part_of().is_none(),
+            TimelineSubject::Device(device) => {
                 Seen::read(&canonical::of_sorted(record)).is_about_device(device)
             }
-            HistorySubject::Node(node) => {
+            TimelineSubject::Node(node) => {
                 aim.is_some_and(|aim| aim.member == Some(*node))
                     || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
             }
-            HistorySubject::Path(path) => {
+            TimelineSubject::Path(path) => {
                 let reader = JobPathLock::read(path.as_str());
                 job.locks.iter().any(|lock| lock.conflicts_with(&reader))
             }
-            HistorySubject::Job(_) => false,
+            TimelineSubject::Job(_) => false,
         }
     }
 }

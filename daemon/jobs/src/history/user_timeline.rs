@@ -1,14 +1,15 @@
 //! Builds the `what_happened` report for a user: their jobs, logins and cancellations, and changes
 //! to their account.
 
-use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
+use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::timeline_request::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;
 use tiebeam_proto::timeline::{Seen, narrowed, rows};
 
-/// Maximum number of sentences each for cancellations, account changes and deletions.
+/// Maximum number of summary sentences per topic. The topics are cancellations, account changes and
+/// deletions.
 const NAMED_MAX: usize = 3;
 
 /// Returns a job's changes to a user's entry.
@@ -56,7 +57,7 @@ pub(super) fn build_user_timeline(
         }
     };
     let mut answer =
-        PeriodScanResult::scan_history(question, question.start_time(), question.until, listing)?
+        TimelineScanResult::scan_history(question, question.start_time(), question.until, listing)?
             .answer;
     answer.sentences.push(answer.tally.sentence_about(user));
     answer.sentences.extend(deleted.into_iter().chain(changed).chain(cancelled));

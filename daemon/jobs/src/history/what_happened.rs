@@ -1,8 +1,8 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
-use super::period_scan::{PeriodScanResult, TimelineRowInclusion};
+use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::timeline_request::{TimelineReport, TimelineRequest};
-use super::timeline_subject::HistorySubject;
+use super::timeline_subject::TimelineSubject;
 use super::{config_path_timeline, job_timeline, live_job_summary, node_timeline, user_timeline};
 use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError};
@@ -94,27 +94,28 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
             question.to
         )));
     }
-    let about = HistorySubject::from_params(question)?;
+    let about = TimelineSubject::from_params(question)?;
     let live = live_job_summary::describe_live_jobs(question, &about);
     let mut answer = match &about {
-        HistorySubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
-        HistorySubject::Device(device) => {
+        TimelineSubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
+        TimelineSubject::Device(device) => {
             build_device_timeline(question, device, !live.is_empty())?
         }
-        HistorySubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
-        HistorySubject::User(user) => user_timeline::build_user_timeline(question, user)?,
-        HistorySubject::Path(path) => config_path_timeline::build_path_timeline(question, path)?,
-        HistorySubject::Job(id) => job_timeline::build_job_timeline(question, id)?,
+        TimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
+        TimelineSubject::User(user) => user_timeline::build_user_timeline(question, user)?,
+        TimelineSubject::Path(path) => config_path_timeline::build_path_timeline(question, path)?,
+        TimelineSubject::Job(id) => job_timeline::build_job_timeline(question, id)?,
     };
-    let is_partial = !question.viewer.sees_all && !matches!(about, HistorySubject::Job(_));
+    let is_partial = !question.viewer.sees_all && !matches!(about, TimelineSubject::Job(_));
     if is_partial {
-        // Any other summary would reveal conclusions from records that the caller may not see.
+        // Replace the summary with plain counts, because the full summary would reveal facts from
+        // records that the caller may not see.
         let counts = answer.summary_sentence(!live.is_empty());
         answer.sentences = vec![format!("You see only your own jobs. {counts}")];
     }
     // For a device, list a running action first, because it matters more than the last finished
     // action.
-    let live_comes_first = matches!(about, HistorySubject::Device(_)) && !is_partial;
+    let live_comes_first = matches!(about, TimelineSubject::Device(_)) && !is_partial;
     let at = if live_comes_first { 0 } else { answer.sentences.len() };
     answer.sentences.splice(at..at, live);
     answer.sentences.extend(answer.coverage.incompleteness_warning());
@@ -138,8 +139,8 @@ fn build_cluster_timeline(
     question: &TimelineRequest<'_>,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
-    let PeriodScanResult { placed, mut answer } =
-        PeriodScanResult::scan_history(question, question.start_time(), question.until, |_| {
+    let TimelineScanResult { placed, mut answer } =
+        TimelineScanResult::scan_history(question, question.start_time(), question.until, |_| {
             TimelineRowInclusion::Counted
         })?;
     answer.sentences = answers::incidents(&placed, &question.names);
@@ -152,10 +153,12 @@ fn build_device_timeline(
     device: &str,
     has_live_jobs: bool,
 ) -> Result<TimelineReport, JobError> {
-    let period =
-        PeriodScanResult::scan_history(question, question.start_time(), question.until, |seen| {
-            TimelineRowInclusion::counted_if(seen.is_about_device(device))
-        })?;
+    let period = TimelineScanResult::scan_history(
+        question,
+        question.start_time(),
+        question.until,
+        |seen| TimelineRowInclusion::counted_if(seen.is_about_device(device)),
+    )?;
     let mut answer = period.answer;
     answer.sentences = vec![
         describe_last_device_action(&question.state, device),

@@ -1,7 +1,7 @@
 //! `command_run`: runs a program on nodes.
 
 use crate::error::{check_param_range, invalid_param};
-use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
@@ -148,8 +148,8 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
             {
                 run.warn(format!("node {node}: {remark}"));
             }
-            NodeResult::from_result(&ended)
+            JobResultOnNode::from_result(&ended)
         }) as _
     };
-    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
 }

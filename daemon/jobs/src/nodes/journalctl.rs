@@ -114,8 +114,9 @@ pub(crate) fn parse_journal_output(output: &str) -> Option<Vec<&str>> {
     let mut cut = false;
     for line in output.lines() {
         if is_truncation_marker(line) {
-            // The lines before and after the marker are partial. Drop both, and the rest of the
-            // second line's entry.
+            // The output was cut here, so the lines just before and after the marker are
+            // incomplete. Drop the previous line, and skip the following lines until the next
+            // journal entry starts.
             if let Some(last) = entries.last_mut() {
                 last.pop();
             }

@@ -1,7 +1,7 @@
 //! `log_collect`: collects the journal entries of services from nodes.
 
 use crate::error::{check_param_range, invalid_param};
-use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::nodes::journalctl::{
     self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
@@ -107,8 +107,8 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         return Err(invalid_param("identifier", text));
     }
     if params.contains_key("tag") {
-        // In ConfD, `tag` names a cursor that the server stores. Giving it another meaning here
-        // would return empty lists to ConfD's clients.
+        // Reject `tag` instead of giving it another meaning. Clients written for ConfD use `tag` to
+        // name a cursor that the server stores, and would otherwise get empty lists.
         let error =
             invalid_param("tag", "`tag`, to go on behind the last call, is not in this version");
         return Err(error.hint("give the last call's end as `start_time`"));
@@ -126,7 +126,7 @@ async fn log_collect(run: Run) -> Result<Value, JobError> {
         let run = run.clone();
         Box::pin(async move {
             let gathered = command.await;
-            let end = NodeResult::from_result(&gathered);
+            let end = JobResultOnNode::from_result(&gathered);
             let Some(record) = gathered.ok().filter(|r| r.result == "ok") else { return end };
             let Some(lines) = journalctl::parse_journal_output(&record.output) else {
                 return end.into_failure("it keeps no journal");
@@ -135,8 +135,11 @@ async fn log_collect(run: Run) -> Result<Value, JobError> {
                 let hint = format!("`tiebeam file ID --command log-n{node}` prints them all");
                 run.warn(format!("lines of node {node} are left out: {hint}"));
             }
-            NodeResult { output: json!({"lines": lines, "truncated": record.truncated}), ..end }
+            JobResultOnNode {
+                output: json!({"lines": lines, "truncated": record.truncated}),
+                ..end
+            }
         }) as _
     };
-    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
 }

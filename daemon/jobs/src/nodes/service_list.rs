@@ -1,7 +1,7 @@
 //! `service_list`: lists the services of nodes.
 
 use crate::error::check_param_range;
-use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
@@ -44,10 +44,10 @@ async fn service_list(run: Run) -> Result<Value, JobError> {
         let run = run.clone();
         Box::pin(async move { list_units_on_node(&run, node).await }) as _
     };
-    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
 }
 
-async fn list_units_on_node(run: &Run, node: u32) -> NodeResult {
+async fn list_units_on_node(run: &Run, node: u32) -> JobResultOnNode {
     let argv = [
         "systemctl",
         "list-units",
@@ -60,10 +60,10 @@ async fn list_units_on_node(run: &Run, node: u32) -> NodeResult {
     let listed = run
         .run_command(systemctl::builtin_command_request(run, format!("list-n{node}"), node, &argv))
         .await;
-    let end = NodeResult::from_result(&listed);
+    let end = JobResultOnNode::from_result(&listed);
     let Some(record) = listed.ok().filter(|record| record.result == "ok") else { return end };
     if record.truncated {
         run.warn(format!("the list of node {node} is not complete"));
     }
-    NodeResult { output: systemctl::parse_unit_list(&record), ..end }
+    JobResultOnNode { output: systemctl::parse_unit_list(&record), ..end }
 }

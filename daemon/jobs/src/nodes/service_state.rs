@@ -1,6 +1,6 @@
 //! `service_state`: reports the state of a service on nodes.
 
-use crate::node_batches::{NodeBatchPolicy, run_in_batches};
+use crate::node_batches::{RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::{Job, JobError, Run};
@@ -35,5 +35,5 @@ async fn service_state(run: Run) -> Result<Value, JobError> {
         let (run, service) = (run.clone(), service.clone());
         Box::pin(async move { systemctl::service_state_on_node(&run, node, &service).await }) as _
     };
-    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
 }

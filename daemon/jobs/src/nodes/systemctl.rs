@@ -4,7 +4,7 @@
 //! it cannot be an option or a path.
 
 use crate::error::{check_param_range, invalid_param};
-use crate::node_batches::{self, NodeBatchPolicy, NodeResult, run_in_batches};
+use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
@@ -138,7 +138,7 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
         let (run, service) = (run.clone(), service.clone());
         Box::pin(async move { control_service_on_node(&run, node, &service, verb).await }) as _
     };
-    run_in_batches(&run, &nodes, NodeBatchPolicy::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
 }
 
 /// Declines a deferred job if its selector matches a node that the job has not locked. The locks
@@ -157,11 +157,16 @@ fn check_nodes_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), Job
     }
 }
 
-async fn control_service_on_node(run: &Run, node: u32, service: &str, verb: &str) -> NodeResult {
+async fn control_service_on_node(
+    run: &Run,
+    node: u32,
+    service: &str,
+    verb: &str,
+) -> JobResultOnNode {
     let argv = ["systemctl", verb, "--", service];
     let acted =
         run.run_command(builtin_command_request(run, format!("{verb}-n{node}"), node, &argv)).await;
-    let end = NodeResult::from_result(&acted);
+    let end = JobResultOnNode::from_result(&acted);
     if !acted.is_ok_and(|record| ["ok", "failed"].contains(&record.result.as_str())) {
         return end;
     }
@@ -180,7 +185,7 @@ async fn control_service_on_node(run: &Run, node: u32, service: &str, verb: &str
     output["result"] = json!("failed");
     output["output"] = end.output["output"].clone();
     let why = failure_message(&end);
-    NodeResult { output, ..end }.into_failure(why)
+    JobResultOnNode { output, ..end }.into_failure(why)
 }
 
 /// Waits `settle_s` and checks that the started service has not failed. A service that exited
@@ -189,8 +194,8 @@ async fn verify_service_started(
     run: &Run,
     node: u32,
     service: &str,
-    begun: NodeResult,
-) -> NodeResult {
+    begun: JobResultOnNode,
+) -> JobResultOnNode {
     let begun = fail_if_service_failed(begun, service);
     let settle_s =
         run.int_param("settle_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(SETTLE_S);
@@ -198,7 +203,7 @@ async fn verify_service_started(
         return begun;
     }
     run.clock().sleep(settle_s.saturating_mul(1_000)).await;
-    let restarts = |end: &NodeResult| end.output["restarts"].as_i64();
+    let restarts = |end: &JobResultOnNode| end.output["restarts"].as_i64();
     let mut after =
         fail_if_service_failed(query_unit_state(run, "settled", node, service).await, service);
     if after.outcome == Outcome::Ok && restarts(&after) > restarts(&begun) {
@@ -211,7 +216,7 @@ async fn verify_service_started(
 
 /// Marks the result as failed if the service has failed. That includes a service that is waiting
 /// for an automatic restart, which systemd does not report as `failed`.
-fn fail_if_service_failed(mut after: NodeResult, service: &str) -> NodeResult {
+fn fail_if_service_failed(mut after: JobResultOnNode, service: &str) -> JobResultOnNode {
     let sub = after.output["sub"].as_str().unwrap_or_default();
     if after.output["active"] != "failed" && !sub.starts_with("auto-restart") {
         return after;
@@ -222,7 +227,7 @@ fn fail_if_service_failed(mut after: NodeResult, service: &str) -> NodeResult {
 
 /// Returns the exit status and the first line of systemctl's output. The remaining lines are only
 /// advice.
-fn failure_message(end: &NodeResult) -> String {
+fn failure_message(end: &JobResultOnNode) -> String {
     let output = end.output["output"].as_str().unwrap_or_default();
     match output.lines().next().map(str::trim) {
         Some(line) if !line.is_empty() => format!("{}: {line}", end.error),
@@ -235,31 +240,36 @@ fn is_unknown_unit(state: &Value) -> bool {
     state["load"] == "not-found" && state["active"] == "inactive"
 }
 
-fn unknown_service_failure(mut after: NodeResult, service: &str) -> NodeResult {
+fn unknown_service_failure(mut after: JobResultOnNode, service: &str) -> JobResultOnNode {
     after.output["result"] = json!("failed");
     after.into_failure(format!("there is no service {service}"))
 }
 
 /// The state of the service on a node; a unit that systemd does not know is a failure.
-pub(crate) async fn service_state_on_node(run: &Run, node: u32, service: &str) -> NodeResult {
+pub(crate) async fn service_state_on_node(run: &Run, node: u32, service: &str) -> JobResultOnNode {
     let state = query_unit_state(run, "state", node, service).await;
     if is_unknown_unit(&state.output) { unknown_service_failure(state, service) } else { state }
 }
 
 /// Queries systemd for the service's state on a node. `key_prefix` is the prefix of the key that
 /// identifies this command within the job.
-async fn query_unit_state(run: &Run, key_prefix: &str, node: u32, service: &str) -> NodeResult {
+async fn query_unit_state(
+    run: &Run,
+    key_prefix: &str,
+    node: u32,
+    service: &str,
+) -> JobResultOnNode {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
     let argv = ["systemctl", "show", "--no-pager", &properties, "--", service];
     let shown = run
         .run_command(builtin_command_request(run, format!("{key_prefix}-n{node}"), node, &argv))
         .await;
-    let end = NodeResult::from_result(&shown);
+    let end = JobResultOnNode::from_result(&shown);
     let Some(record) = shown.ok().filter(|record| record.result == "ok") else { return end };
     let mut output = parse_unit_state(&record.output);
     output["result"] = json!("ok");
-    NodeResult { output, ..end }
+    JobResultOnNode { output, ..end }
 }
 
 /// Reads `systemctl show`: lines of `Property=value`.
@@ -284,9 +294,10 @@ pub(crate) fn parse_unit_state(text: &str) -> Value {
 /// systemd job is pending, an extra column holds its type, such as `start`, and is blank for other
 /// units. The description is always the last column.
 pub(crate) fn parse_unit_list(record: &CommandRecord) -> Value {
-    let rows: Vec<UnitRow<'_>> = record.output.lines().filter_map(UnitRow::parse).collect();
+    let rows: Vec<SystemdUnitRow<'_>> =
+        record.output.lines().filter_map(SystemdUnitRow::parse).collect();
     let last = rows.iter().filter(|row| !row.has_pending_job()).filter_map(|row| row.fifth).max();
-    let shown = |row: &UnitRow<'_>| {
+    let shown = |row: &SystemdUnitRow<'_>| {
         let [unit, load, active, sub] = row.words;
         let begin = if row.has_pending_job() { last.or(row.fifth) } else { row.fifth };
         let rest = row.line.get(begin.unwrap_or(row.line.len())..);
@@ -303,21 +314,21 @@ pub(crate) fn parse_unit_list(record: &CommandRecord) -> Value {
 }
 
 /// A line of a list of units.
-struct UnitRow<'a> {
+struct SystemdUnitRow<'a> {
     line: &'a str,
     words: [&'a str; 4],
     /// The offset of the fifth word.
     fifth: Option<usize>,
 }
 
-impl<'a> UnitRow<'a> {
-    fn parse(line: &'a str) -> Option<UnitRow<'a>> {
+impl<'a> SystemdUnitRow<'a> {
+    fn parse(line: &'a str) -> Option<SystemdUnitRow<'a>> {
         let unmarked = line.trim_start_matches(['●', '○', '×', '*', ' ', '\t']);
         let mut words = unmarked.split_whitespace();
         let four = [words.next()?, words.next()?, words.next()?, words.next()?];
         let at = |word: &str| (word.as_ptr() as usize).saturating_sub(line.as_ptr() as usize);
         let fifth = words.next().map(at);
-        four[0].contains('.').then_some(UnitRow { line, words: four, fifth })
+        four[0].contains('.').then_some(SystemdUnitRow { line, words: four, fifth })
     }
 
     /// Whether a systemd job is pending for the unit. The job's type then fills a column that is

@@ -10,7 +10,7 @@ use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Se
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
-use tiebeam_devices::firmware::image_store_protocol::RemoteVolume;
+use tiebeam_devices::firmware::image_store_protocol::DirectoryOrS3Volume;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Kind, RpcError};
 
@@ -129,7 +129,7 @@ pub(crate) static REMOVE: Job = Job {
     },
 };
 
-fn find_volume(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
+fn find_volume(state: &State, params: &Params) -> Result<(String, DirectoryOrS3Volume), RpcError> {
     let volumes = DeviceRegistry::from_config(&state.config).volumes;
     let name = shared_params::str_param(params, NAME);
     let Some(id) = params.get(ID) else {
@@ -151,7 +151,10 @@ fn is_valid_volume_url(kind: &str, url: &str) -> bool {
     }
 }
 
-fn volume_from_params(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
+fn volume_from_params(
+    state: &State,
+    params: &Params,
+) -> Result<(String, DirectoryOrS3Volume), RpcError> {
     let DeviceRegistry { volumes, credentials, .. } = DeviceRegistry::from_config(&state.config);
     let text = |name: &str| Some(params.get(name)?.as_str()?.to_owned());
     let has = |name| params.contains_key(name);
@@ -188,7 +191,7 @@ fn volume_from_params(state: &State, params: &Params) -> Result<(String, RemoteV
     let credential = new_credential.or(text("credential"));
     Ok((
         name,
-        RemoteVolume {
+        DirectoryOrS3Volume {
             id,
             kind,
             url,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_core::{Job, device_action, feature_level, fixture};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCheckReport};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
@@ -92,18 +92,18 @@ fn devices_are_not_rolled_back_and_need_their_feature_level() {
         .assert_outcome(Declined, "no section");
 }
 
-fn power_report(power: &str) -> DeviceReport {
+fn power_report(power: &str) -> DeviceCheckReport {
     if power == "silent" {
-        return DeviceReport::with_all_checks_failed(
+        return DeviceCheckReport::with_all_checks_failed(
             &[DeviceCheck::Power],
             &DeviceCheckFailureKind::Silent.into_failure("no answer"),
         );
     }
     let systems = vec![BmcSystem { power: Some(power.into()), ..BmcSystem::default() }];
-    DeviceReport {
+    DeviceCheckReport {
         cells: [(DeviceCheck::Power, Ok(power.into()))].into(),
         systems,
-        ..DeviceReport::default()
+        ..DeviceCheckReport::default()
     }
 }
 

@@ -19,10 +19,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind, SurveyResult};
+use tiebeam_devices::probe_protocol::{
+    DeviceCheckReport, DevicePollRequest, DeviceProbeKind, SurveyResult,
+};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -38,7 +40,7 @@ pub(super) struct FakeWorld {
     /// Requested commands, in order.
     requests: Mutex<Vec<CommandRequest>>,
     /// Queued probe results. Each survey returns the next one for its first device.
-    pub findings: Mutex<VecDeque<DeviceReport>>,
+    pub findings: Mutex<VecDeque<DeviceCheckReport>>,
     /// The running job's entry in `State`, for job functions that read it.
     pub own_job: Mutex<Option<Arc<tiebeam_core::Job>>>,
     /// Cluster time in seconds. Each survey advances it by one.
@@ -309,10 +311,10 @@ impl stub::StubCluster for FakeWorld {
         json!({"version": "0.1.0", "applied": 100 + node})
     }
 
-    fn node_state(&self, node: u32) -> NodeState {
+    fn node_state(&self, node: u32) -> MemberLiveness {
         let away = node == 13 && !self.all_online.load(Relaxed);
         let away = away || self.offline.lock().unwrap().contains(&node);
-        if away { NodeState::Offline } else { NodeState::Online }
+        if away { MemberLiveness::Offline } else { MemberLiveness::Online }
     }
 
     fn node_boot_time(&self, node: u32) -> Option<String> {
@@ -349,9 +351,13 @@ impl stub::StubCluster for FakeWorld {
 }
 
 impl stub::StubDevices for FakeWorld {
-    fn send_probe_request(&self, _: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult> {
+    fn send_probe_request(
+        &self,
+        _: u32,
+        survey: DevicePollRequest,
+    ) -> BoxFuture<'static, SurveyResult> {
         self.clock_s.fetch_add(1, Relaxed);
-        if survey.question == ProbeRequestKind::Machine {
+        if survey.question == DeviceProbeKind::Machine {
             return Box::pin(ready(Ok(BTreeMap::new())));
         }
         let next = self.findings.lock().unwrap().pop_front();

@@ -139,7 +139,7 @@ stub! {
     StubCluster for ClusterAccess;
     fn master_and_term(&self) -> (u32, u64) { panic_not_provided("master_and_term") }
     fn node_facts(&self, node: u32) -> Value { panic_not_provided("node_facts") }
-    fn node_state(&self, node: u32) -> NodeState { panic_not_provided("node_state") }
+    fn node_state(&self, node: u32) -> MemberLiveness { panic_not_provided("node_state") }
     fn seen_since(&self, node: u32, since_us: u64) -> bool { true }
     fn node_boot_time(&self, node: u32) -> Option<String> { None }
     fn health(&self) -> Value { panic_not_provided("health") }
@@ -168,7 +168,7 @@ stub! {
 
 stub! {
     StubDevices for DeviceAccess;
-    fn send_probe_request(&self, node: u32, survey: DeviceSurvey) -> StubFuture<SurveyResult> {
+    fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> StubFuture<SurveyResult> {
         let failure = DeviceCheckFailureKind::Failed.into_failure("the test has no devices");
         Box::pin(async { Err(failure) })
     }

@@ -9,7 +9,7 @@ use crate::action_deadline;
 use http::{Method, Response};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, UpdateResponse};
+use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse};
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
@@ -34,7 +34,7 @@ pub async fn send_update_request(
     client: &mut RedfishClient<'_>,
     system: &Value,
     update: &BmcFirmwareUpdateRequest,
-) -> Result<UpdateResponse, DeviceCheckFailure> {
+) -> Result<BmcFirmwareUpdateResponse, DeviceCheckFailure> {
     let mut bmc = BmcUpdateService::fetch_from_bmc(client, system).await?;
     bmc.read_manager(client).await?;
     let request = match update {
@@ -72,7 +72,7 @@ pub async fn send_update_request(
         }
     };
     Ok(match answer {
-        Ok(answer) => UpdateResponse {
+        Ok(answer) => BmcFirmwareUpdateResponse {
             status: Some(answer.status().as_u16()),
             said: client.describe_response(&answer),
             task: task_path_from_response(&answer),
@@ -80,7 +80,9 @@ pub async fn send_update_request(
                 .and_then(|text| text.trim().parse().ok()),
         },
         // Do not return an error, because the request may have reached the BMC.
-        Err(failure) => UpdateResponse { said: failure.why, ..UpdateResponse::default() },
+        Err(failure) => {
+            BmcFirmwareUpdateResponse { said: failure.why, ..BmcFirmwareUpdateResponse::default() }
+        }
     })
 }
 

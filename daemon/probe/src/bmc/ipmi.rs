@@ -121,8 +121,8 @@ async fn read_power_state(
             conversation.state.logins.record_accepted(conversation.login, "");
             return Ok((cipher, power));
         }
-        // If the BMC ignores a suite, ipmitool retries it beyond our timeout. Treat that as a
-        // rejected suite.
+        // Treat a timeout as a rejected cipher suite. If the BMC ignores a cipher suite, ipmitool
+        // keeps retrying until after our timeout.
         let is_ignored = ended.timed_out.then_some(IpmiLoginFailure::Suite);
         if IpmiLoginFailure::from_stderr(&ended.errors).or(is_ignored)
             != Some(IpmiLoginFailure::Suite)
@@ -156,7 +156,7 @@ async fn read_power_state(
 enum IpmiLoginFailure {
     /// The BMC refused or ignored the cipher suite, before any password was tried.
     Suite,
-    /// The BMC did not answer a later step.
+    /// The BMC stopped responding during the login, after the cipher suite was negotiated.
     NoResponse,
     /// The user or the password is wrong.
     Denied,
@@ -169,7 +169,8 @@ impl IpmiLoginFailure {
     /// no free session.
     fn from_stderr(errors: &str) -> Option<IpmiLoginFailure> {
         let has = |text: &str| errors.contains(text);
-        // A late response arrives during the next attempt, where it looks like a wrong password.
+        // Check for a missing response first. If the BMC responds late, the response arrives during
+        // ipmitool's next attempt, and ipmitool then also reports what looks like a wrong password.
         if has("no response from RAKP") || has("Unexpected RAKP") {
             Some(IpmiLoginFailure::NoResponse)
         } else if !has("Unable to establish") || has("insufficient resources") {
@@ -203,7 +204,8 @@ async fn read_identity(
         value.filter(|value| !value.is_empty())
     };
     let bytes = guid.output.split_whitespace().filter_map(|hex| u8::from_str_radix(hex, 16).ok());
-    // Most BMCs have the byte order of SMBIOS, which is also how Linux shows the UUID.
+    // Most BMCs send the UUID in the byte order of SMBIOS. Decoding it in that order gives the UUID
+    // that Linux shows.
     let uuid = uuid::Uuid::from_slice_le(&bytes.collect::<Vec<_>>()).ok();
     Ok(MachineIdentity {
         maker: field("Product Manufacturer"),

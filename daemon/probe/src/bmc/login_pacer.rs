@@ -11,7 +11,8 @@ use tiebeam_devices::probe_protocol::DeviceCredential;
 
 /// The pause after a denial of a credential that is assumed to be wrong.
 pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
-/// The pauses after the first consecutive denials of a credential that has worked before.
+/// The pauses after the first, second and third denial in a row, for a credential that has worked
+/// before.
 const SHORT_PAUSES: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(30)];
 
@@ -40,8 +41,8 @@ impl BmcLoginAttempts {
 #[derive(Default)]
 pub struct BmcLoginPacer {
     histories: BTreeMap<(u64, String), BmcLoginAttempts>,
-    /// Fingerprint of the last accepted credential. It recognises a credential that was stored
-    /// again unchanged, which has a new revision.
+    /// Fingerprint of the last credential that the BMC accepted. Storing the same credential again
+    /// gives it a new revision, and the fingerprint shows that it has worked before.
     accepted: Option<Fingerprint>,
     /// Whether the first credential that this process tries is known to have worked before.
     pub is_first_proven: bool,
@@ -106,8 +107,8 @@ impl BmcLoginPacer {
         failure
     }
 
-    /// Takes the delay before a transparent retry. A delay is set only if the last login denial was
-    /// probably spurious.
+    /// Returns and clears the delay after which a denied login should be retried without reporting
+    /// the denial. A delay is set only if the last denial was probably spurious.
     pub fn take_retry_delay(&mut self) -> Option<Duration> {
         self.retry_after.take()
     }

@@ -21,13 +21,17 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, PowerRequest, UpdateResponse};
+use tiebeam_devices::action_request::{
+    BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse, PowerRequest,
+};
 use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, DeviceTrustPins, ProbeTarget};
+use tiebeam_devices::device_config::{
+    BmcConnectionSettings, BmcProtocol, DeviceTrustPins, ProbeTarget,
+};
 use tiebeam_devices::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCredential, DeviceCredentials};
 
-/// The maximum pause after a denied login when a machine has to be powered on.
+/// The maximum pause after a denied login, if the next request is to power a machine on.
 const PAUSE_BEFORE_ON: Duration = Duration::from_secs(3);
 /// Default response timeout in seconds. `bmc.answer_s` overrides it.
 const ANSWER_S: u16 = 10;
@@ -51,7 +55,7 @@ struct BmcLoginState {
 pub enum BmcOperation<'a> {
     /// Reads power and health with as few requests as possible.
     ReadStatus,
-    /// Reads the status, and always the machine's identity.
+    /// Reads power and health like `ReadStatus`, but always reads the machine's identity too.
     Identify,
     /// Reads the status and the machine's identity, and accepts a BMC key that is not pinned.
     Trust,
@@ -79,12 +83,12 @@ pub struct BmcOperationReport {
     /// The firmware inventory. Set only by [`BmcOperation::Inventory`].
     pub firmware: Option<BmcFirmwareInventory>,
     /// The BMC's response to an update request. Set only by [`BmcOperation::Update`].
-    pub receipt: UpdateResponse,
+    pub receipt: BmcFirmwareUpdateResponse,
 }
 
 struct BmcContext<'a> {
     target: &'a ProbeTarget,
-    bmc: &'a BmcConnection,
+    bmc: &'a BmcConnectionSettings,
     address: SocketAddr,
     login: &'a DeviceCredential,
     state: &'a mut BmcLoginState,
@@ -116,7 +120,9 @@ impl BmcContext<'_> {
 }
 
 /// Resolves the BMC's socket address.
-pub async fn resolve_address(bmc: &BmcConnection) -> Result<SocketAddr, DeviceCheckFailure> {
+pub async fn resolve_address(
+    bmc: &BmcConnectionSettings,
+) -> Result<SocketAddr, DeviceCheckFailure> {
     net::resolve_first_address(
         &bmc.address.host,
         bmc.address.port.unwrap_or(bmc.kind.default_port()),
@@ -125,7 +131,7 @@ pub async fn resolve_address(bmc: &BmcConnection) -> Result<SocketAddr, DeviceCh
 }
 
 /// Checks that the BMC responds. No password is sent.
-pub async fn check_reachable(bmc: &BmcConnection) -> Cell {
+pub async fn check_reachable(bmc: &BmcConnectionSettings) -> Cell {
     let address = resolve_address(bmc).await?;
     let limit = Duration::from_secs(bmc.answer_s.unwrap_or(ANSWER_S).into());
     match bmc.kind {
@@ -156,8 +162,9 @@ pub async fn run_operation(
     {
         return Err(failure.clone());
     }
-    // The credential has worked before if `device_trust` stored these pins. The same is true for a
-    // power or update request, because a job polls the BMC before sending one.
+    // The credential is known to have worked in two cases: `device_trust` has stored the device's
+    // system path or cipher suite, or this is a power or update request, which a job sends only
+    // after polling the BMC.
     memory.logins.is_first_proven = target.pins.system.is_some()
         || target.pins.cipher.is_some()
         || matches!(operation, BmcOperation::Switch { .. } | BmcOperation::Update(_));

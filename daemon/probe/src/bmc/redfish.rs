@@ -17,7 +17,7 @@ use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
-use tiebeam_devices::firmware::vendor_profiles::{self, RedfishResources};
+use tiebeam_devices::firmware::vendor_profiles::{self, VendorProfileRedfishInputs};
 use tiebeam_devices::probe_protocol::BmcSystem;
 
 /// The Redfish service root, which is the only path that is the same on every BMC.
@@ -64,11 +64,13 @@ async fn operate_on_system(
     client.conversation.check_identity(&system)?;
     if matches!(client.conversation.operation, BmcOperation::Identify | BmcOperation::Inventory(_))
     {
-        // Many BMCs report the last step of the self-test, or OSBootStarted, forever.
+        // Many BMCs keep reporting the last step of the self-test, or `OSBootStarted`, after the
+        // machine has booted. Only the other `…Started` states show that the machine is still
+        // starting.
         let is_self_test = |step: &String| step.ends_with("Started") && step != "OSBootStarted";
         let step = sanitized_string(&resource["BootProgress"]["LastState"]).filter(is_self_test);
         let none = &Value::Null;
-        let resources = RedfishResources {
+        let resources = VendorProfileRedfishInputs {
             root: none,
             system: &resource,
             service: none,

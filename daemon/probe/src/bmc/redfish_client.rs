@@ -20,7 +20,7 @@ use std::time::Duration;
 use tiebeam_devices::check_result::{
     self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
 };
-use tiebeam_devices::device_config::BmcConnection;
+use tiebeam_devices::device_config::BmcConnectionSettings;
 
 /// Maximum size of a response. The largest system resource in recordings of real BMCs is about 2%
 /// of this limit.
@@ -57,14 +57,14 @@ impl From<&Value> for RedfishRequestBody {
 
 /// A reconnecting HTTPS connection that accepts only one server key.
 struct PinnedConnection {
-    bmc: BmcConnection,
+    bmc: BmcConnectionSettings,
     address: SocketAddr,
     key: String,
     timeout: Duration,
     open: Option<SendRequest<Body>>,
     /// The authentication header.
     login: Option<(&'static str, String)>,
-    /// The URL at which the session is deleted.
+    /// The URL of the Redfish session. A DELETE request to this URL logs out.
     session: Option<String>,
 }
 
@@ -376,8 +376,11 @@ impl<'a> RedfishClient<'a> {
         self.link.send(method, path, body).await
     }
 
-    /// Reads a task. Call `get` first, which logs in. A task monitor may signal a running task by
-    /// its HTTP status alone, and BMCs return all kinds of errors for an expired task.
+    /// Reads a Redfish task. This method does not log in, so call `get` first.
+    ///
+    /// A 202 response without `TaskState` counts as a running task, because a task monitor may
+    /// signal that by its HTTP status alone. Only 401 and 503 count as errors, because BMCs return
+    /// all kinds of error statuses for an expired task.
     pub async fn get_task(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
         let answer = self.link.get_with_redirects(path).await?;
         match answer.status() {
@@ -432,8 +435,8 @@ impl<'a> RedfishClient<'a> {
                     format!("the BMC has no session free: {}", self.describe_response(&answer));
                 return Err(DeviceCheckFailureKind::Failed.into_failure(why));
             }
-            // HTTP Basic has already been denied, so the password may be wrong regardless of this
-            // status.
+            // Record a denied login even if the status is not 401. HTTP Basic has already been
+            // denied, so the password may be wrong.
             return Err(match answer.status() {
                 StatusCode::UNAUTHORIZED => self.record_denial(""),
                 _ => self.record_denial(&format!(

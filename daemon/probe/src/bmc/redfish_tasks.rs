@@ -40,7 +40,8 @@ async fn parse_task_or_job(
     let task = bmc.vendor_profile().parse_task(path, resource);
     let Some(job) = BmcTask::successor_job_path(resource) else { return Ok(task) };
     let job = bmc.vendor_profile().parse_task(path, &client.get_task(job).await?);
-    // If the job is missing, the outcome of the write is unknown.
+    // If the Redfish job that continued the task is missing, the outcome of the firmware write is
+    // unknown. Report the task as failed and unclear.
     Ok(job.or(task.map(|task| BmcTask { phase: BmcTaskPhase::Failed, is_unclear: true, ..task })))
 }
 

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::BmcConnection;
+use tiebeam_devices::device_config::BmcConnectionSettings;
 use tiebeam_proto::canonical::hex;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -112,7 +112,7 @@ fn public_key_pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
 
 /// Connects to the BMC. `limit` is the timeout of the handshake.
 pub async fn connect(
-    bmc: &BmcConnection,
+    bmc: &BmcConnectionSettings,
     address: SocketAddr,
     limit: Duration,
 ) -> Result<UntrustedTlsConnection, DeviceCheckFailure> {

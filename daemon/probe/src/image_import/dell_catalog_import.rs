@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 use tiebeam_devices::firmware::dell_catalog::{self, DellPackage, DellPackageChecksum};
-use tiebeam_devices::firmware::image::{FirmwareImageMetadata, ImageFile};
+use tiebeam_devices::firmware::image::{FirmwareFileNameSizeHash, FirmwareImageMetadata};
 use tiebeam_devices::firmware::image_store_protocol::{
     CatalogSelection, DryRunFirmwarePackage, FirmwareImportResult,
 };
@@ -35,7 +35,7 @@ pub fn has_xml_extension(name: &str) -> bool {
 pub struct DellCatalog<'a> {
     /// The source of the catalog and of its packages.
     pub source: &'a ImageSource,
-    /// The catalog's name in that source.
+    /// The name of the catalog's file within `source`.
     pub name: &'a str,
     /// The catalog's file on this machine.
     pub path: &'a Path,
@@ -124,7 +124,7 @@ impl DellCatalog<'_> {
     /// file is listed.
     pub fn import_file_if_listed(
         &self,
-        file: &ImageFile,
+        file: &FirmwareFileNameSizeHash,
         loaded: &mut FirmwareImportResult,
     ) -> Result<bool, String> {
         let checksums = [DellPackageChecksum::Sha256(file.sha256.clone()), md5_of(file)?];
@@ -150,7 +150,7 @@ impl DellCatalog<'_> {
         &self,
         package: &DellPackage,
         base: Option<&String>,
-    ) -> Result<ImageFile, String> {
+    ) -> Result<FirmwareFileNameSizeHash, String> {
         unpack_archive::check_relative_path(&package.path)?;
         if package.checksums.is_empty() && self.origin.starts_with("http://") {
             return Err("the catalog has no checksum for it, which http:// needs".to_owned());
@@ -179,7 +179,7 @@ impl DellCatalog<'_> {
     fn verify_and_add_image(
         &self,
         mut package: DellPackage,
-        file: &ImageFile,
+        file: &FirmwareFileNameSizeHash,
         loaded: &mut FirmwareImportResult,
     ) -> Result<(), String> {
         if let Some(bytes) = package.bytes.filter(|bytes| *bytes != file.bytes) {
@@ -200,7 +200,7 @@ impl DellCatalog<'_> {
     }
 }
 
-fn md5_of(file: &ImageFile) -> Result<DellPackageChecksum, String> {
+fn md5_of(file: &FirmwareFileNameSizeHash) -> Result<DellPackageChecksum, String> {
     let hash = || -> std::io::Result<DellPackageChecksum> {
         let mut spooled = std::fs::File::open(&file.sha256)?;
         let mut hash = Md5::new();

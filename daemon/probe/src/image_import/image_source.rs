@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use std::io::{BufReader, Write};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
-use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_store_protocol::{ImportRequest, RemoteVolume};
+use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
+use tiebeam_devices::firmware::image_store_protocol::{DirectoryOrS3Volume, FirmwareImportRequest};
 use zip::ZipArchive;
 
 /// The lifetime of a signed URL. It equals the clock skew that S3 tolerates.
@@ -23,8 +23,9 @@ const PAGES_MAX: usize = 1000;
 pub enum ImageSource {
     /// The directory `images.folder`, with symlinks resolved.
     Folder(PathBuf),
-    /// A source without files. It stands in for a plain HTTP server, from which files without a
-    /// known checksum must not be fetched.
+    /// A source from which every fetch fails. It replaces a plain HTTP server when an import looks
+    /// for related files, because files without a known checksum must not be fetched over plain
+    /// HTTP.
     Empty,
     /// A web server. File names are URLs.
     Web(Client),
@@ -36,7 +37,7 @@ pub enum ImageSource {
 
 impl ImageSource {
     /// The source that an import request names.
-    pub fn from_request(request: &ImportRequest) -> Result<ImageSource, String> {
+    pub fn from_request(request: &FirmwareImportRequest) -> Result<ImageSource, String> {
         let client = |url, authority| {
             http_client::client_builder(url, authority)?
                 .build()
@@ -88,7 +89,7 @@ impl ImageSource {
 
     /// Copies one file from the source into the working directory, where it is named by its
     /// SHA-256.
-    pub async fn fetch_file(&self, name: &str) -> Result<ImageFile, String> {
+    pub async fn fetch_file(&self, name: &str) -> Result<FirmwareFileNameSizeHash, String> {
         let failed = |error: std::io::Error| format!("{name}: {error}");
         let mut answer = match self {
             ImageSource::Folder(folder) => {
@@ -197,7 +198,7 @@ fn resolve_within_directory(folder: &Path, name: &str) -> Result<PathBuf, String
     })
 }
 
-fn s3_bucket(volume: &RemoteVolume) -> Option<Bucket> {
+fn s3_bucket(volume: &DirectoryOrS3Volume) -> Option<Bucket> {
     let url = Url::parse(&volume.url).ok()?;
     let mut endpoint = url.join("/").ok()?;
     let (style, name) = match url.path().trim_matches('/') {

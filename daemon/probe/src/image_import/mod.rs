@@ -17,17 +17,19 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
 use tiebeam_devices::firmware::image_metadata::{self, PackagedImageDescription};
-use tiebeam_devices::firmware::image_store_protocol::{FirmwareImportResult, ImportRequest};
+use tiebeam_devices::firmware::image_store_protocol::{
+    FirmwareImportRequest, FirmwareImportResult,
+};
 
 /// Memory limit of this process. An archive declares its own dictionary size, which could be huge.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
 /// Maximum size of a description file, which needs a few hundred bytes for each image.
 const DESCRIPTION_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads an [`ImportRequest`] from standard input, and prints a `Result<FirmwareImportResult,
-/// String>` as JSON.
+/// Reads an [`FirmwareImportRequest`] from standard input, and prints a
+/// `Result<FirmwareImportResult, String>` as JSON.
 pub async fn main() -> ExitCode {
     let limit = Some(MEMORY_BYTES_MAX);
     // This only fails if a lower limit is already in force.
@@ -50,7 +52,7 @@ fn extension(name: &str) -> String {
     name.rsplit_once('.').map(|(_, ending)| ending.to_lowercase()).unwrap_or_default()
 }
 
-async fn import_images(request: &ImportRequest) -> Result<FirmwareImportResult, String> {
+async fn import_images(request: &FirmwareImportRequest) -> Result<FirmwareImportResult, String> {
     let source = ImageSource::from_request(request)?;
     let mut loaded = FirmwareImportResult::default();
     let is_folder = split_path(&request.from).1.is_empty();
@@ -100,13 +102,14 @@ async fn list_package_files(source: &ImageSource, folder: &str) -> Result<Vec<St
 }
 
 enum FirmwareFileOrRepository {
-    File(ImageFile),
-    /// A zip, with the name of the catalog in it.
+    File(FirmwareFileNameSizeHash),
+    /// A zip archive that holds a firmware repository, and the name of the catalog file inside the
+    /// archive.
     Repository(ImageSource, String),
 }
 
 async fn fetch_file_or_repository(
-    request: &ImportRequest,
+    request: &FirmwareImportRequest,
     source: &ImageSource,
     name: &str,
 ) -> Result<FirmwareFileOrRepository, String> {
@@ -135,7 +138,7 @@ async fn fetch_file_or_repository(
 }
 
 async fn import_file(
-    request: &ImportRequest,
+    request: &FirmwareImportRequest,
     source: &ImageSource,
     name: &str,
     opened: FirmwareFileOrRepository,
@@ -161,7 +164,8 @@ async fn import_file(
         let catalog = DellCatalog { source, name, path: Path::new(&file.sha256), origin: name };
         return import_catalog(request, &catalog, loaded).await;
     }
-    // Over plain HTTP only the file with the known checksum can be trusted.
+    // Over plain HTTP, load no accompanying files from the same source. Only the requested file has
+    // a known checksum and can be trusted.
     let nearby = if name.starts_with("http://") { &ImageSource::Empty } else { source };
     match extension(name).as_str() {
         "json" => import_described_files(nearby, name, &file, loaded).await,
@@ -172,7 +176,7 @@ async fn import_file(
 }
 
 async fn import_catalog(
-    request: &ImportRequest,
+    request: &FirmwareImportRequest,
     catalog: &DellCatalog<'_>,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
@@ -188,10 +192,10 @@ async fn import_catalog(
 /// Imports a Dell package with the metadata from a catalog. Searches the catalogs that were loaded
 /// before, and those in the directories above the file.
 async fn import_dell_package(
-    request: &ImportRequest,
+    request: &FirmwareImportRequest,
     source: &ImageSource,
     name: &str,
-    file: &ImageFile,
+    file: &FirmwareFileNameSizeHash,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     let mut catalogs = request.known_catalogs.clone();
@@ -205,12 +209,14 @@ async fn import_dell_package(
         let web = name.contains("://").then(|| ImageSource::for_web_server(name).ok()).flatten();
         let source = web.as_ref().unwrap_or(source);
         // Skip a catalog that has been removed since it was imported.
-        let spooled = match fetch_file_or_repository(&ImportRequest::default(), source, name).await
-        {
-            Ok(FirmwareFileOrRepository::File(spooled)) => spooled,
-            Ok(FirmwareFileOrRepository::Repository(zip, inner)) => zip.fetch_file(&inner).await?,
-            Err(_) => continue,
-        };
+        let spooled =
+            match fetch_file_or_repository(&FirmwareImportRequest::default(), source, name).await {
+                Ok(FirmwareFileOrRepository::File(spooled)) => spooled,
+                Ok(FirmwareFileOrRepository::Repository(zip, inner)) => {
+                    zip.fetch_file(&inner).await?
+                }
+                Err(_) => continue,
+            };
         let catalog = DellCatalog { source, name, path: Path::new(&spooled.sha256), origin: name };
         if catalog.import_file_if_listed(file, loaded)? {
             return Ok(());
@@ -223,7 +229,7 @@ fn add_image(
     loaded: &mut FirmwareImportResult,
     name: String,
     mut fields: serde_json::Value,
-    file: &ImageFile,
+    file: &FirmwareFileNameSizeHash,
 ) -> Result<(), String> {
     if file.bytes == 0 {
         return Err(format!("{} is empty", file.name));
@@ -233,7 +239,7 @@ fn add_image(
     Ok(())
 }
 
-fn read_description_file(file: &ImageFile) -> Result<Vec<u8>, String> {
+fn read_description_file(file: &FirmwareFileNameSizeHash) -> Result<Vec<u8>, String> {
     if file.bytes > DESCRIPTION_BYTES_MAX {
         return Err("a description has at most 1 MiB".to_owned());
     }
@@ -241,7 +247,7 @@ fn read_description_file(file: &ImageFile) -> Result<Vec<u8>, String> {
 }
 
 /// Derives a name from the file name for image `nth` of `count`, if the description gives none.
-fn default_image_name(file: &ImageFile, nth: usize, count: usize) -> String {
+fn default_image_name(file: &FirmwareFileNameSizeHash, nth: usize, count: usize) -> String {
     let stem = file.name.rsplit_once('.').map_or("", |(stem, _)| stem);
     let stem = stem.replace(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c), "-");
     if count == 1 { format!("{stem:.63}") } else { format!("{stem:.58}-{nth}") }
@@ -249,7 +255,7 @@ fn default_image_name(file: &ImageFile, nth: usize, count: usize) -> String {
 
 /// The descriptions in a file, each with the name of its image.
 fn parse_named_descriptions(
-    file: &ImageFile,
+    file: &FirmwareFileNameSizeHash,
 ) -> Result<Vec<(String, PackagedImageDescription)>, String> {
     let all = image_metadata::parse_image_descriptions(&read_description_file(file)?)?;
     all.iter().try_for_each(|one| unpack_archive::check_relative_path(&one.file))?;
@@ -263,7 +269,7 @@ fn parse_named_descriptions(
 async fn import_described_files(
     source: &ImageSource,
     name: &str,
-    file: &ImageFile,
+    file: &FirmwareFileNameSizeHash,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
     for (image, PackagedImageDescription { file, fields, .. }) in parse_named_descriptions(file)? {
@@ -277,7 +283,10 @@ async fn import_described_files(
     Ok(())
 }
 
-fn import_archive(file: &ImageFile, loaded: &mut FirmwareImportResult) -> Result<(), String> {
+fn import_archive(
+    file: &FirmwareFileNameSizeHash,
+    loaded: &mut FirmwareImportResult,
+) -> Result<(), String> {
     let entries = unpack_archive::unpack_package(file)?;
     // Skip hidden files, because macOS adds a hidden copy of each file to an archive.
     let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');

@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 use std::io::{self, Read, Write};
-use tiebeam_devices::firmware::image::ImageFile;
+use tiebeam_devices::firmware::image::FirmwareFileNameSizeHash;
 use tiebeam_devices::firmware::image_store_protocol::FILE_BYTES_MAX;
 use tiebeam_proto::canonical::hex;
 
@@ -33,19 +33,22 @@ impl ImageSpoolWriter {
     }
 
     /// Spools the entire content of a reader.
-    pub fn spool_from_reader(name: &str, reader: &mut impl Read) -> io::Result<ImageFile> {
+    pub fn spool_from_reader(
+        name: &str,
+        reader: &mut impl Read,
+    ) -> io::Result<FirmwareFileNameSizeHash> {
         let mut spool = ImageSpoolWriter::new()?;
         io::copy(reader, &mut spool)?;
         spool.finish(name)
     }
 
     /// Renames the file to its SHA-256, and returns its metadata.
-    pub fn finish(self, name: &str) -> io::Result<ImageFile> {
+    pub fn finish(self, name: &str) -> io::Result<FirmwareFileNameSizeHash> {
         let sha256 = hex(&self.hash.finalize());
         std::fs::rename(TEMP_FILE_NAME, &sha256)?;
         let name =
             tiebeam_devices::check_result::sanitize_line(name.rsplit('/').next().unwrap_or(name));
-        Ok(ImageFile { name, bytes: self.bytes, sha256 })
+        Ok(FirmwareFileNameSizeHash { name, bytes: self.bytes, sha256 })
     }
 }
 

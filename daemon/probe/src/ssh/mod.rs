@@ -116,7 +116,8 @@ pub fn quote_command_line(argv: &[String]) -> String {
     Vec::from_iter(argv.iter().map(|word| shell_quote(word))).join(" ")
 }
 
-/// The option that puts the cheap key exchange first among those that the site allows for a host.
+/// Builds an ssh `KexAlgorithms` option that lists the key exchange algorithms that the site allows
+/// for `host`. `CHEAP_EXCHANGE`, which needs little CPU time, comes first if it is allowed.
 async fn cheap_key_exchange_option(host: &str) -> Option<String> {
     let mut ssh = subprocess::new_command("ssh");
     ssh.args(["-G", "--", host]);
@@ -198,7 +199,7 @@ pub async fn run_script(
         ssh.stdin(key).args(["-oIdentitiesOnly=yes", "-i/dev/stdin"]);
     }
     ssh.args(user.map(|user| format!("-l{user}")));
-    // The login shell may be csh or fish.
+    // Run the script with `sh` explicitly, because the login shell may be csh or fish.
     let line =
         format!("exec sh -c {}", shell_quote(&format!("echo {}; {script}", GREETING.trim())));
     let ended = invoke_ssh(ssh, target, &line, limit).await?;

@@ -7,7 +7,7 @@ use crate::action_output::{ActCompletion, print_progress};
 use soap_session::{SoapXmlFragment, VcenterSession, object_reference_xml};
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity, ProbeTarget};
-use tiebeam_devices::probe_protocol::{DeviceCredentials, DeviceReport};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DeviceCredentials};
 use tiebeam_devices::vcenter::VcenterHost;
 
 const HOST: &str = "HostSystem";
@@ -19,7 +19,7 @@ pub async fn query_hosts(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     name: Option<&str>,
-) -> Result<DeviceReport, DeviceCheckFailure> {
+) -> Result<DeviceCheckReport, DeviceCheckFailure> {
     let mut session = VcenterSession::log_in(target, logins, name.is_none()).await?;
     let hosts = match name {
         Some(name) => fetch_host_details(&mut session, name).await.map(|one| vec![one]),
@@ -27,10 +27,10 @@ pub async fn query_hosts(
     };
     let pins = DeviceTrustPins { bmc: Some(session.key.clone()), ..DeviceTrustPins::default() };
     session.log_out().await;
-    Ok(DeviceReport {
+    Ok(DeviceCheckReport {
         hosts: hosts?.into_iter().map(|(_, host)| host).collect(),
         pins,
-        ..DeviceReport::default()
+        ..DeviceCheckReport::default()
     })
 }
 

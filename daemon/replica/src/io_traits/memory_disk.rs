@@ -57,8 +57,9 @@ pub enum CrashMode {
     LoseAll,
     /// The power failed after everything had reached the platter.
     KeepAll,
-    /// The power failed during write-back. The seed selects the subset of sectors and the prefix of
-    /// name changes that reached the disk.
+    /// The power failed during write-back. The value is a random seed. It selects which unsynced
+    /// sectors reached the disk, and how many of the unsynced directory changes did so, in their
+    /// original order.
     Random(u64),
 }
 

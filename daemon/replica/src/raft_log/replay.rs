@@ -75,8 +75,8 @@ impl ReplayedLog {
 
     fn apply_entry(&mut self, entry: RaftLogEntry) -> bool {
         if entry.index <= self.floor.index {
-            // This entry overwrites entries whose segment was compacted, so a snapshot covers this
-            // entry too. The log then begins after this entry.
+            // This entry replaces an entry in a segment that compaction has deleted, so a snapshot
+            // already covers it. Make the replayed log begin after this entry.
             self.floor = entry.position();
             self.entries.clear();
             return entry.index > 0;

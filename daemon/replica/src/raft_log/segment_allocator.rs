@@ -14,8 +14,9 @@ use std::ops::Range;
 /// Bytes of zeros that one preallocation step writes and syncs. A batch that arrives meanwhile
 /// waits for one step, about a millisecond.
 const FILL_BYTES: usize = 1 << 20;
-/// Zeros per write. Linux caches a file in folios as large as its writes, and ext4 walks all blocks
-/// of a folio at each later append and sync.
+/// The buffer for one write of zeros. It is small because Linux caches a file in folios (groups of
+/// pages) as large as the writes, and ext4 walks all blocks of a folio at each later append and
+/// sync.
 static ZEROS: [u8; 16 << 10] = [0; _];
 /// Maximum number of spare files. Further ones are removed.
 const SPARES_MAX: usize = 2;
@@ -45,8 +46,9 @@ pub(crate) struct RaftSegmentAllocator {
     segment_bytes: u64,
     spares: Vec<String>,
     filling: Option<PartlyFilledRaftSegment>,
-    /// Prepared segments, in sequence order. At startup there may be two: a preallocated segment,
-    /// and its predecessor if a crash tore the predecessor's first (link) record.
+    /// Prepared segments, in sequence order. Startup may find two of them. This happens if a crash
+    /// tore the first record (the link record) of one segment when the next segment was already
+    /// preallocated.
     ready: VecDeque<PreparedSegment>,
     next_sequence: u64,
 }
@@ -116,8 +118,8 @@ impl RaftSegmentAllocator {
         let filled = write_zeros(disk, filling.file, filling.filled..filling.filled + chunk_len)
             .and_then(|()| disk.sync(filling.file));
         if let Err(error) = filled {
-            // The next step starts a new file, because the content is unknown after a failed sync.
-            // On a full disk the space is needed elsewhere.
+            // Delete the file, because its content is unknown after a failed sync, and because a
+            // full disk needs the space for other data. The next call starts a new file.
             disk.close(filling.file);
             let _ = disk.remove(&filling.path);
             return Err(error);

@@ -175,13 +175,13 @@ fn chained_checksum(generation: u64, chain: u32, rest: &[u8]) -> u32 {
 }
 
 /// Appends records to a buffer and chains their checksums.
-pub(crate) struct RecordEncoder<'a> {
+pub(crate) struct RaftLogRecordEncoder<'a> {
     pub buffer: &'a mut Vec<u8>,
     pub generation: u64,
     pub chain: u32,
 }
 
-impl RecordEncoder<'_> {
+impl RaftLogRecordEncoder<'_> {
     pub(crate) fn push_record(
         &mut self,
         kind: RaftLogRecordKind,
@@ -219,8 +219,9 @@ pub(crate) struct RaftSegmentLink {
     /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
-    /// A random number. Without it, rewriting a torn link record with the same content would make
-    /// the discarded records that follow valid again.
+    /// A random number that makes each write of a link record different. Otherwise, rewriting a
+    /// torn link record would reproduce its checksum, and the discarded records after it would
+    /// become valid again.
     pub nonce: u64,
     /// The hard state at the start of the segment, so that recovery does not need the older
     /// segments.
@@ -310,7 +311,7 @@ mod tests {
     #[test]
     fn a_record_is_valid_only_in_its_generation_and_behind_its_predecessor() {
         let mut buffer = Vec::new();
-        let mut encoder = RecordEncoder { buffer: &mut buffer, generation: 5, chain: 11 };
+        let mut encoder = RaftLogRecordEncoder { buffer: &mut buffer, generation: 5, chain: 11 };
         encoder.push_record(RaftLogRecordKind::Entry(EntryKind::Normal), 3, 2, b"payload");
         assert_eq!(encoder.chain, read_u32(&buffer, 0));
         let header = RaftLogRecordHeader::decode(&buffer);

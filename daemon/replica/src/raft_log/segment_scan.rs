@@ -188,7 +188,7 @@ impl LogScan {
         file: OpenFileHandle,
         found: &mut ScannedSegment,
     ) -> Result<Result<(), (String, u64, CorruptionReason)>, DiskError> {
-        let mut window = ReadWindow::new(file, found.file_len);
+        let mut window = RaftLogReadBuffer::new(file, found.file_len);
         while let Some(header) = window.bytes_at(disk, found.end, RECORD_HEADER)? {
             let header = RaftLogRecordHeader::decode(header);
             let record_bytes = header.record_len();
@@ -250,7 +250,7 @@ impl LogScan {
                 continue;
             }
             let file = disk.open(&found.path, OpenMode::Read)?;
-            let mut window = ReadWindow::new(file, found.file_len);
+            let mut window = RaftLogReadBuffer::new(file, found.file_len);
             let torn = window.torn_tail_len(disk, found.end);
             disk.close(file);
             let torn = torn?;
@@ -297,16 +297,16 @@ fn has_unsupported_format<D: Disk>(disk: &mut D, file: OpenFileHandle) -> Result
 }
 
 /// A read buffer that holds a range of a file.
-struct ReadWindow {
+struct RaftLogReadBuffer {
     file: OpenFileHandle,
     file_len: u64,
     start: u64,
     buffer: Vec<u8>,
 }
 
-impl ReadWindow {
-    fn new(file: OpenFileHandle, file_len: u64) -> ReadWindow {
-        ReadWindow { file, file_len, start: 0, buffer: Vec::new() }
+impl RaftLogReadBuffer {
+    fn new(file: OpenFileHandle, file_len: u64) -> RaftLogReadBuffer {
+        RaftLogReadBuffer { file, file_len, start: 0, buffer: Vec::new() }
     }
 
     /// Returns `length` bytes at `offset`, or `None` if the file is too short.

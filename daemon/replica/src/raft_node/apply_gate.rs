@@ -1,5 +1,6 @@
-//! Releases committed entries for apply. A conf change waits until its commit index is on disk,
-//! because a voter that removes its only peer cannot learn that index again.
+//! Decides when committed entries may be applied. A conf change is applied only once the commit
+//! index that covers it is on disk. Otherwise a voter that removed its only peer and then crashed
+//! would have no node from which to learn that commit index again.
 
 use super::{RaftNode, RaftNodeOutput, memory_storage};
 use crate::log_types::{EntryKind, RaftLogEntry};
@@ -35,7 +36,8 @@ impl RaftNode {
         }
     }
 
-    /// Releases the held entries that were waiting for batches up to `group`.
+    /// Emits the committed entries that were held back until a log write batch numbered `group` or
+    /// lower was persisted.
     pub(super) fn release_held_entries(&mut self, group: u64) {
         while self.held_entries.front().is_some_and(|(waits, _)| *waits <= group) {
             if let Some((_, entries)) = self.held_entries.pop_front() {

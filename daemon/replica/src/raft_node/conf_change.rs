@@ -50,8 +50,9 @@ impl RaftNode {
         let membership = self.membership.clone();
         self.outputs.push(RaftNodeOutput::MembersChanged { index, membership });
         if self.is_leader() && !self.membership.voters.contains(&self.settings.raft_id) {
-            // This node was elected with its own removal in its log. Raft would keep leading, and
-            // panic after the next write.
+            // Step down, because this node has just applied its own removal, which was already in
+            // its log when it was elected. Otherwise raft would keep it as leader, and panic after
+            // the next write.
             self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
         }
     }

@@ -52,8 +52,8 @@ pub enum RaftNodeInput {
     PersistFailed,
     /// All entries up to `index` are applied (or a snapshot at `index` is installed).
     Applied { index: u64 },
-    /// The entry of kind `Conf` at `index` was applied; to be sent before the `Applied` that
-    /// covers it.
+    /// The `Conf` entry at `index` was applied. The caller must send this input before any
+    /// `Applied` input that includes `index`.
     ConfApplied {
         /// Index of the entry.
         index: u64,
@@ -101,9 +101,10 @@ pub enum RaftNodeInput {
     /// Sets whether this node may become leader. A node that lacks acknowledged history records
     /// must not become leader.
     Electable(bool),
-    /// Sets this node's leader priority above the default. The node denies its vote to a candidate
-    /// with a lower priority, unless the candidate has more entries. This node therefore wins
-    /// whenever its vote is needed. The priority has no effect while the node is not electable.
+    /// Sets how far this node's election priority is above the default. The node denies its vote to
+    /// a candidate with a lower priority, unless the candidate has more log entries. So this node
+    /// wins the election if such candidates cannot reach a majority without its vote. The priority
+    /// has no effect while the node is not electable.
     Priority(u32),
 }
 
@@ -146,7 +147,7 @@ pub enum RaftNodeOutput {
     /// Whether the log's disk is stalled. If so, this node's proposals may not be in any other log.
     LogStalled(bool),
     /// Role, term or leader changed.
-    Role(RoleReport),
+    Role(RaftRoleTermAndLeader),
     /// Raft's membership changed.
     MembersChanged {
         /// Index of the entry or snapshot that changed the membership.
@@ -154,10 +155,11 @@ pub enum RaftNodeOutput {
         /// The new membership.
         membership: Membership,
     },
-    /// The leader sent a snapshot. Fetch the chunks listed in `manifest`, make them durable, and
-    /// restore the state from them. Then pass the following [`RaftNodeOutput::Persist`] with the
-    /// number `group` to the log writer, and send [`RaftNodeInput::Applied`]. On failure, do none
-    /// of this and restart the node.
+    /// The leader sent a snapshot. The caller must fetch the chunks listed in `manifest`, make them
+    /// durable, and restore the state from them. Only then may the caller pass the next
+    /// [`RaftNodeOutput::Persist`], whose batch number is `group`, to the log writer and send
+    /// [`RaftNodeInput::Applied`]. If fetching or restoring fails, the caller must skip the
+    /// remaining steps and restart the node.
     InstallSnapshot {
         /// Number of the batch that replaces the log with the snapshot.
         group: u64,
@@ -173,7 +175,7 @@ pub enum RaftNodeOutput {
     SnapshotWanted {
         /// Raft id of the peer that needs the snapshot.
         peer: u64,
-        /// The minimum index of the snapshot.
+        /// The log index that the snapshot must at least cover.
         index: u64,
     },
     /// The node has halted permanently. It sends, acknowledges and proposes nothing further.
@@ -214,8 +216,9 @@ pub enum RaftHaltReason {
         /// Last index in the log.
         last: u64,
     },
-    /// The leader has another entry at an index that this node knows to be committed. A voter that
-    /// had acknowledged the entry has lost it, as after the revert of a virtual machine.
+    /// The leader's log has a different entry at an index that this node knows to be committed. A
+    /// voter must have lost the committed entry after acknowledging it, for example because its
+    /// virtual machine was reverted.
     LogsDiffer {
         /// The index of the entry.
         index: u64,
@@ -233,7 +236,7 @@ pub enum Role {
 
 /// Role, term and leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RoleReport {
+pub struct RaftRoleTermAndLeader {
     /// This node's role.
     pub role: Role,
     /// The current term.
@@ -292,7 +295,7 @@ pub struct RaftNodeStatus {
     /// This node's raft id.
     pub id: u64,
     /// Role, term, leader.
-    pub role: RoleReport,
+    pub role: RaftRoleTermAndLeader,
     /// The members.
     pub membership: Membership,
     /// The highest index known to be committed.

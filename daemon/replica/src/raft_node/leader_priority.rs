@@ -27,8 +27,9 @@ impl RaftNode {
         self.raw.raft.set_priority(i64::from(priority));
     }
 
-    /// Passes a message to raft. This node's leader priority is ignored for a vote request that
-    /// belongs to a leadership transfer, or whose log ends in a later term.
+    /// Passes a message to raft. This node's leader priority is ignored for a vote request in two
+    /// cases: the request belongs to a leadership transfer, or the candidate's log ends in a later
+    /// term than this node's log.
     pub(super) fn step_raft(&mut self, message: Message) -> raft::Result<()> {
         let kind = message.get_msg_type();
         let is_vote_request =

@@ -62,7 +62,8 @@ impl MemStorage {
         self.entries.extend(entries);
     }
 
-    /// Drops the entries up to `index`. The position of the last dropped entry becomes the floor.
+    /// Drops the entries up to `index`, and stores the index and term of the last dropped entry in
+    /// `floor`.
     pub(super) fn compact(&mut self, index: u64) {
         while self.entries.front().is_some_and(|entry| entry.index <= index) {
             if let Some(entry) = self.entries.pop_front() {

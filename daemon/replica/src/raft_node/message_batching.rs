@@ -1,10 +1,10 @@
-//! Batches the leader's messages, because each one wakes every follower.
+//! Batches the leader's messages, because each message wakes every follower.
 //!
-//! **Proposals are sent in rounds.** While one round is being replicated to a majority, the shell
-//! queues new proposals. It submits them together as the next round, which costs one message, one
-//! write and one sync.
+//! **Proposals are sent in rounds.** While one round is being replicated to a majority, the code
+//! that drives the raft node (the caller) queues new proposals. The caller submits them together as
+//! the next round, which costs one message, one write and one sync.
 //!
-//! **The commit index is sent with the next entries.** If no entries follow soon, the shell asks
+//! **The commit index is sent with the next entries.** If no entries follow soon, the caller asks
 //! for a separate message. The last commit index sent is tracked per member, so that it can be
 //! resent to a member that missed it.
 

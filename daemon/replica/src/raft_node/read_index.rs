@@ -7,7 +7,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Maximum number of rounds in flight. A new round can start before earlier ones are answered.
+/// The maximum number of unanswered read index requests (rounds). A new request can be sent before
+/// earlier ones are answered.
 const ROUNDS_MAX: usize = 4;
 
 #[derive(Debug)]

@@ -38,8 +38,8 @@ impl RaftNode {
         }
         let committed = ready.take_committed_entries();
         if committed.iter().any(memory_storage::is_conf_change) {
-            // Sync the commit index of a conf change. A voter that removes its only peer cannot
-            // learn that index again.
+            // Sync the batch, so that the conf change's commit index is durable. A voter that
+            // removes its only peer would have no one to learn that index from after a crash.
             batch.must_sync = true;
         }
         let read_states = ready.take_read_states();
@@ -125,7 +125,7 @@ impl RaftNode {
             StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
             StateRole::Leader => Role::Leader,
         };
-        let report = RoleReport { role, term: raft.term, leader: self.leader() };
+        let report = RaftRoleTermAndLeader { role, term: raft.term, leader: self.leader() };
         if report != self.role {
             if report.leader != self.role.leader {
                 self.reads.requeue_in_flight_reads();

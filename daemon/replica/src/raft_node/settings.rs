@@ -92,7 +92,8 @@ impl RaftNodeSettings {
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
-            // The commit index travels with the next entries, or by `SendCommit`.
+            // Do not broadcast each new commit index. Followers get it with the next appended
+            // entries, or through the `SendCommit` input.
             skip_bcast_commit: true,
             read_only_option: raft::ReadOnlyOption::Safe,
             ..raft::Config::default()

@@ -50,7 +50,7 @@ pub struct RenewalRequest {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum RenewalError {
+pub enum NodeCertRenewalError {
     /// A certificate or key cannot be read, made or written.
     #[error("a certificate cannot be created or stored")]
     Certificate(#[source] CaError),
@@ -119,9 +119,12 @@ fn log_warnings_daily(engine: &Engine, polls: u32) {
     }
 }
 
-fn parse_first_certificate(pem: &str, which: &'static str) -> Result<CertSummary, RenewalError> {
-    let all = summaries_from_pem(pem).map_err(|_| RenewalError::Foreign(which))?;
-    all.into_iter().next().ok_or(RenewalError::Foreign(which))
+fn parse_first_certificate(
+    pem: &str,
+    which: &'static str,
+) -> Result<CertSummary, NodeCertRenewalError> {
+    let all = summaries_from_pem(pem).map_err(|_| NodeCertRenewalError::Foreign(which))?;
+    all.into_iter().next().ok_or(NodeCertRenewalError::Foreign(which))
 }
 
 /// The hosts at which this node is reachable, according to its node settings and the cluster
@@ -147,8 +150,9 @@ fn lacks_host(certificate: &CertSummary, hosts: &[String]) -> bool {
     })
 }
 
-async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
-    let read = |name| ca::read_certificate(&engine.data, name).map_err(RenewalError::Certificate);
+async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
+    let read =
+        |name| ca::read_certificate(&engine.data, name).map_err(NodeCertRenewalError::Certificate);
     let old = parse_first_certificate(&read(ca::NODE_CERTIFICATE)?, "present")?;
     let hosts = own_host_names(engine);
     if !ca::is_renewal_due(&old, wall_now()) && !lacks_host(&old, &hosts) {
@@ -156,33 +160,35 @@ async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
     }
     ensure_clock_trusted(engine)?;
     let key = &engine.keys.node_key;
-    let request =
-        RenewalRequest { request: ca::create_csr(key).map_err(RenewalError::Certificate)?, hosts };
+    let request = RenewalRequest {
+        request: ca::create_csr(key).map_err(NodeCertRenewalError::Certificate)?,
+        hosts,
+    };
     let pem = match engine.is_master() {
         true => issue_member_certificate(engine, engine.identity.raft_id(), &request)?,
         false => {
             let response = request_certificate(&engine.cluster, &request).await;
-            String::from_utf8_lossy(&response.map_err(RenewalError::Remote)?).into_owned()
+            String::from_utf8_lossy(&response.map_err(NodeCertRenewalError::Remote)?).into_owned()
         }
     };
     let new = parse_first_certificate(&pem, "new")?;
     let Identity { cluster_id, node_id, incarnation, .. } = &engine.identity;
     let own = CertSubjectIdentity::Node { node_id: *node_id, incarnation: *incarnation };
     if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
-        return Err(RenewalError::Foreign("new"));
+        return Err(NodeCertRenewalError::Foreign("new"));
     }
     let authority = read(ca::CA_CERTIFICATE)?;
-    engine.peer_tls.replace(&pem, key, &authority).map_err(RenewalError::Peers)?;
+    engine.peer_tls.replace(&pem, key, &authority).map_err(NodeCertRenewalError::Peers)?;
     ca::write_certificate(&engine.data, ca::NODE_CERTIFICATE, &pem)
-        .map_err(RenewalError::Certificate)?;
+        .map_err(NodeCertRenewalError::Certificate)?;
     served_certificate::reload_certificates(engine);
     tracing::info!(until = %new.not_after, before = %old.not_after, "certificate renewed");
     Ok(())
 }
 
-fn ensure_clock_trusted(engine: &Engine) -> Result<(), RenewalError> {
+fn ensure_clock_trusted(engine: &Engine) -> Result<(), NodeCertRenewalError> {
     match engine.cluster.clocks.is_suspect(&engine.applied.state()) {
-        true => Err(RenewalError::ClockSuspect),
+        true => Err(NodeCertRenewalError::ClockSuspect),
         false => Ok(()),
     }
 }
@@ -190,9 +196,9 @@ fn ensure_clock_trusted(engine: &Engine) -> Result<(), RenewalError> {
 /// Fails if `now` is before the CA certificate's validity. The clock is then behind, as after a
 /// boot without an RTC battery, and a new certificate could be expired as soon as the clock is
 /// corrected.
-fn check_ca_not_before(authority: &CertSummary, now: Time) -> Result<(), RenewalError> {
+fn check_ca_not_before(authority: &CertSummary, now: Time) -> Result<(), NodeCertRenewalError> {
     match now < authority.not_before {
-        true => Err(RenewalError::ClockBehind(authority.not_before)),
+        true => Err(NodeCertRenewalError::ClockBehind(authority.not_before)),
         false => Ok(()),
     }
 }
@@ -202,21 +208,21 @@ fn check_ca_not_before(authority: &CertSummary, now: Time) -> Result<(), Renewal
 /// the replicated state.
 ///
 /// # Errors
-/// [`RenewalError`]: this node cannot sign, or the key differs from the member's key in the
+/// [`NodeCertRenewalError`]: this node cannot sign, or the key differs from the member's key in the
 /// replicated state.
 pub fn issue_member_certificate(
     engine: &Engine,
     raft_id: u64,
     request: &RenewalRequest,
-) -> Result<String, RenewalError> {
+) -> Result<String, NodeCertRenewalError> {
     ensure_clock_trusted(engine)?;
     let (public_key, key_hash) =
-        ca::public_key_from_csr(&request.request).map_err(RenewalError::Certificate)?;
+        ca::public_key_from_csr(&request.request).map_err(NodeCertRenewalError::Certificate)?;
     let state = engine.applied.state();
     let (node, _) = state
         .member_by_raft_id(raft_id)
         .filter(|(_, member)| is_same_key(&member.key_hash, &key_hash))
-        .ok_or(RenewalError::NotAMember)?;
+        .ok_or(NodeCertRenewalError::NotAMember)?;
     let entry = state.config.redacted_value(&State::node_path(node)).unwrap_or_default();
     let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
     let node = Identity {
@@ -230,14 +236,15 @@ pub fn issue_member_certificate(
     let address = text("address");
     hosts
         .extend(crate::local::settings::split_host_port(&address).map(|(host, _)| host.to_owned()));
-    let key = engine.keys.ca_private_key().ok_or(RenewalError::NoAuthority)?;
+    let key = engine.keys.ca_private_key().ok_or(NodeCertRenewalError::NoAuthority)?;
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
-    let (ca, now) = (ca.map_err(RenewalError::Certificate)?, wall_now());
+    let (ca, now) = (ca.map_err(NodeCertRenewalError::Certificate)?, wall_now());
     check_ca_not_before(&parse_first_certificate(&ca, "authority's")?, now)?;
-    let authority = CertificateAuthority::new(&ca, key).map_err(RenewalError::Certificate)?;
+    let authority =
+        CertificateAuthority::new(&ca, key).map_err(NodeCertRenewalError::Certificate)?;
     authority
         .issue_node_certificate(&public_key, &node, &hosts, now)
-        .map_err(RenewalError::Certificate)
+        .map_err(NodeCertRenewalError::Certificate)
 }
 
 /// Compares two key hashes, which may be stored with or without the `sha256:` prefix.
@@ -284,9 +291,8 @@ mod tests {
         let authority = parse_first_certificate(&Pki::new().ca, "authority's").expect("it is read");
         assert!(check_ca_not_before(&authority, NOW).is_ok());
         let found = check_ca_not_before(&authority, Time(authority.not_before.0 - 1_000_000));
-        assert!(
-            matches!(found, Err(RenewalError::ClockBehind(begin)) if begin == authority.not_before)
-        );
+        let Err(NodeCertRenewalError::ClockBehind(begin)) = found else { panic!("it is signed") };
+        assert_eq!(begin, authority.not_before);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::state::metrics::CompactionBacklog;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tiebeam_core::replicated_state::{HistoryChain, HistoryDigestChainHead, Member};
+use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
 use tiebeam_core::{State, config_size_limit};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::chain::to_text as text_of;
@@ -306,14 +306,14 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
 
 /// The expected bounds and head of the second hash chain, which hashes record digests, according to
 /// the replicated state.
-pub fn expected_digest_chain(chain: &HistoryChain) -> HistoryDigestChainBounds {
+pub fn expected_digest_chain(chain: &HistoryChainEnds) -> HistoryDigestChainBounds {
     let HistoryDigestChainHead { first, begin, head } = chain.proof;
     HistoryDigestChainBounds { first, begin, last: chain.index, head }
 }
 
 /// Whether the record at the retention floor links to the hash that the replicated state saved when
 /// older records were pruned.
-fn is_oldest_record_chained(engine: &Engine, chain: &HistoryChain) -> bool {
+fn is_oldest_record_chained(engine: &Engine, chain: &HistoryChainEnds) -> bool {
     let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1
         || engine.history.record(chain.floor_index).is_ok_and(|found| found.is_none_or(is_linked))

@@ -93,8 +93,9 @@ fn records_in_period(history: &History, from: Time, to: Time) -> String {
         let (line, is_near) = match history.record(index) {
             Ok(Some(record)) => {
                 let facts = IndexFields::from_json(&record.canonical);
-                // Records are in log order and not in time order, because a master's clock may have
-                // been behind. A record without a time was written by a later version.
+                // A master's clock may have been behind, so log order is not always time order, and
+                // one old record does not end the scan. A record without a time was written by a
+                // later daemon version, and counts as recent.
                 let is_near = facts.ended == 0 || facts.ended >= from.0;
                 let line = String::from_utf8_lossy(&record.canonical).into_owned();
                 ((is_near && facts.begun <= to.0).then_some(line), is_near)

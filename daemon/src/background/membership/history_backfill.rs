@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_proto::report::chain;
 use tiebeamd_store::history::{
-    BackfillOutcome, HistoryError, HistoryHandle, RecordBatch, RecordBatchError,
+    BackfillOutcome, HistoryError, HistoryWriterHandle, RecordBatch, RecordBatchError,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -42,9 +42,11 @@ const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
 pub struct BackfillRequest {
     /// Index of the oldest wanted record.
     pub from: u64,
-    /// Index of the newest wanted record.
+    /// A counter that selects the member to ask. The counter increases with every failure, so that
+    /// another member is tried.
     pub to: u64,
-    /// Selects the member to ask. It increases with every failure, so that another member is tried.
+    /// A counter that selects the member to ask. The counter increases with every failure, so that
+    /// the next request goes to another member.
     pub turn: usize,
 }
 
@@ -108,7 +110,7 @@ impl BackfillPacer {
         self.turn = self.turn.wrapping_add(1);
         let pause = RETRY_DELAY.saturating_mul(1 << self.failures.min(16)).min(RETRY_DELAY_MAX);
         self.failures = self.failures.saturating_add(1);
-        // No member has the raft id 0.
+        // Use 0 as the key for a failure without a member. No real member has the raft id 0.
         (pause, self.logged.insert(member.unwrap_or(0)))
     }
 
@@ -143,7 +145,7 @@ pub async fn run_backfill(engine: Arc<Engine>) {
 /// Fills gaps in the history until the node stops. `fetch` requests a batch from one member, in the
 /// format of [`History::batch`](tiebeamd_store::history::History::batch), and must apply its own
 /// timeout.
-pub async fn fill_gaps<F>(handle: HistoryHandle, fetch: F, stop: CancellationToken)
+pub async fn fill_gaps<F>(handle: HistoryWriterHandle, fetch: F, stop: CancellationToken)
 where
     F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>
         + Send
@@ -163,11 +165,15 @@ where
 }
 
 /// Fetches and stores one batch, and returns the delay before the next one.
-async fn backfill_batch<F>(handle: &HistoryHandle, fetch: &F, pacer: &mut BackfillPacer) -> Duration
+async fn backfill_batch<F>(
+    handle: &HistoryWriterHandle,
+    fetch: &F,
+    pacer: &mut BackfillPacer,
+) -> Duration
 where
     F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>,
 {
-    let wanted = match run_blocking(handle, HistoryHandle::next_missing_range).await {
+    let wanted = match run_blocking(handle, HistoryWriterHandle::next_missing_range).await {
         Some(Ok(Some(wanted))) => wanted,
         Some(Ok(None)) => return pacer.on_idle(),
         Some(Err(error)) => return log_store_error_and_get_delay(&error),
@@ -192,8 +198,8 @@ where
 
 /// Runs file I/O on a blocking thread. Returns `None` if the runtime is shutting down.
 async fn run_blocking<T: Send + 'static>(
-    handle: &HistoryHandle,
-    work: impl FnOnce(&HistoryHandle) -> T + Send + 'static,
+    handle: &HistoryWriterHandle,
+    work: impl FnOnce(&HistoryWriterHandle) -> T + Send + 'static,
 ) -> Option<T> {
     let handle = handle.clone();
     tokio::task::spawn_blocking(move || work(&handle)).await.ok()
@@ -201,7 +207,7 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Decodes, verifies and stores a fetched batch.
 fn store_batch(
-    handle: &HistoryHandle,
+    handle: &HistoryWriterHandle,
     request: BackfillRequest,
     bytes: &[u8],
 ) -> BackfillBatchOutcome {

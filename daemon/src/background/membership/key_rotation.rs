@@ -22,15 +22,17 @@ use tiebeam_core::replicated_state::ClusterKeyStatus;
 /// lost with the node that created it, and creates a new key.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-/// Delay before retrying an earlier key that no member supplied. The key may be permanently lost.
+/// The delay before asking again for an older cluster key that no member could supply. The key may
+/// be permanently lost.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Maximum time that a login waits for a key rotation to finish. It exceeds the time needed to
 /// detect a dead member.
 const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
-/// Waits until no rotation is pending, because the rotation would invalidate a token signed with
-/// the current key. The wait has a timeout, since a short-lived token is better than none.
+/// Waits until no cluster key rotation is pending, because the rotation would invalidate a bearer
+/// token signed with the current key. The wait ends after a timeout, since a token that soon
+/// becomes invalid is better than no token.
 pub async fn wait_for_rotation(engine: &Engine) {
     let is_settled = || {
         let shared_key = &engine.applied.state().shared_key;
@@ -140,7 +142,8 @@ pub fn must_rotate_as_master(engine: &Engine) -> bool {
     engine.is_master() && is_rotation_pending(&engine.applied.state().shared_key)
 }
 
-/// The master's side of a rotation: it creates the key that is due, and activates it.
+/// Performs the master's part of a cluster key rotation: creates a new key when one is needed, and
+/// activates that key.
 pub async fn drive_rotation(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();

@@ -84,7 +84,8 @@ impl PreferredLeaderHandover {
                 "a voter with a higher affinity gets the place"
             );
             engine.proposer.transfer_leadership(Some(next));
-            // A voter that does not take over is tried again only after the same delay.
+            // Reset the tracker, so that if the transfer fails, the voter must again stay ready for
+            // the time `steady` before the next attempt.
             self.ready = PreferredLeaderTracker::default();
         }
     }

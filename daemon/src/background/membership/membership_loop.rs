@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::membership::RaftId;
-use tiebeam_core::membership::{MemberChange, MemberStep};
+use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevel};
 use tiebeam_core::replicated_state::{FEATURE_LEVEL, Member};
 use tokio::task::JoinHandle;
@@ -68,8 +68,9 @@ pub fn build_member_report(engine: &Engine) -> MemberReport {
     }
 }
 
-/// Makes the apply thread send a report after every batch. Callers wait for that report, and waking
-/// another thread for it would add latency.
+/// Makes the apply thread send this member's progress report to the master after every batch of
+/// applied entries. Client calls wait for that report, and waking another thread to send it would
+/// add latency.
 pub fn report_after_each_apply(engine: &Arc<Engine>) {
     let weak = Arc::downgrade(engine);
     engine.applied.set_batch_callback(Box::new(move || {
@@ -243,8 +244,9 @@ impl MembershipReconciler {
     }
 }
 
-/// Raft's priority for a node. The default affinity maps to 0, so that a member which does not know
-/// the affinities yet blocks no election.
+/// Converts a node's affinity (its preference as master) to a raft election priority. The default
+/// affinity maps to 0, so a member that has not learned the affinities yet does not block an
+/// election.
 fn raft_priority(state: &State, node: u32) -> u32 {
     u32::try_from(master_affinity(state, node).saturating_sub(1)).unwrap_or(0)
 }
@@ -276,9 +278,10 @@ fn earlier_joined_successor(
     answering.iter().find(is_candidate).copied().filter(|_| is_refused)
 }
 
-/// The member to transfer leadership to. If a voter refuses this node's connections, that is a
-/// member that joined earlier. If this node may not lead or has a full disk, it is the best-ranked
-/// successor. The successor must be able to lead.
+/// The member to transfer leadership to, if any. Only members that are able to lead are considered.
+/// If a voter denies that this node is a member, the target is a voter that joined before this
+/// node. Otherwise the target is the best-ranked successor, but only if this node may not lead or
+/// has a full disk.
 fn leadership_transfer_target(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
     let mut next = ranked_successors(&engine.cluster, state);
     next.retain(|one| is_eligible_leader(&engine.cluster, state, *one));
@@ -299,7 +302,7 @@ struct LeaderEligibility {
 }
 
 impl LeaderEligibility {
-    /// The initial values match those of a new raft node.
+    /// Starts with the same electability and priority as a new raft node.
     fn new() -> LeaderEligibility {
         LeaderEligibility {
             electable: true,
@@ -312,10 +315,11 @@ impl LeaderEligibility {
     /// Updates this node's electability and priority in raft, and transfers leadership if
     /// necessary.
     ///
-    /// A node with a gap in its history or with affinity 0 must not lead. A higher affinity is
-    /// preferred in elections. A node that some voter does not know yet leads only if no earlier
-    /// member can. A node without its index of recent records (hot index) cannot look up the newest
-    /// jobs, so it leads only if there would otherwise be no master.
+    /// A node with a gap in its history or with master affinity 0 must not lead. Elections prefer a
+    /// node with a higher affinity. If a voter missed this node's join and so does not know it yet,
+    /// this node leads only if no member that joined earlier can. A node without its index of
+    /// recent records (hot index) cannot look up the newest jobs, so it leads only if there would
+    /// otherwise be no master.
     fn update_and_maybe_transfer(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
         let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
         if engine.role.borrow().leader.is_some() {
@@ -399,13 +403,14 @@ async fn advance_membership(engine: Arc<Engine>) {
     }
 }
 
-async fn propose_membership_step(engine: &Engine, step: MemberStep) {
+async fn propose_membership_step(engine: &Engine, step: AutomaticMemberStatusChange) {
     let body = Body::Member(step.clone());
     let result = match &step {
-        MemberStep::Joined { .. } | MemberStep::Supports { .. } => {
-            engine.proposer.propose(body).await
+        AutomaticMemberStatusChange::Joined { .. }
+        | AutomaticMemberStatusChange::Supports { .. } => engine.proposer.propose(body).await,
+        AutomaticMemberStatusChange::Seated { change } => {
+            engine.proposer.propose_conf_change(change, body).await
         }
-        MemberStep::Seated { change } => engine.proposer.propose_conf_change(change, body).await,
     };
     match result {
         Ok(ApplyResult::Stale) => tracing::debug!(?step, "the members have changed meanwhile"),
@@ -422,9 +427,12 @@ async fn raise_feature_level(engine: &Engine, level: u32) {
     }
 }
 
-/// Returns a `Supports` step for the first member whose reported feature level differs from the one
-/// in State.
-fn supported_level_update(cluster: &ClusterHandle, state: &State) -> Option<MemberStep> {
+/// Finds the first member that reports a supported feature level other than the one in State, and
+/// returns the `AutomaticMemberStatusChange::Supports` change that stores the reported level.
+fn supported_level_update(
+    cluster: &ClusterHandle,
+    state: &State,
+) -> Option<AutomaticMemberStatusChange> {
     state.members.iter().find_map(|(node, member)| {
         let level = match *node == cluster.node_id() {
             true => FEATURE_LEVEL,
@@ -434,16 +442,22 @@ fn supported_level_update(cluster: &ClusterHandle, state: &State) -> Option<Memb
         };
         let raft_id = member.raft_id;
         (level != state.member_feature_level(raft_id))
-            .then_some(MemberStep::Supports { raft_id, level })
+            .then_some(AutomaticMemberStatusChange::Supports { raft_id, level })
     })
 }
 
 /// Returns the next membership step that is due. Members change one at a time.
-fn next_membership_step(cluster: &ClusterHandle, state: &State) -> Option<MemberStep> {
+fn next_membership_step(
+    cluster: &ClusterHandle,
+    state: &State,
+) -> Option<AutomaticMemberStatusChange> {
     for (node, member) in &state.members {
         let Some(report) = cluster.last_member_report(member.raft_id) else { continue };
         if member.joining && report.applied > member.since {
-            return Some(MemberStep::Joined { node: *node, raft_id: member.raft_id });
+            return Some(AutomaticMemberStatusChange::Joined {
+                node: *node,
+                raft_id: member.raft_id,
+            });
         }
     }
     // Promote only a learner that responds. An offline voter would raise the quorum without
@@ -456,7 +470,7 @@ fn next_membership_step(cluster: &ClusterHandle, state: &State) -> Option<Member
         return supported_level_update(cluster, state);
     };
     let change = MemberChange::Promote { node: *node, raft_id: member.raft_id };
-    Some(MemberStep::Seated { change })
+    Some(AutomaticMemberStatusChange::Seated { change })
 }
 
 /// Whether a learner is configured as a voter and has caught up enough to be promoted.
@@ -492,8 +506,8 @@ pub async fn poll_member_facts(engine: Arc<Engine>) {
     }
 }
 
-/// Waits until the members' facts are due to be polled again. Returns early if an online member has
-/// no facts yet.
+/// Waits until the members' status data (facts) is due to be polled again. Returns early if this
+/// node has no status data yet for an online member.
 async fn wait_for_next_poll(engine: &Engine) {
     let started = tokio::time::Instant::now();
     loop {

@@ -10,7 +10,7 @@
 
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
-use crate::local::raft_disk::DataDisk;
+use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::exit_fatally;
 use crate::state::raft_thread::ToRaft;
 use bytes::Bytes;
@@ -195,7 +195,7 @@ fn verify_and_install(
     name: &str,
     position: LogPosition,
 ) -> Result<tiebeam_core::State, SnapshotInstallError> {
-    let mut disk = DataDisk::new(data);
+    let mut disk = FilesystemRaftDisk::new(data);
     let read = snapshot::read_and_verify(&mut disk, name);
     let verified = read.and_then(|read| match read.meta.position == position {
         true => Ok(read),

@@ -1,7 +1,7 @@
 //! Delivers one notification to a feed's destination. Errors never include the URL, which may be a
 //! secret.
 
-use super::notification::FeedMessage;
+use super::notification::FeedNotification;
 use crate::engine::Engine;
 use crate::local::wall_clock::wall_now;
 use base64::Engine as _;
@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The destination of a feed, with its secrets decrypted.
-pub struct FeedDestination {
+pub struct NotificationDestination {
     /// The feed's non-secret settings.
     pub feed: NotificationFeedConfig,
     to: Zeroizing<String>,
@@ -34,9 +34,9 @@ pub struct FeedDestination {
     revision: Option<u64>,
 }
 
-impl FeedDestination {
+impl NotificationDestination {
     /// Builds the destination of the feed `name` from the current configuration.
-    pub fn from_config(engine: &Engine, name: &str) -> Result<FeedDestination, String> {
+    pub fn from_config(engine: &Engine, name: &str) -> Result<NotificationDestination, String> {
         let state = engine.applied.state();
         let feed = configured_feeds(&state).remove(name).ok_or("there is no such feed any more")?;
         let decrypt = |field: &str| {
@@ -54,7 +54,7 @@ impl FeedDestination {
         let client = http_client::client_builder(&to, feed.authority.as_deref())?
             .redirect(reqwest::redirect::Policy::none());
         let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
-        Ok(FeedDestination {
+        Ok(NotificationDestination {
             feed,
             to,
             key,
@@ -70,7 +70,7 @@ impl FeedDestination {
     }
 
     /// Delivers a message, and returns once the receiver has accepted it.
-    pub async fn deliver(&self, message: &FeedMessage) -> Result<(), String> {
+    pub async fn deliver(&self, message: &FeedNotification) -> Result<(), String> {
         let sent = async {
             match self.feed.form {
                 FeedFormat::Webhook => self.post_webhook(message, json!(message)).await,
@@ -92,7 +92,7 @@ impl FeedDestination {
 
     async fn post_webhook(
         &self,
-        FeedMessage { id, .. }: &FeedMessage,
+        FeedNotification { id, .. }: &FeedNotification,
         body: Value,
     ) -> Result<(), String> {
         let (body, now_s) = (body.to_string(), wall_now().0 / 1_000_000);
@@ -109,7 +109,7 @@ impl FeedDestination {
         status.is_success().then_some(()).ok_or_else(|| format!("the receiver answers {status}"))
     }
 
-    async fn send_mail(&self, message: &FeedMessage) -> io::Result<()> {
+    async fn send_mail(&self, message: &FeedNotification) -> io::Result<()> {
         let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
         let sender = self.feed.from.as_deref();
         let text = format_mail(sender, &recipients, message);
@@ -130,7 +130,7 @@ impl FeedDestination {
         if status.success() { written } else { Err(io::Error::other(status.to_string())) }
     }
 
-    async fn write_to_file_or_syslog(&self, message: &FeedMessage) -> io::Result<()> {
+    async fn write_to_file_or_syslog(&self, message: &FeedNotification) -> io::Result<()> {
         let line = format!("{}\n", json!(message));
         if *self.to == "syslog" {
             // Priority 30 is the syslog facility `daemon` with the level `info`.
@@ -159,7 +159,7 @@ fn feed_config_revision(state: &State, name: &str) -> Option<u64> {
 
 /// Formats a mail for `sendmail`. RFC 5322 limits a line to 998 bytes, so each recipient gets its
 /// own line and the body is quoted-printable.
-fn format_mail(sender: Option<&str>, recipients: &[&str], message: &FeedMessage) -> String {
+fn format_mail(sender: Option<&str>, recipients: &[&str], message: &FeedNotification) -> String {
     let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
     let body =
         format!("{}\n{}\n", message.plain_text(), message.console_url()).replace('\n', "\r\n");
@@ -179,7 +179,7 @@ fn format_mail(sender: Option<&str>, recipients: &[&str], message: &FeedMessage)
 /// Formats the Slack payload, and escapes user text so that a mention in it cannot notify a whole
 /// channel. Slack interprets `<!channel>`. Mattermost accepts the same format, and interprets
 /// `@channel` and links everywhere except in a code span.
-fn slack_payload(message: &FeedMessage) -> Value {
+fn slack_payload(message: &FeedNotification) -> Value {
     let text = message.text_with_quoted_details(|detail| format!("`{}`", detail.replace('`', "'")));
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     json!({"text": format!("{text}\n{}", message.console_url())})
@@ -187,7 +187,7 @@ fn slack_payload(message: &FeedMessage) -> Value {
 
 /// Formats the Teams payload as an Adaptive Card. It uses a `TextRun`, which unlike a `TextBlock`
 /// is not parsed as Markdown.
-fn teams_payload(message: &FeedMessage) -> Value {
+fn teams_payload(message: &FeedNotification) -> Value {
     let text = json!({"type": "TextRun", "text": message.plain_text()});
     let card = json!({
         "type": "AdaptiveCard",

@@ -6,8 +6,8 @@ mod notification;
 
 use crate::cluster::master_succession;
 use crate::engine::Engine;
-use delivery::FeedDestination;
-use notification::FeedMessage;
+use delivery::NotificationDestination;
+use notification::FeedNotification;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -53,8 +53,8 @@ pub async fn run_feeds(engine: Arc<Engine>) {
         });
         for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
             let FeedSender { sent, task } = running.entry(name.to_string()).or_default();
-            // A sender formats user input, so a panic in it restarts only the sender and not the
-            // node.
+            // Restart a sender whose feed has changed or whose task has ended. Senders format user
+            // input, so a panic in one must not stop the whole node.
             task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
             if task.is_none() {
                 sent.fetch_max(state.feed_cursor(name), Relaxed);
@@ -109,7 +109,7 @@ async fn run_feed_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>
 async fn deliver_next_records(
     engine: &Engine,
     name: &str,
-    receiver: &mut Option<FeedDestination>,
+    receiver: &mut Option<NotificationDestination>,
     sent: &AtomicU64,
 ) -> Result<(), String> {
     let (from, history) = (sent.load(Relaxed) + 1, engine.history.clone());
@@ -119,7 +119,7 @@ async fn deliver_next_records(
     }
     let receiver = match receiver {
         Some(receiver) => receiver,
-        None => receiver.insert(FeedDestination::from_config(engine, name)?),
+        None => receiver.insert(NotificationDestination::from_config(engine, name)?),
     };
     // Get the history's gaps before reading it. The read skips gaps, and a gap that is filled right
     // after the read would go unnoticed.
@@ -139,7 +139,7 @@ async fn deliver_next_records(
             return Err(format!("records {from} to {last} are not on the master yet"));
         }
         return receiver
-            .deliver(&FeedMessage::for_deleted_records(engine, from, last))
+            .deliver(&FeedNotification::for_deleted_records(engine, from, last))
             .await
             .map(|()| sent.store(last, Relaxed));
     }
@@ -149,15 +149,15 @@ async fn deliver_next_records(
         sent.store(to, Relaxed);
     }
     for archived in records {
-        // The feed has changed, but this task is replaced only at the next poll. Leave newer
-        // records for the new destination.
+        // Stop if the feed's configuration has changed. This task is replaced only at the next
+        // poll, and the remaining records must go to the new destination.
         if !receiver.is_config_unchanged(&engine.applied.state(), name) {
             break;
         }
         let record = serde_json::from_slice(&archived.canonical).unwrap_or_default();
         if receiver.feed.what.matches(&record) {
             receiver
-                .deliver(&FeedMessage::from_record(engine, archived.link.index, &record))
+                .deliver(&FeedNotification::from_record(engine, archived.link.index, &record))
                 .await?;
         }
         sent.store(archived.link.index, Relaxed);
@@ -170,7 +170,7 @@ async fn deliver_next_records(
 /// # Errors
 /// The reason why the delivery failed.
 pub async fn send_test_notification(engine: &Engine, name: &str, job: &str) -> Result<(), String> {
-    FeedDestination::from_config(engine, name)?
-        .deliver(&FeedMessage::for_feed_test(engine, name, job))
+    NotificationDestination::from_config(engine, name)?
+        .deliver(&FeedNotification::for_feed_test(engine, name, job))
         .await
 }

@@ -9,7 +9,7 @@ use tiebeam_proto::record::JobRecord;
 
 /// A notification that is sent to a feed's receiver.
 #[derive(Serialize)]
-pub struct FeedMessage {
+pub struct FeedNotification {
     /// The message id, which stays the same when the message is redelivered.
     pub id: String,
     #[serde(rename = "type")]
@@ -21,13 +21,13 @@ pub struct FeedMessage {
     pub title: String,
 }
 
-impl FeedMessage {
+impl FeedNotification {
     fn new(
         engine: &Engine,
         (id, kind): (String, &str),
         mut data: Value,
         title: &str,
-    ) -> FeedMessage {
+    ) -> FeedNotification {
         let cluster = &engine.applied.state().cluster.name;
         // A restored cluster reuses record numbers, so the id includes the incarnation.
         let incarnation = engine.applied.state().cluster.incarnation;
@@ -40,24 +40,24 @@ impl FeedMessage {
         data["cluster"] = json!(cluster);
         let (timestamp, title) =
             (json!(engine.proposer.wall_now()), sanitize_line(&format!("{cluster}: {title}")));
-        FeedMessage { id, kind: kind.to_owned(), timestamp, data, title }
+        FeedNotification { id, kind: kind.to_owned(), timestamp, data, title }
     }
 
     /// Builds the message for the record of a job or an event.
-    pub fn from_record(engine: &Engine, index: u64, record: &Value) -> FeedMessage {
+    pub fn from_record(engine: &Engine, index: u64, record: &Value) -> FeedNotification {
         let text = |key: &str| record[key].as_str().unwrap_or_default();
         let pick =
             |keys: &[&str]| Value::from_iter(keys.iter().map(|key| (*key, record[key].clone())));
         if let Some(event) = record["event"].as_str() {
             let node =
                 record["node"].as_u64().map(|node| format!(" on node {node}")).unwrap_or_default();
-            let message = FeedMessage::new(
+            let message = FeedNotification::new(
                 engine,
                 (index.to_string(), &format!("event.{event}")),
                 pick(&["node", "text"]),
                 &format!("{event}{node}"),
             );
-            return FeedMessage { timestamp: record["time"].clone(), ..message };
+            return FeedNotification { timestamp: record["time"].clone(), ..message };
         }
         let mut data = pick(&["job", "name", "kind", "user", "outcome", "reason"]);
         data["error"] = record["result"]["result_desc"].clone();
@@ -72,27 +72,32 @@ impl FeedMessage {
             text("user"),
             text("outcome")
         );
-        let message = FeedMessage::new(
+        let message = FeedNotification::new(
             engine,
             (index.to_string(), &format!("job.{}", text("outcome"))),
             data,
             &title,
         );
-        FeedMessage { timestamp: record["stages"]["finished"].clone(), ..message }
+        FeedNotification { timestamp: record["stages"]["finished"].clone(), ..message }
     }
 
     /// Builds the message for records that were deleted before they were sent. Its id is the last
     /// deleted index, which no other message can use.
-    pub fn for_deleted_records(engine: &Engine, from: u64, to: u64) -> FeedMessage {
+    pub fn for_deleted_records(engine: &Engine, from: u64, to: u64) -> FeedNotification {
         let title = format!("records {from} to {to} were deleted before this feed sent them");
-        FeedMessage::new(engine, (to.to_string(), "gap"), json!({"from": from, "to": to}), &title)
+        FeedNotification::new(
+            engine,
+            (to.to_string(), "gap"),
+            json!({"from": from, "to": to}),
+            &title,
+        )
     }
 
     /// Builds the test notification that the job `feed_test` sends. Dots in the job id are
     /// replaced, because the Standard Webhooks specification allows no dot in a message id.
-    pub fn for_feed_test(engine: &Engine, feed: &str, job: &str) -> FeedMessage {
+    pub fn for_feed_test(engine: &Engine, feed: &str, job: &str) -> FeedNotification {
         let id = format!("test-{}", job.replace('.', "-"));
-        FeedMessage::new(
+        FeedNotification::new(
             engine,
             (id, "test"),
             json!({"job": job}),

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::report;
 use tiebeamd_store::blobs::is_digest;
-use tiebeamd_store::blobs::job_references::BlobRefs;
+use tiebeamd_store::blobs::job_references::JobsReferencingBlob;
 use tokio::time::Instant;
 
 /// The poll interval, and the first backoff for a blob that no member accepts.
@@ -29,8 +29,8 @@ const REVIEW_EVERY: Duration = Duration::from_secs(600);
 /// Longest wait for members to fetch one blob.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The retry schedule of under-replicated blobs, by digest. The node that detected a missing copy
-/// retries, even if another holder of the blob has a lower raft id.
+/// The retry schedule of under-replicated blobs, by digest. Normally the holder with the lowest
+/// raft id repairs a blob, but a node that detected a missing copy retries the repair itself.
 #[derive(Debug, Default)]
 struct BlobRepairSchedule(BTreeMap<String, RepairBackoff>);
 
@@ -104,7 +104,7 @@ async fn prune_and_repair_blobs(engine: &Arc<Engine>, retries: &mut BlobRepairSc
     let sorted = tokio::task::spawn_blocking(move || delete_unreferenced_blobs(&sorter)).await;
     let own = sorted.unwrap_or_default();
     let requests = online_peers(engine).into_iter().map(|member| async move {
-        // A member that does not respond is not assumed to lack anything.
+        // Leave out a member that does not respond, so that its copies do not count as missing.
         Some((member, request_blob_list(&engine.cluster, member).await.ok()?))
     });
     let lists: BTreeMap<u64, BTreeSet<String>> =
@@ -134,7 +134,7 @@ async fn prune_and_repair_blobs(engine: &Arc<Engine>, retries: &mut BlobRepairSc
 }
 
 /// Deletes the blobs that no record references. Returns the remaining ones with their references.
-fn delete_unreferenced_blobs(engine: &Engine) -> BTreeMap<String, BlobRefs> {
+fn delete_unreferenced_blobs(engine: &Engine) -> BTreeMap<String, JobsReferencingBlob> {
     let blobs = engine.host.blobs();
     let failed = |error: &tiebeamd_store::blobs::BlobError| {
         tracing::warn!(why = report::chain(error), "maintenance of a stored command output failed");
@@ -165,8 +165,8 @@ fn delete_unreferenced_blobs(engine: &Engine) -> BTreeMap<String, BlobRefs> {
 async fn create_missing_copies(
     engine: &Engine,
     digest: &str,
-    refs: &BlobRefs,
-    missing: &MissingCopies,
+    refs: &JobsReferencingBlob,
+    missing: &MissingBlobCopies,
     slow_members: &Mutex<BTreeSet<u64>>,
 ) -> bool {
     let slow = || slow_members.lock().unwrap_or_else(PoisonError::into_inner);
@@ -193,7 +193,7 @@ async fn create_missing_copies(
 
 /// The number of copies that this node must create, and the members that could hold them.
 #[derive(Debug, PartialEq, Eq)]
-struct MissingCopies {
+struct MissingBlobCopies {
     wanted: usize,
     candidates: Vec<u64>,
 }
@@ -206,7 +206,7 @@ fn plan_missing_copies(
     digest: &str,
     members: BTreeSet<u64>,
     lists: &BTreeMap<u64, BTreeSet<String>>,
-) -> MissingCopies {
+) -> MissingBlobCopies {
     let has_copy = |member: &u64| lists.get(member).map(|list| list.contains(digest));
     let others = members.iter().copied().filter(|member| *member != own);
     let may_have = others.clone().filter(|member| has_copy(member) != Some(false)).count();
@@ -214,14 +214,14 @@ fn plan_missing_copies(
     let wanted = HOLDERS.min(members.len()).saturating_sub(may_have + 1);
     let without = others.filter(|member| has_copy(member) == Some(false)).collect();
     match first || found {
-        true => MissingCopies { wanted, candidates: rank_holders(digest, without) },
-        false => MissingCopies { wanted: 0, candidates: Vec::new() },
+        true => MissingBlobCopies { wanted, candidates: rank_holders(digest, without) },
+        false => MissingBlobCopies { wanted: 0, candidates: Vec::new() },
     }
 }
 
 /// Whether all records that reference a blob have been pruned. The result does not depend on a
 /// clock.
-fn is_unreferenced(engine: &Engine, refs: &BlobRefs) -> bool {
+fn is_unreferenced(engine: &Engine, refs: &JobsReferencingBlob) -> bool {
     let state = engine.applied.state();
     let gone = |job: &String| {
         is_job_archived(&state, job) && matches!(engine.archived_job_record(job), Ok(None))
@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(alone.wanted, 2);
         let small =
             plan_missing_copies((1, false), "d", BTreeSet::from([1, 2]), &lists(&[(2, false)]));
-        assert_eq!(small, MissingCopies { wanted: 1, candidates: vec![2] });
+        assert_eq!(small, MissingBlobCopies { wanted: 1, candidates: vec![2] });
         assert_eq!(
             plan_missing_copies((1, false), "d", BTreeSet::from([1]), &lists(&[])).wanted,
             0

@@ -19,7 +19,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
-use tiebeamd_store::blobs::job_references::{BlobRefs, NAMED_MAX};
+use tiebeamd_store::blobs::job_references::{JobsReferencingBlob, NAMED_MAX};
 use tiebeamd_store::blobs::{BlobError, PIECE_BYTES, is_digest};
 use tokio::time::Instant;
 
@@ -96,7 +96,7 @@ pub async fn replicate_output(
     digest: &str,
     timeout: Duration,
 ) -> Vec<u32> {
-    let refs = BlobRefs::for_job(job);
+    let refs = JobsReferencingBlob::for_job(job);
     let added = engine.host.blobs().add_refs(digest, &refs);
     if let Err(error) = added.and_then(|all| compact_blob_refs(engine, digest, &all)) {
         tracing::warn!(digest, why = report::chain(&error), "a blob has no job's mark");
@@ -158,7 +158,7 @@ pub(super) async fn request_replica(
     engine: &Engine,
     member: u64,
     digest: &str,
-    refs: &BlobRefs,
+    refs: &JobsReferencingBlob,
     until: Instant,
 ) -> bool {
     let limit = until.saturating_duration_since(Instant::now());
@@ -171,11 +171,16 @@ pub(super) async fn request_replica(
 }
 
 /// Shortens a blob's references by summarising its archived jobs in one line.
-fn compact_blob_refs(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobError> {
+fn compact_blob_refs(
+    engine: &Engine,
+    digest: &str,
+    all: &JobsReferencingBlob,
+) -> Result<(), BlobError> {
     if all.job_ids().len() <= NAMED_MAX {
         return Ok(());
     }
-    // The hash chain in State covers all archived jobs, even if this node's history lags.
+    // Take the newest record index from the replicated state. That index covers all archived jobs,
+    // even if this node has not written their records yet.
     let state = engine.applied.state();
     engine.host.blobs().compact_refs(digest, |job| is_job_archived(&state, job), state.chain.index)
 }
@@ -189,14 +194,15 @@ pub async fn fetch_blob(
     engine: &Arc<Engine>,
     from: u64,
     digest: &str,
-    refs: BlobRefs,
+    refs: JobsReferencingBlob,
 ) -> Result<(), BlobFetchError> {
     let blobs = engine.host.blobs();
     if let Some(all) = blobs.add_refs_if_present(digest, &refs).map_err(BlobFetchError::Blob)? {
         return compact_blob_refs(engine, digest, &all).map_err(BlobFetchError::Blob);
     }
     let permit = blobs.acquire_fetch_permit(digest).await;
-    // The previous holder of the permit may have fetched the blob already.
+    // Check again, because another task may have fetched the blob while this task waited for its
+    // turn to fetch.
     if blobs.add_refs_if_present(digest, &refs).map_err(BlobFetchError::Blob)?.is_some() {
         return Ok(());
     }
@@ -216,11 +222,12 @@ async fn download_blob(
     engine: &Engine,
     from: u64,
     digest: &str,
-    refs: &BlobRefs,
+    refs: &JobsReferencingBlob,
 ) -> Result<(), BlobFetchError> {
     let mut incoming = engine.host.blobs().begin_receive(digest).map_err(BlobFetchError::Blob)?;
     loop {
-        // Other writers may have used the free space since the start.
+        // Check the free disk space before each chunk, because other writers may have used it up
+        // since the download began.
         if !engine.space.has_enough_space() {
             return Err(BlobFetchError::DiskFull);
         }
@@ -272,7 +279,8 @@ pub async fn read_output_chunk(
     let is_exact = !command.truncated && command.holders.is_empty();
     let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
     let Some(digest) = digest.filter(|_| !is_exact) else {
-        // A truncated output without a digest was not stored.
+        // Read the output from the record if it is complete there. Otherwise the missing digest
+        // means that the full output was never stored, so return no bytes.
         let inline = if is_exact { command.output.as_bytes() } else { &[] };
         let from = usize::try_from(from).unwrap_or(usize::MAX).min(inline.len());
         let rest = inline.get(from..).unwrap_or_default();
@@ -348,8 +356,8 @@ async fn fetch_blob_from_member(
     Ok(is_intact.then_some(content))
 }
 
-/// Deletes this node's copy of a blob if the copy is corrupt. A node with an intact copy replaces
-/// it.
+/// Deletes this node's copy of a blob if the copy is corrupt. A node with an intact copy later
+/// restores the deleted copy.
 pub(super) async fn delete_blob_if_corrupt(engine: &Engine, digest: &str) {
     let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
     let removed = tokio::task::spawn_blocking(move || blobs.remove_if_corrupt(&digest)).await;
@@ -366,8 +374,9 @@ pub fn is_job_archived(state: &State, job: &str) -> bool {
     is_known && !state.jobs.contains_key(&sequence) && !state.doubts.contains_key(&sequence)
 }
 
-/// Whether `state` has already assigned all job ids and record indexes in `refs`.
-pub fn are_all_ref_ids_assigned(state: &State, refs: &BlobRefs) -> bool {
+/// Whether every job id and history record index in `refs` has already been issued according to
+/// `state`.
+pub fn are_all_ref_ids_assigned(state: &State, refs: &JobsReferencingBlob) -> bool {
     let is_assigned =
         |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);
     refs.archived_up_to() <= state.chain.index && refs.job_ids().iter().all(is_assigned)
@@ -390,7 +399,7 @@ async fn send_store_request(
     cluster: &ClusterHandle,
     member: u64,
     digest: &str,
-    refs: &BlobRefs,
+    refs: &JobsReferencingBlob,
     limit: Duration,
 ) -> Result<(), PeerRpcError> {
     let request = peer_rpc::post_request(format!("/blob/{digest}"), refs.to_text());
@@ -446,7 +455,7 @@ mod tests {
         let state = State { last_job: 9, ..State::default() };
         assert!(is_job_archived(&state, "11.9") && !is_job_archived(&state, "11.10"));
         assert!(is_job_archived(&state, "no job"));
-        let known = |text| are_all_ref_ids_assigned(&state, &BlobRefs::parse(text));
+        let known = |text| are_all_ref_ids_assigned(&state, &JobsReferencingBlob::parse(text));
         assert!(known("11.9\n") && known("") && !known("11.9\n11.10\n") && !known("records 1"));
     }
 }

@@ -6,14 +6,14 @@
 
 use super::cert_verifier::{PeerCertRejection, PeerCertVerifier};
 use super::connection_state::PeerLink;
-use super::io_thread::MovableSocket;
+use super::io_thread::RuntimeMovableTcpStream;
 use super::wire_format::{self, ConnectionPurpose, Greeting, GreetingError};
 use super::{PeersInner, dial, frame_stream, request_transport};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::report;
-use tiebeamd_front::connection_limits::{ConnectionLimits, HandshakePermit};
+use tiebeamd_front::connection_limits::{ApiConnectionLimiter, HandshakePermit};
 use tiebeamd_front::tls_handshake::PeerAcceptor;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -50,7 +50,7 @@ enum PeerAcceptError {
 /// Accepts this node's incoming peer connections.
 pub struct PeerConnectionAcceptor {
     shared: Arc<PeersInner>,
-    admission: Arc<ConnectionLimits>,
+    admission: Arc<ApiConnectionLimiter>,
 }
 
 impl std::fmt::Debug for PeerConnectionAcceptor {
@@ -61,7 +61,7 @@ impl std::fmt::Debug for PeerConnectionAcceptor {
 
 /// An incoming connection that has completed the handshake and the greeting.
 struct AcceptedPeer {
-    stream: TlsStream<MovableSocket>,
+    stream: TlsStream<RuntimeMovableTcpStream>,
     link: Arc<PeerLink>,
     purpose: ConnectionPurpose,
 }
@@ -85,7 +85,7 @@ impl PeerAcceptor for PeerConnectionAcceptor {
 
 impl PeerConnectionAcceptor {
     pub(super) fn new(shared: Arc<PeersInner>) -> PeerConnectionAcceptor {
-        PeerConnectionAcceptor { shared, admission: ConnectionLimits::new() }
+        PeerConnectionAcceptor { shared, admission: ApiConnectionLimiter::new() }
     }
 }
 
@@ -116,7 +116,7 @@ async fn accept_handshake(
     let verifier = PeerCertVerifier::new(shared, material.clone(), None);
     let config = material.server_config(verifier.clone()).map_err(PeerAcceptError::Config)?;
     let StartHandshake { accepted, io, .. } = hello;
-    let hello = StartHandshake::from_parts(accepted, MovableSocket::Bound(io));
+    let hello = StartHandshake::from_parts(accepted, RuntimeMovableTcpStream::Bound(io));
     let accepted = hello.into_stream(config).await;
     let (mut stream, verified) = match (accepted, verifier.verdict()) {
         (Ok(stream), Some(Ok(verified))) => (stream, verified),
@@ -181,7 +181,7 @@ async fn serve_peer_connection(shared: Arc<PeersInner>, entered: AcceptedPeer) {
 async fn receive_frames(
     shared: &PeersInner,
     link: &PeerLink,
-    mut stream: TlsStream<MovableSocket>,
+    mut stream: TlsStream<RuntimeMovableTcpStream>,
 ) -> std::io::Error {
     match stream.get_mut().0.attach_to_runtime() {
         Ok(()) => frame_stream::frame_read_loop(shared, link, stream).await,

@@ -35,7 +35,8 @@ pub enum PeerCertRejection {
         /// The names in the certificate.
         names: String,
     },
-    /// The node is not a member, or not with this incarnation.
+    /// The node is not a member, or its incarnation number differs from that of the member with
+    /// this node id.
     #[error("node {node} with incarnation {incarnation} is not a member; {known}")]
     NoMember { node: u32, incarnation: u32, known: String },
     /// The key differs from the one that the node joined with.

@@ -1,8 +1,8 @@
-//! The state of one peer: its address, outbox, last contact and connection slots.
+//! The state of one peer: its address, outbox, last contact and open connections.
 //!
-//! A link lives as long as the member is in the peer directory. Cancelling `gone` stops all of the
-//! link's tasks and connections. The link does no I/O itself, and is used by `frame_stream`,
-//! `request_transport` and `accept`.
+//! A `PeerLink` lives as long as the member is in the list of known peers. Cancelling its token
+//! `gone` stops all of its tasks and connections. A `PeerLink` does no I/O itself, and is used by
+//! `frame_stream`, `request_transport` and `accept`.
 
 use super::dns_resolver::PeerDnsResolver;
 use super::outbox::PeerFrameOutbox;
@@ -50,14 +50,16 @@ pub struct PeerLink {
     left: AtomicBool,
     /// Whether the peer denied that this node is a member.
     denies: AtomicBool,
-    slots: Mutex<Vec<ConnectionSlot>>,
+    slots: Mutex<Vec<IncomingPeerConnectionSlot>>,
 }
 
-/// A slot that one incoming connection occupies.
+/// The registration of one incoming connection from a peer, with the token that closes the
+/// connection.
 #[derive(Clone, Debug)]
-pub struct ConnectionSlot {
+pub struct IncomingPeerConnectionSlot {
     purpose: ConnectionPurpose,
-    /// Cancelled when a newer connection takes the slot, or the member is removed.
+    /// Cancelled when a newer connection from the same member replaces this one, or when the member
+    /// is removed.
     pub close: CancellationToken,
 }
 
@@ -118,7 +120,8 @@ impl PeerLink {
         let mut worked = self.good_addresses.lock().unwrap_or_else(PoisonError::into_inner);
         worked.retain(|former| former != address);
         worked.push(address.to_owned());
-        // Keep one extra entry, because the newest is usually the directory's address.
+        // Keep one more than `FORMER_MAX`, because the newest entry is usually the peer's current
+        // address, not a former one.
         let surplus = worked.len().saturating_sub(FORMER_MAX + 1);
         worked.drain(..surplus);
     }
@@ -128,7 +131,7 @@ impl PeerLink {
         self.denies.store(denied, Ordering::Relaxed);
     }
 
-    /// Whether the peer last denied that this node is a member.
+    /// Whether the peer's most recent response was that this node is not a member.
     pub fn denies_membership(&self) -> bool {
         self.denies.load(Ordering::Relaxed)
     }
@@ -179,7 +182,10 @@ impl PeerLink {
     /// Allocates a slot for an incoming connection, and closes the oldest one if none is free. A
     /// member that reconnects has abandoned its older connection, even if this node has not
     /// noticed.
-    pub fn acquire_connection_slot(&self, purpose: ConnectionPurpose) -> ConnectionSlot {
+    pub fn acquire_connection_slot(
+        &self,
+        purpose: ConnectionPurpose,
+    ) -> IncomingPeerConnectionSlot {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|slot| !slot.close.is_cancelled());
         let capacity = match purpose {
@@ -193,7 +199,7 @@ impl PeerLink {
         for at in same.into_iter().take(surplus).rev() {
             slots.remove(at).close.cancel();
         }
-        let slot = ConnectionSlot { purpose, close: self.gone.child_token() };
+        let slot = IncomingPeerConnectionSlot { purpose, close: self.gone.child_token() };
         slots.push(slot.clone());
         slot
     }

@@ -93,7 +93,8 @@ pub async fn connect(
             }
         }
     }
-    // A denial at any one address counts, regardless of the errors at the others.
+    // If the peer denied this node's membership at any of its addresses, record the denial,
+    // regardless of the errors at the other addresses.
     link.set_membership_denied(denied);
     Err(first.unwrap_or(DialError::NoAddress))
 }

@@ -29,7 +29,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A stream that lasted this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// An unreachable member is logged once in this interval.
+/// The minimum interval between two log messages about the same unreachable member.
 const OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of frames per vectored write. More would only lengthen the slice list.
 const FRAMES_PER_WRITE: usize = 64;
@@ -88,7 +88,8 @@ fn jittered(pause: Duration) -> Duration {
     pause / 2 + (pause / 2).mul_f64(random as f64 / 1_000.0)
 }
 
-/// Opens the outbox, writes it out until the stream fails, and closes it.
+/// Opens the peer's outbox and writes its frames to `stream`. When the stream fails, closes the
+/// outbox and returns the error.
 async fn run_outgoing_stream<S>(shared: &PeersInner, link: &PeerLink, stream: S) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,

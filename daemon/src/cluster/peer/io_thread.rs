@@ -30,7 +30,7 @@ pub fn spawn_stream_thread(stop: CancellationToken) -> io::Result<Handle> {
 
 /// A TCP socket that can be moved from one tokio runtime to another.
 #[derive(Debug)]
-pub enum MovableSocket {
+pub enum RuntimeMovableTcpStream {
     /// A socket that works only on the runtime on which it was registered.
     Bound(TcpStream),
     /// A socket that is detached from any runtime. It must be attached to a runtime before use.
@@ -39,34 +39,38 @@ pub enum MovableSocket {
     Lost,
 }
 
-impl MovableSocket {
+impl RuntimeMovableTcpStream {
     /// Deregisters the socket from its runtime.
     pub fn detach_from_runtime(&mut self) -> io::Result<()> {
-        if let MovableSocket::Bound(tcp) = std::mem::replace(self, MovableSocket::Lost) {
-            *self = MovableSocket::Moving(tcp.into_std()?);
+        if let RuntimeMovableTcpStream::Bound(tcp) =
+            std::mem::replace(self, RuntimeMovableTcpStream::Lost)
+        {
+            *self = RuntimeMovableTcpStream::Moving(tcp.into_std()?);
         }
         Ok(())
     }
 
     /// Registers the socket with the caller's runtime.
     pub fn attach_to_runtime(&mut self) -> io::Result<()> {
-        if let MovableSocket::Moving(tcp) = std::mem::replace(self, MovableSocket::Lost) {
-            *self = MovableSocket::Bound(TcpStream::from_std(tcp)?);
+        if let RuntimeMovableTcpStream::Moving(tcp) =
+            std::mem::replace(self, RuntimeMovableTcpStream::Lost)
+        {
+            *self = RuntimeMovableTcpStream::Bound(TcpStream::from_std(tcp)?);
         }
         Ok(())
     }
 
     fn pinned_tcp_stream(self: Pin<&mut Self>) -> io::Result<Pin<&mut TcpStream>> {
         match self.get_mut() {
-            MovableSocket::Bound(tcp) => Ok(Pin::new(tcp)),
-            MovableSocket::Moving(_) | MovableSocket::Lost => {
+            RuntimeMovableTcpStream::Bound(tcp) => Ok(Pin::new(tcp)),
+            RuntimeMovableTcpStream::Moving(_) | RuntimeMovableTcpStream::Lost => {
                 Err(io::ErrorKind::NotConnected.into())
             }
         }
     }
 }
 
-impl AsyncRead for MovableSocket {
+impl AsyncRead for RuntimeMovableTcpStream {
     fn poll_read(
         self: Pin<&mut Self>,
         waker: &mut Context<'_>,
@@ -76,7 +80,7 @@ impl AsyncRead for MovableSocket {
     }
 }
 
-impl AsyncWrite for MovableSocket {
+impl AsyncWrite for RuntimeMovableTcpStream {
     fn poll_write(
         self: Pin<&mut Self>,
         waker: &mut Context<'_>,

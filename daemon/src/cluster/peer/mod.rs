@@ -54,9 +54,10 @@ use tiebeam_core::membership::RaftId;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Refused connections of one source are logged once in this interval.
+/// The minimum interval between two log messages about refused connections from the same source.
 const REFUSAL_EVERY: Duration = Duration::from_secs(10);
-/// A member's expired or not yet valid certificate is logged once in this interval.
+/// The minimum interval between two log messages about a member's certificate that has expired or
+/// is not valid yet.
 const DATES_EVERY: Duration = Duration::from_secs(3600);
 
 /// The identity and address needed to dial and authenticate another member.
@@ -114,7 +115,8 @@ pub trait PeerMessageHandler: Send + Sync + 'static {
 /// Counters of the peer channel since the start.
 #[derive(Debug, Default)]
 pub struct PeerChannelCounters {
-    /// Connections refused: unknown, foreign, or of another version.
+    /// The number of refused connections, for example from an unknown node, another cluster or
+    /// another protocol version.
     pub refused: AtomicU64,
     /// Handshakes with a certificate that has expired or is not yet valid.
     pub dates_wrong: AtomicU64,
@@ -205,7 +207,8 @@ impl Peers {
         self.enqueue(to, kind, frame, PeerFrameOutbox::put_batched)
     }
 
-    /// Announces that this member will soon be sent a frame.
+    /// Tells the outbox for member `to` that another frame will follow soon, so that batched frames
+    /// can wait and be written together with it.
     pub fn announce_upcoming_frame(&self, to: u64) {
         if let Some(link) = self.0.links.load().get(&to) {
             link.outbox.announce_upcoming_frame();

@@ -1,9 +1,9 @@
 //! The queue of frames for one member. It is bounded in bytes, and any thread may add to it.
 //!
 //! `put` wakes the writer and never blocks. The writer takes all queued frames at once and writes
-//! them as a batch. A non-urgent frame waits for the next frame, if one was announced. Nothing is
-//! queued while the stream is down, because raft's messages would be stale after a reconnect, and
-//! raft resends them.
+//! them as a batch. After `announce_upcoming_frame`, a non-urgent frame is held back and sent
+//! together with the announced frame. Nothing is queued while the stream is down, because raft's
+//! messages would be stale after a reconnect, and raft resends them.
 
 use super::wire_format::FRAME_BYTES_MAX;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,8 @@ use tokio::sync::Notify;
 
 /// The limit of queued bytes per member: two frames of the maximum size.
 const BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
-/// A frame's overhead in the outbox's limit, so that empty frames are bounded too.
+/// The extra bytes that each frame counts towards the outbox's byte limit, so that the number of
+/// empty frames is limited too.
 const FRAME_CHARGE: usize = 64;
 
 /// A queued outgoing frame.
@@ -25,9 +26,9 @@ pub struct OutgoingPeerFrame {
 pub enum PeerEnqueueResult {
     /// The frame was queued.
     Queued,
-    /// The stream is down.
+    /// The frame was not queued, because the stream to the peer is down.
     Down,
-    /// This frame is the first that did not fit.
+    /// The frame was not queued, because the outbox has just become full.
     BecameFull,
     /// The outbox is still full.
     Full,
@@ -65,7 +66,8 @@ impl PeerFrameOutbox {
         self.add(kind, bytes, true)
     }
 
-    /// Adds a frame without waking the writer if another frame was announced.
+    /// Adds a frame. If `announce_upcoming_frame` has announced another frame, the writer task is
+    /// not woken yet, so that both frames are sent together.
     pub fn put_batched(&self, kind: u8, bytes: Vec<u8>) -> PeerEnqueueResult {
         self.add(kind, bytes, false)
     }

@@ -27,8 +27,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(3);
 /// The limit of concurrent requests from one member: twice the number of calls that may wait on a
-/// node. Requests beyond the limit queue at the member, where they would delay its reports of
-/// command results.
+/// node. The limit is generous because excess requests queue at the sending member, and would delay
+/// that member's reports of command results.
 const REQUESTS_MAX: u32 = 2 * WAITING_PER_NODE_MAX as u32;
 /// HTTP/2 flow-control windows. A stream's window holds one snapshot chunk, and the connection's
 /// holds several.

@@ -24,7 +24,7 @@ pub const HEAD_BYTES: usize = 5;
 pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 /// A stream is dead after this many [`KEEPALIVE_EVERY`] intervals without a received byte.
 pub const SILENT_MAX: u32 = 5;
-/// A connection is dropped if nothing can be written to it for so long.
+/// A connection is dropped if writing to it makes no progress for this duration.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct Greeting {
 /// A greeting that this version does not support.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GreetingError {
-    /// The purpose letter is unknown.
+    /// The peer requested an unknown kind of connection. The value is the byte that names the kind.
     #[error("it wants a connection of kind {0}, which this version does not have")]
     Purpose(u8),
     /// The layout version differs.

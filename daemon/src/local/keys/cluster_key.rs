@@ -42,17 +42,18 @@ struct ClusterKey {
     fingerprint: String,
 }
 
-/// The cluster keys that this node has. New values use the newest key, and keys can be added
-/// concurrently. The second field is the number of the last key that `open` needed but lacked.
-pub struct ClusterKeys(ArcSwap<KeyRing>, AtomicU32);
+/// The cluster keys that this node has. New values are encrypted with the newest key, and keys can
+/// be added concurrently. The second field is the number of the last key that `open` needed for
+/// decryption but did not find.
+pub struct ClusterKeys(ArcSwap<ClusterKeyRing>, AtomicU32);
 
 /// An immutable set of cluster keys, by number.
-struct KeyRing {
+struct ClusterKeyRing {
     newest: u32,
     keys: BTreeMap<u32, Arc<ClusterKey>>,
 }
 
-impl KeyRing {
+impl ClusterKeyRing {
     fn key(&self, number: u32) -> Result<&ClusterKey, NodeKeyError> {
         self.keys.get(&number).map(AsRef::as_ref).ok_or(NodeKeyError::UnknownKey(number))
     }
@@ -61,7 +62,7 @@ impl KeyRing {
 impl ClusterKeys {
     fn from_keys(keys: BTreeMap<u32, Arc<ClusterKey>>) -> Option<ClusterKeys> {
         let (newest, _) = keys.last_key_value().filter(|_| keys.len() <= KEYS_MAX)?;
-        let ring = KeyRing { newest: *newest, keys };
+        let ring = ClusterKeyRing { newest: *newest, keys };
         Some(ClusterKeys(ArcSwap::from_pointee(ring), AtomicU32::new(0)))
     }
 
@@ -275,7 +276,8 @@ impl ClusterKeys {
         let oldest = ring.keys.first_key_value().map(|(_, key)| &key.commit);
         let mac = oldest.map(|key| {
             let mut mac = hmac::Context::with_key(key);
-            // The prefix separates this use of the key from salts, whose input begins with a nonce.
+            // The same key also derives salts, from input that begins with a nonce. The prefix
+            // keeps the input of a digest distinct from that input.
             mac.update(b"digest\0");
             mac.update(plain);
             mac.sign()

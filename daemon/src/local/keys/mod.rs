@@ -70,7 +70,7 @@ pub enum NodeKeyError {
     Malformed {
         /// The file's name.
         file: &'static str,
-        /// The fault, never the file's content.
+        /// A description of the defect. It never quotes the file's content.
         reason: &'static str,
     },
     /// A key pair could not be made.

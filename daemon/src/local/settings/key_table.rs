@@ -6,7 +6,7 @@
 
 /// The syntax of a value in an environment variable or flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SettingKind {
+pub enum NodeSettingSyntax {
     /// A string.
     Text,
     /// An optional string. The empty string means "not set".
@@ -21,10 +21,10 @@ pub enum SettingKind {
 
 /// The description of one key in the settings file.
 #[derive(Clone, Copy, Debug)]
-pub struct SettingKey {
+pub struct NodeSettingDeclaration {
     /// `section.name`, or only the name for a top-level key.
     pub path: &'static str,
-    pub kind: SettingKind,
+    pub kind: NodeSettingSyntax,
     /// Whether SIGHUP can change the value. Otherwise a change needs a restart.
     pub reloadable: bool,
     /// The help text, in lines of at most 85 characters.
@@ -33,18 +33,18 @@ pub struct SettingKey {
 
 const fn define_setting_key(
     path: &'static str,
-    kind: SettingKind,
+    kind: NodeSettingSyntax,
     reloadable: bool,
     doc: &'static [&'static str],
-) -> SettingKey {
-    SettingKey { path, kind, reloadable, doc }
+) -> NodeSettingDeclaration {
+    NodeSettingDeclaration { path, kind, reloadable, doc }
 }
 
 /// All keys, in the order of the file.
-pub const KEYS: &[SettingKey] = &[
+pub const KEYS: &[NodeSettingDeclaration] = &[
     define_setting_key(
         "listen",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         false,
         &[
             "ADDRESS:PORT where clients and other nodes connect. All traffic uses TLS on this",
@@ -53,13 +53,13 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "advertise",
-        SettingKind::Optional,
+        NodeSettingSyntax::Optional,
         false,
         &["HOST:PORT announced to clients and other nodes, if it differs from `listen`."],
     ),
     define_setting_key(
         "rpc.on_follower",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         true,
         &[
             "How this node handles a call while it is not the master: `redirect` answers 302 with",
@@ -68,7 +68,7 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "rpc.origins",
-        SettingKind::List,
+        NodeSettingSyntax::List,
         true,
         &[
             "Origins (SCHEME://HOST[:PORT]) whose web pages may call this node. By default there",
@@ -77,13 +77,13 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "rpc.hosts",
-        SettingKind::List,
+        NodeSettingSyntax::List,
         true,
         &["Names, without a port, accepted in `Host` besides the nodes' addresses and names."],
     ),
     define_setting_key(
         "metrics.listen",
-        SettingKind::Optional,
+        NodeSettingSyntax::Optional,
         false,
         &[
             "ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback",
@@ -92,49 +92,49 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "console.enabled",
-        SettingKind::Bool,
+        NodeSettingSyntax::Bool,
         true,
         &["Whether this node serves /console/ to browsers."],
     ),
     define_setting_key(
         "console.idle_s",
-        SettingKind::Number,
+        NodeSettingSyntax::Number,
         true,
         &["Seconds without a click or a key press after which a console session ends."],
     ),
     define_setting_key(
         "images.listen",
-        SettingKind::Optional,
+        NodeSettingSyntax::Optional,
         false,
         &["ADDRESS:PORT of a plain HTTP listener from which BMCs fetch firmware images."],
     ),
     define_setting_key(
         "images.advertise",
-        SettingKind::Optional,
+        NodeSettingSyntax::Optional,
         true,
         &["IP:PORT announced to BMCs, if they reach that listener through NAT."],
     ),
     define_setting_key(
         "images.folder",
-        SettingKind::Optional,
+        NodeSettingSyntax::Optional,
         true,
         &["The only directory on this machine from which firmware_image_load may read."],
     ),
     define_setting_key(
         "exec.enabled",
-        SettingKind::Bool,
+        NodeSettingSyntax::Bool,
         true,
         &["Whether jobs may start programs on this node at all."],
     ),
     define_setting_key(
         "exec.allow",
-        SettingKind::List,
+        NodeSettingSyntax::List,
         true,
         &["The programs that may be started, as absolute paths. Nothing else is ever started."],
     ),
     define_setting_key(
         "exec.users",
-        SettingKind::List,
+        NodeSettingSyntax::List,
         true,
         &[
             "The operating system users that programs may run as. The first one is the default.",
@@ -143,25 +143,25 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "exec.output_bytes_max",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         true,
         &["Maximum output kept per command. Further output is dropped and counted."],
     ),
     define_setting_key(
         "log.level",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         true,
         &["The minimum level of the daemon's own log: error, warn, info, debug or trace."],
     ),
     define_setting_key(
         "log.format",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         false,
         &["The format of log lines on standard error: `text` or `json`."],
     ),
     define_setting_key(
         "history.bytes_max",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         true,
         &[
             "Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are",
@@ -170,7 +170,7 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "disk.free_bytes_min",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         true,
         &[
             "If the data directory has less free space than this, jobs that change something are",
@@ -179,13 +179,13 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "disk.free_percent_min",
-        SettingKind::Number,
+        NodeSettingSyntax::Number,
         true,
         &["The same limit as a percentage of the file system. The larger of the two applies."],
     ),
     define_setting_key(
         "disk.reserve_bytes",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         true,
         &[
             "Size of the file `reserve` in the data directory, or 0 for none. When free space",
@@ -195,25 +195,25 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "unix_socket.group",
-        SettingKind::Text,
+        NodeSettingSyntax::Text,
         false,
         &["The operating system group that may connect to tiebeam.sock."],
     ),
     define_setting_key(
         "unix_socket.remote_root",
-        SettingKind::Bool,
+        NodeSettingSyntax::Bool,
         true,
         &["Whether root on another node's socket counts as the cluster's `root` on this node."],
     ),
     define_setting_key(
         "peer.listen",
-        SettingKind::Optional,
+        NodeSettingSyntax::Optional,
         false,
         &["ADDRESS:PORT of a second port, for nodes only. (Not supported in this version.)"],
     ),
     define_setting_key(
         "peer.addresses",
-        SettingKind::List,
+        NodeSettingSyntax::List,
         false,
         &[
             "NODE=HOST:PORT of nodes that have moved, for use when there is no master to run",
@@ -222,7 +222,7 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "raft.tick_ms",
-        SettingKind::Number,
+        NodeSettingSyntax::Number,
         false,
         &[
             "Length of one tick of the replicated log in milliseconds. Must be the same on all",
@@ -231,7 +231,7 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "raft.election_ticks",
-        SettingKind::Number,
+        NodeSettingSyntax::Number,
         false,
         &[
             "Ticks without hearing from the master before a node starts an election. At least 3",
@@ -240,13 +240,13 @@ pub const KEYS: &[SettingKey] = &[
     ),
     define_setting_key(
         "raft.heartbeat_ticks",
-        SettingKind::Number,
+        NodeSettingSyntax::Number,
         false,
         &["Ticks between two heartbeats from the master."],
     ),
 ];
 
-impl SettingKey {
+impl NodeSettingDeclaration {
     /// The key's environment variable: `TIEBEAMD_<SECTION>_<KEY>`.
     pub fn env_var(&self) -> String {
         format!("{}{}", super::load::PREFIX, self.path.replace('.', "_").to_uppercase())
@@ -281,7 +281,8 @@ mod tests {
         let listed: BTreeSet<String> = KEYS.iter().map(|key| key.path.to_owned()).collect();
         assert_eq!(listed, expected);
         assert_eq!(KEYS.len(), expected.len(), "a key stands twice");
-        let variables: BTreeSet<String> = KEYS.iter().map(SettingKey::env_var).collect();
+        let variables: BTreeSet<String> =
+            KEYS.iter().map(NodeSettingDeclaration::env_var).collect();
         assert_eq!(variables.len(), KEYS.len(), "two keys with one variable");
     }
 

@@ -6,7 +6,7 @@
 
 use super::{
     ExecSettings, FILE, Settings,
-    key_table::{KEYS, SettingKey, SettingKind},
+    key_table::{KEYS, NodeSettingDeclaration, NodeSettingSyntax},
 };
 use serde_json::Value;
 use std::{
@@ -63,7 +63,7 @@ pub enum SettingsError {
     /// The value of an environment variable or flag is invalid.
     #[error("{from}: {reason}")]
     Override {
-        /// The variable, or the key of a flag.
+        /// The name of the environment variable, or the settings key that the flag sets.
         from: String,
         reason: String,
     },
@@ -122,7 +122,7 @@ impl Settings {
     /// Returns a copy with one key overridden from a string. `from` names the source in errors.
     fn with_override(
         &self,
-        key: &SettingKey,
+        key: &NodeSettingDeclaration,
         text: &str,
         from: &str,
     ) -> Result<Settings, SettingsError> {
@@ -149,17 +149,19 @@ fn not_utf8_error(name: &str) -> SettingsError {
     SettingsError::Override { from: name.to_owned(), reason: "it is not UTF-8".to_owned() }
 }
 
-fn parse_override_value(kind: SettingKind, text: &str) -> Result<Value, &'static str> {
+fn parse_override_value(kind: NodeSettingSyntax, text: &str) -> Result<Value, &'static str> {
     Ok(match kind {
-        SettingKind::Text => Value::from(text),
-        SettingKind::Optional if text.is_empty() => Value::Null,
-        SettingKind::Optional => Value::from(text),
-        SettingKind::Bool => {
+        NodeSettingSyntax::Text => Value::from(text),
+        NodeSettingSyntax::Optional if text.is_empty() => Value::Null,
+        NodeSettingSyntax::Optional => Value::from(text),
+        NodeSettingSyntax::Bool => {
             Value::from(text.parse::<bool>().map_err(|_| "it is neither true nor false")?)
         }
-        SettingKind::Number => Value::from(text.parse::<u64>().map_err(|_| "it is not a number")?),
-        SettingKind::List if text.is_empty() => Value::Array(Vec::new()),
-        SettingKind::List => text.split(',').map(|entry| Value::from(entry.trim())).collect(),
+        NodeSettingSyntax::Number => {
+            Value::from(text.parse::<u64>().map_err(|_| "it is not a number")?)
+        }
+        NodeSettingSyntax::List if text.is_empty() => Value::Array(Vec::new()),
+        NodeSettingSyntax::List => text.split(',').map(|entry| Value::from(entry.trim())).collect(),
     })
 }
 
@@ -243,7 +245,7 @@ mod tests {
 
     #[test]
     fn every_key_can_be_set_in_the_file_the_environment_and_by_flag() {
-        let values = |key: &SettingKey| match key.path {
+        let values = |key: &NodeSettingDeclaration| match key.path {
             "listen" => ("127.0.0.2:1", "\"127.0.0.2:1\""),
             "advertise" => ("n.example:2", "\"n.example:2\""),
             "rpc.on_follower" => ("forward", "forward"),
@@ -264,7 +266,7 @@ mod tests {
             "unix_socket.remote_root" | "console.enabled" => ("false", "false"),
             "raft.heartbeat_ticks" => ("3", "3"),
             _ => match key.kind {
-                SettingKind::Number => ("47", "47"),
+                NodeSettingSyntax::Number => ("47", "47"),
                 _ => ("128MiB", "128MiB"),
             },
         };

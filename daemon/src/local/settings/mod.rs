@@ -35,7 +35,7 @@ pub struct Settings {
     /// The unauthenticated metrics listener.
     pub metrics: MetricsSettings,
     /// The web console.
-    pub console: ConsoleSettings,
+    pub console: WebConsoleSettings,
     /// Loading firmware images and serving them to BMCs.
     pub images: ImageSettings,
     /// The policy for the programs that jobs may run on this node.
@@ -45,7 +45,7 @@ pub struct Settings {
     /// The size limit of the job history on this node's disk.
     pub history: HistorySettings,
     /// Thresholds for free disk space.
-    pub disk: DiskSettings,
+    pub disk: FreeDiskSpaceSettings,
     /// The socket for local callers.
     pub unix_socket: UnixSocketSettings,
     /// The connections among members.
@@ -161,7 +161,7 @@ pub struct HistorySettings {
 /// The settings file's section `disk`: thresholds for free disk space.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct DiskSettings {
+pub struct FreeDiskSpaceSettings {
     /// With fewer free bytes than this, jobs that change something are refused.
     pub free_bytes_min: ByteSize,
     /// The minimum of free space in percent of the file system. The larger of the two minimums
@@ -231,16 +231,16 @@ pub struct ImageSettings {
 /// The settings file's section `console`: the web console.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct ConsoleSettings {
+pub struct WebConsoleSettings {
     /// Whether this node serves the console.
     pub enabled: bool,
     /// Seconds without user input after which a session ends.
     pub idle_s: u64,
 }
 
-impl Default for ConsoleSettings {
-    fn default() -> ConsoleSettings {
-        ConsoleSettings { enabled: true, idle_s: 3600 }
+impl Default for WebConsoleSettings {
+    fn default() -> WebConsoleSettings {
+        WebConsoleSettings { enabled: true, idle_s: 3600 }
     }
 }
 
@@ -252,12 +252,12 @@ impl Default for Settings {
             advertise: None,
             rpc: RpcSettings::default(),
             metrics: MetricsSettings::default(),
-            console: ConsoleSettings::default(),
+            console: WebConsoleSettings::default(),
             images: ImageSettings::default(),
             exec: ExecSettings::default(),
             log: LoggingSettings::default(),
             history: HistorySettings::default(),
-            disk: DiskSettings::default(),
+            disk: FreeDiskSpaceSettings::default(),
             unix_socket: UnixSocketSettings::default(),
             peer: PeerSettings::default(),
             raft: RaftSettings::default(),
@@ -312,9 +312,9 @@ impl Default for HistorySettings {
     }
 }
 
-impl Default for DiskSettings {
-    fn default() -> DiskSettings {
-        DiskSettings {
+impl Default for FreeDiskSpaceSettings {
+    fn default() -> FreeDiskSpaceSettings {
+        FreeDiskSpaceSettings {
             free_bytes_min: ByteSize(1 << 30),
             free_percent_min: 5,
             reserve_bytes: ByteSize(64 << 20),

@@ -5,7 +5,7 @@
 
 use super::{
     Settings,
-    key_table::{KEYS, SettingKey},
+    key_table::{KEYS, NodeSettingDeclaration},
 };
 use serde_json::Value;
 
@@ -23,13 +23,14 @@ pub fn render_settings_file(settings: &Settings) -> String {
     // Serializing `Settings` should not fail. If it did, all keys would be commented out.
     let now = serde_json::to_value(settings).unwrap_or_default();
     let default = serde_json::to_value(Settings::default()).unwrap_or_default();
-    let value = |json: &Value, key: &SettingKey| {
+    let value = |json: &Value, key: &NodeSettingDeclaration| {
         json.pointer(&key.json_pointer()).cloned().unwrap_or_default()
     };
-    let is_set = |key: &SettingKey| value(&now, key) != value(&default, key);
+    let is_set = |key: &NodeSettingDeclaration| value(&now, key) != value(&default, key);
     let mut text = HEAD.to_owned();
     let mut section = "";
-    // `peer.listen: null` is accepted, because older files have it. The key has no other value.
+    // Leave `peer.listen` out of the template. Its only valid value is `null`, which is accepted
+    // because older files contain it.
     for key in KEYS.iter().filter(|key| key.path != "peer.listen") {
         let (own, name) = key.path.split_once('.').unwrap_or(("", key.path));
         if own != section {
@@ -106,10 +107,10 @@ mod tests {
                 allow: vec!["/bin/a b".to_owned()],
                 ..ExecSettings::default()
             },
-            disk: DiskSettings {
+            disk: FreeDiskSpaceSettings {
                 free_bytes_min: ByteSize(5),
                 free_percent_min: 7,
-                ..DiskSettings::default()
+                ..FreeDiskSpaceSettings::default()
             },
             raft: RaftSettings { tick_ms: 20, ..RaftSettings::default() },
             ..Settings::default()

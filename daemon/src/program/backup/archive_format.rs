@@ -37,7 +37,7 @@ const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
 /// The manifest's description of one archive entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArchiveEntry {
+pub struct BackupManifestEntry {
     /// The entry's name in the archive.
     pub name: String,
     pub bytes: u64,
@@ -78,7 +78,7 @@ pub struct BackupManifest {
     /// Whether the backup contains the keys.
     pub keys: bool,
     /// All other entries of the archive, in order.
-    pub parts: Vec<ArchiveEntry>,
+    pub parts: Vec<BackupManifestEntry>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -152,9 +152,9 @@ impl<R: Read> DigestingReader<R> {
         DigestingReader { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
     }
 
-    fn into_manifest_entry(self, name: &str) -> ArchiveEntry {
+    fn into_manifest_entry(self, name: &str) -> BackupManifestEntry {
         let sha256 = format!("sha256:{}", hex(self.digest.finish().as_ref()));
-        ArchiveEntry { name: name.to_owned(), bytes: self.bytes, sha256 }
+        BackupManifestEntry { name: name.to_owned(), bytes: self.bytes, sha256 }
     }
 }
 
@@ -173,7 +173,7 @@ pub struct BackupWriter {
     temporary: PathBuf,
     archive: tar::Builder<File>,
     made: Time,
-    parts: Vec<ArchiveEntry>,
+    parts: Vec<BackupManifestEntry>,
 }
 
 impl BackupWriter {
@@ -289,7 +289,8 @@ fn rename_no_replace(temporary: &Path, path: &Path) -> io::Result<()> {
 
 impl Drop for BackupWriter {
     fn drop(&mut self) {
-        // A finished backup was already renamed, and a destructor cannot report an error.
+        // Ignore errors. A finished backup already has its final name, so the temporary file may be
+        // gone. A destructor also cannot report an error.
         let _ = std::fs::remove_file(&self.temporary);
     }
 }

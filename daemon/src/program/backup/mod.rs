@@ -20,7 +20,7 @@ use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{Identity, IdentityError};
 use crate::local::secret_wrapper::Secret;
 use crate::local::wall_clock::wall_now;
-use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError, ReplayedState};
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
 use archive_format::{BackupFileError, BackupManifest, BackupWriter};
 use key_encryption::BackupKeyEncryptionError;
 use std::fs::File;
@@ -31,9 +31,9 @@ use tiebeam_proto::chain;
 use tiebeamd_store::history::backup_files::{self, HistoryBackupFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
-/// The maximum number of attempts to read a running node's data. The next constant is the delay
-/// between attempts. A log entry that was acknowledged when the backup began is marked as committed
-/// within a few raft ticks.
+/// The maximum number of attempts to read a running node's data, `POLL_INTERVAL` apart. The backup
+/// retries until the log entries that existed at its start are marked as committed, which takes a
+/// few raft ticks.
 const ATTEMPTS_MAX: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -59,7 +59,7 @@ pub enum BackupError {
     Identity(#[source] IdentityError),
     /// State cannot be rebuilt from the snapshot and the log.
     #[error("the State of this node cannot be had")]
-    Replay(#[source] OfflineStateError),
+    Replay(#[source] OfflineStateLoadError),
     /// The history could not be read.
     #[error("the history cannot be read")]
     History(#[source] HistoryError),

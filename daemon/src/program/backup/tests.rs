@@ -128,7 +128,7 @@ async fn a_restore_without_keys_removes_sealed_secrets() {
     std::fs::remove_dir_all(data.join("snapshots")).unwrap();
     let meta = tiebeam_replica::recovery::initial_snapshot_meta(11 << 16 | 1);
     let body = tiebeam_core::state_snapshot::encode(&state);
-    let disk = crate::local::raft_disk::DataDisk::new(data);
+    let disk = crate::local::raft_disk::FilesystemRaftDisk::new(data);
     tiebeam_replica::snapshot::save(disk, "snapshots", meta, &body).unwrap();
     append_log_entries(data, encode_config_changes(&state, 100, 5), 2);
     let old = read_state(data);

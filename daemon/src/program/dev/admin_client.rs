@@ -2,7 +2,7 @@
 
 use crate::local::secret_wrapper::Secret;
 use crate::program::join::pinned_https::{
-    self, CaPinnedPostRequest, JoinDialError, PinnedResponse,
+    self, CaPinnedPostRequest, JoinDialError, JoinHttpResponse,
 };
 use crate::service::joining::token::CaPin;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -43,20 +43,20 @@ pub enum DevAdminCallError {
 }
 
 /// A client that runs jobs as `admin`.
-pub struct AdminClient {
+pub struct DevClusterAdminClient {
     addresses: Vec<String>,
     pin: CaPin,
     login: Secret<String>,
     password_file: PathBuf,
 }
 
-impl AdminClient {
+impl DevClusterAdminClient {
     /// Creates a client that calls whichever of these nodes is the master.
     pub fn new(
         addresses: Vec<String>,
         ca: &Path,
         file: &Path,
-    ) -> Result<AdminClient, DevAdminCallError> {
+    ) -> Result<DevClusterAdminClient, DevAdminCallError> {
         let read = |path: &Path| {
             std::fs::read_to_string(path)
                 .map_err(|error| DevAdminCallError::Read(path.to_owned(), error))
@@ -68,7 +68,7 @@ impl AdminClient {
         let password = Secret::new(read(file)?);
         let line = password.expose().lines().next().unwrap_or_default();
         let login = format!("Basic {}", STANDARD.encode(format!("admin:{line}")));
-        Ok(AdminClient {
+        Ok(DevClusterAdminClient {
             addresses,
             pin: pin.ok_or_else(authority)?,
             login: Secret::new(login),
@@ -97,7 +97,7 @@ impl AdminClient {
     }
 
     /// Sends the call to each node in turn until the master responds.
-    async fn send_to_master(&self, call: &Value) -> Result<PinnedResponse, DevAdminCallError> {
+    async fn send_to_master(&self, call: &Value) -> Result<JoinHttpResponse, DevAdminCallError> {
         let until = Instant::now() + MASTER_WAIT;
         let mut last = None;
         while Instant::now() < until {
@@ -122,8 +122,8 @@ impl AdminClient {
     }
 }
 
-/// Extracts a job's output from the response to `job_exec`. A node that refuses the call responds
-/// with one line instead.
+/// Extracts a job's output from the response to `job_exec`. If the node refused the call, the body
+/// is one line of plain text, which becomes the error message.
 fn parse_job_output(job: &str, body: &[u8]) -> Result<Value, DevAdminCallError> {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     let line = String::from_utf8_lossy(body);

@@ -1,9 +1,9 @@
 //! `tiebeamd dev --demo`: fills a development cluster with simulated machines, firmware images and
 //! some history, so that a newcomer can try everything without hardware.
 
-use super::admin_client::{AdminClient, DevAdminCallError};
-use super::node_process::StopSignals;
-use super::simulator::{self, DeviceSimulatorProcess, SimulatedMachines};
+use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
+use super::node_process::DevClusterStopSignals;
+use super::simulator::{self, DeviceSimulatorProcess, SimulatedMachinesInfo};
 use super::{DevError, io_error};
 use serde_json::{Value, json};
 use std::io::Write;
@@ -23,7 +23,7 @@ pub struct DevDemoEnvironment {
     /// The first three octets of the simulated machines' IPv4 addresses.
     network: String,
     /// The running simulator and its machines. `None` if Python is not installed.
-    simulation: Option<(DeviceSimulatorProcess, SimulatedMachines)>,
+    simulation: Option<(DeviceSimulatorProcess, SimulatedMachinesInfo)>,
 }
 
 /// Picks a loopback /24 prefix that no node uses. Clusters on different addresses get different
@@ -42,11 +42,12 @@ impl DevDemoEnvironment {
     pub fn start(
         cluster_directory: &Path,
         first_node: IpAddr,
-        signals: &mut StopSignals,
+        signals: &mut DevClusterStopSignals,
     ) -> Result<DevDemoEnvironment, DevError> {
         let directory = cluster_directory.join("demo");
         durable_file::ensure_dir(&directory, 0o700).map_err(DevError::Write)?;
-        // The registered devices keep their addresses, even if `--listen` changes.
+        // Store the subnet in a file and reuse it, so that the registered devices keep their
+        // addresses even if `--listen` changes.
         let network_file = directory.join("network");
         let network =
             std::fs::read_to_string(&network_file).unwrap_or_else(|_| simulator_subnet(first_node));
@@ -61,7 +62,7 @@ impl DevDemoEnvironment {
         Ok(DevDemoEnvironment { directory, network, simulation })
     }
 
-    fn machines(&self) -> Option<&SimulatedMachines> {
+    fn machines(&self) -> Option<&SimulatedMachinesInfo> {
         self.simulation.as_ref().map(|(_, machines)| machines)
     }
 
@@ -87,7 +88,7 @@ impl DevDemoEnvironment {
 
     /// Runs the jobs that create the demo's config values and devices. Marker files keep a restart
     /// from creating them again.
-    pub async fn populate(&self, client: &AdminClient) -> Result<(), DevError> {
+    pub async fn populate(&self, client: &DevClusterAdminClient) -> Result<(), DevError> {
         let marker = self.directory.join("has-values");
         if !marker.exists() {
             add_sample_config(client).await.map_err(DevError::Call)?;
@@ -104,7 +105,7 @@ impl DevDemoEnvironment {
     /// Describes the simulated machines for the startup output of `tiebeamd dev`.
     pub fn summary(&self) -> String {
         match self.machines() {
-            Some(SimulatedMachines { devices, powered_off, fails_updates, .. }) => format!(
+            Some(SimulatedMachinesInfo { devices, powered_off, fails_updates, .. }) => format!(
                 "demo: {} simulated machines. {powered_off} starts powered off, and updates of \
                  {fails_updates} fail.\nfirmware files are loaded from {}",
                 devices.len(),
@@ -117,7 +118,7 @@ impl DevDemoEnvironment {
     }
 }
 
-async fn add_sample_config(client: &AdminClient) -> Result<(), DevAdminCallError> {
+async fn add_sample_config(client: &DevClusterAdminClient) -> Result<(), DevAdminCallError> {
     let web = json!({"host": "shop.example.org", "port": 80, "workers": 8});
     for (path, value, reason) in [
         ("app/web", web, "first deployment"),
@@ -131,8 +132,8 @@ async fn add_sample_config(client: &AdminClient) -> Result<(), DevAdminCallError
 }
 
 async fn register_simulated_machines(
-    client: &AdminClient,
-    machines: &SimulatedMachines,
+    client: &DevClusterAdminClient,
+    machines: &SimulatedMachinesInfo,
 ) -> Result<(), DevAdminCallError> {
     let run = |job, params| client.run_job_with_reason(job, params, Some("set up the demo"));
     let credential = json!({"name": "bmc", "user": machines.user, "secret": machines.password});
@@ -143,7 +144,8 @@ async fn register_simulated_machines(
         "checks": [format!("port:{}", machines.service_port)],
         "look_s": POLL_S,
         "per_day": 8,
-        // The machines have no ssh and no outlets, and a cycle takes the least time to confirm.
+        // Reboot only by a power cycle. The simulated machines have no ssh and no PDU outlets, and
+        // a power cycle takes the least time to confirm.
         "ladder": ["cycle"],
     });
     run("device_define", json!({"what": "profile", "name": "default", "as": profile})).await?;

@@ -43,14 +43,14 @@ pub fn tiebeamd_command() -> Result<Command, DevError> {
 
 /// The signals that stop `dev`: SIGTERM, SIGINT and SIGHUP. They are handled from before the first
 /// child starts, so that no node is left behind.
-pub struct StopSignals {
+pub struct DevClusterStopSignals {
     runtime: Runtime,
     handlers: Vec<unix::Signal>,
 }
 
-impl StopSignals {
+impl DevClusterStopSignals {
     /// Installs the signal handlers.
-    pub fn install() -> Result<StopSignals, DevError> {
+    pub fn install() -> Result<DevClusterStopSignals, DevError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(io_error("start a runtime"))?;
         let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt()];
@@ -61,12 +61,12 @@ impl StopSignals {
             kinds.into_iter().map(unix::signal).collect::<std::io::Result<Vec<_>>>()
         });
         let followed = followed.map_err(io_error("follow the signals that stop it"))?;
-        Ok(StopSignals { runtime, handlers: followed })
+        Ok(DevClusterStopSignals { runtime, handlers: followed })
     }
 
     /// Runs `work` to completion, unless a stop signal arrives first.
     pub fn run_unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Result<T, DevError> {
-        let StopSignals { runtime, handlers: followed } = self;
+        let DevClusterStopSignals { runtime, handlers: followed } = self;
         runtime.block_on(async {
             tokio::select! {
                 () = wait_for_signal(followed) => Err(DevError::Stopped),
@@ -87,7 +87,7 @@ impl StopSignals {
         command: Command,
         signal: Option<Signal>,
     ) -> Result<(ExitStatus, bool), DevError> {
-        let StopSignals { runtime, handlers: followed } = self;
+        let DevClusterStopSignals { runtime, handlers: followed } = self;
         runtime.block_on(async {
             let mut command = tokio::process::Command::from(command);
             let mut child = command.spawn().map_err(io_error("run the command"))?;
@@ -149,7 +149,8 @@ impl NodeProcess {
         console: Option<&std::path::Path>,
     ) -> Result<NodeProcess, DevError> {
         if UnixStream::connect(data.join(crate::program::run::SOCKET)).is_ok() {
-            // The running daemon would respond instead of the new one, and share its log.
+            // A daemon already uses this data directory. If a second one were started, the old one
+            // would answer in its place, and both would write to the same log file.
             return Err(DevError::AlreadyRunning(data));
         }
         let mut options = std::fs::File::options();
@@ -176,7 +177,10 @@ impl NodeProcess {
     }
 
     /// Polls `/health/ready` on the unix socket until the node is ready.
-    pub fn wait_until_ready(&mut self, signals: &mut StopSignals) -> Result<(), DevError> {
+    pub fn wait_until_ready(
+        &mut self,
+        signals: &mut DevClusterStopSignals,
+    ) -> Result<(), DevError> {
         let until = Instant::now() + READY_WAIT;
         let socket = self.data.join(crate::program::run::SOCKET);
         while Instant::now() < until {
@@ -208,7 +212,7 @@ impl NodeProcess {
 /// ignored, because the cluster may run in the background.
 pub fn wait_for_shutdown(
     nodes: &mut [NodeProcess],
-    signals: &mut StopSignals,
+    signals: &mut DevClusterStopSignals,
 ) -> Result<ExitCode, DevError> {
     let mut ended = BTreeSet::new();
     while !nodes.iter().all(|node| ended.contains(&node.id) && !node.has_listening_daemon()) {
@@ -267,7 +271,7 @@ mod tests {
     /// process.
     #[test]
     fn stop_signal_stops_child_processes() {
-        let mut signals = StopSignals::install().expect("signals");
+        let mut signals = DevClusterStopSignals::install().expect("signals");
         let mut run = |text: &str| {
             let mut command = Command::new("/bin/sh");
             command.args(["-c", text]);

@@ -1,7 +1,7 @@
 //! Runs the demo's simulated machines: the embedded Python package `bmc_simulator`, as a child
 //! process. The package is embedded so that an installed `tiebeamd` needs no checkout.
 
-use super::node_process::StopSignals;
+use super::node_process::DevClusterStopSignals;
 use super::{DevError, POLL_INTERVAL, io_error};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -29,7 +29,7 @@ static SOURCES: &[(&str, &str)] = embedded! {
 /// The description of the simulated machines, which the simulator prints once they accept
 /// connections.
 #[derive(Debug, Deserialize)]
-pub struct SimulatedMachines {
+pub struct SimulatedMachinesInfo {
     /// The fields of each device, as `device_import` takes them.
     pub devices: Map<String, Value>,
     /// The user of every BMC.
@@ -60,8 +60,8 @@ impl DeviceSimulatorProcess {
     pub fn start_simulated_machines(
         directory: &Path,
         network: &str,
-        signals: &mut StopSignals,
-    ) -> Result<(DeviceSimulatorProcess, SimulatedMachines), DevError> {
+        signals: &mut DevClusterStopSignals,
+    ) -> Result<(DeviceSimulatorProcess, SimulatedMachinesInfo), DevError> {
         extract_python_sources(&directory.join(PACKAGE))?;
         ensure_bmc_certificate(&directory.join("bmc.pem"))?;
         let description_file = directory.join("description.json");
@@ -70,7 +70,8 @@ impl DeviceSimulatorProcess {
         let child = Command::new(PYTHON)
             .args(["-B", "-E", "-m", &format!("{PACKAGE}.demo"), ".", network])
             .current_dir(directory)
-            // A terminal's Ctrl-C must not reach the simulator, which saves its state at its end.
+            // Use a separate process group, so that Ctrl-C in the terminal does not kill the
+            // simulator. The simulator must exit normally to save its state.
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(create(&description_file)?)

@@ -10,7 +10,7 @@ use crate::local::certificate::{CertSubjectIdentity, CertSummary, chain_from_pem
 use crate::local::hardening::{self, DataDirLock, HardeningError};
 use crate::local::keys::{self, NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
-use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
 use crate::local::settings::{self, Settings};
 use crate::service::joining::token::ParsedJoinToken;
@@ -274,7 +274,7 @@ fn parse_error_body(body: &[u8]) -> String {
     }
 }
 
-struct JoinDetails {
+struct ValidatedJoinResponse {
     identity: Identity,
     /// This node's entry in the cluster configuration.
     entry: Value,
@@ -288,7 +288,7 @@ fn verify_response(
     token: &ParsedJoinToken,
     key: &Secret<String>,
     answer: &JoinResponse,
-) -> Result<JoinDetails, JoinError> {
+) -> Result<ValidatedJoinResponse, JoinError> {
     let wrong = |what: &'static str| JoinError::Response(what);
     let identity = Identity {
         format: node_identity::FORMAT,
@@ -323,7 +323,7 @@ fn verify_response(
     let position = LogPosition { index: answer.index, term: answer.term };
     let meta = SnapshotMeta { position, membership: raft_membership(&state) };
     let entry = state.config.redacted_value(&State::node_path(node_id)).unwrap_or_default();
-    Ok(JoinDetails { identity, entry, snapshot, meta })
+    Ok(ValidatedJoinResponse { identity, entry, snapshot, meta })
 }
 
 /// Fails if an earlier join, whose response was lost, added this node with a different id, name or
@@ -356,7 +356,7 @@ fn write_node_files(
     options: &JoinOptions,
     settings: &Settings,
     answer: &JoinResponse,
-    details: JoinDetails,
+    details: ValidatedJoinResponse,
 ) -> Result<(), JoinError> {
     let data = &options.data;
     let cluster_key = Secret::new(answer.cluster_key.clone());
@@ -369,7 +369,7 @@ fn write_node_files(
     let text = settings::template::render_settings_file(settings);
     durable_file::replace_atomically(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(JoinError::Write)?;
-    let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
+    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, RaftLogSettings::default(), rng, details.meta, &details.snapshot)
         .map_err(JoinError::Replica)?;
     details.identity.write_once(data).map_err(JoinError::Identity)?;

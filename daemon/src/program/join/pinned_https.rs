@@ -26,7 +26,7 @@ use tokio_rustls::TlsConnector;
 
 /// Timeout for the TCP connection and the TLS handshake together.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
-/// Timeout for a response. It covers adding a node or running a job.
+/// Timeout for a response. It is long enough for the cluster to add a node or run a job.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum size of a response. It must hold a complete State in base64, whose size is bounded.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
@@ -59,7 +59,7 @@ pub enum JoinDialError {
     Body(String, #[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-pub struct PinnedResponse {
+pub struct JoinHttpResponse {
     pub status: u16,
     /// The target of a redirect.
     pub location: Option<String>,
@@ -84,7 +84,7 @@ pub struct CaPinnedPostRequest<'a> {
 /// # Errors
 /// See [`JoinDialError`]. Nothing was sent if the error is an `Address`, `Connect`, `Tls` or
 /// `Setup` error.
-pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<PinnedResponse, JoinDialError> {
+pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<JoinHttpResponse, JoinDialError> {
     let address = post.address.to_owned();
     let late = |_| JoinDialError::Timeout(address.clone());
     let connected = tokio::time::timeout(CONNECT_WAIT, connect_pinned_tls(&address, post.pin));
@@ -110,7 +110,7 @@ pub async fn post(post: CaPinnedPostRequest<'_>) -> Result<PinnedResponse, JoinD
         let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| JoinDialError::Body(address.clone(), error))?.to_bytes();
         driven.abort();
-        Ok(PinnedResponse { status, location, body })
+        Ok(JoinHttpResponse { status, location, body })
     };
     tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await.map_err(late)?
 }

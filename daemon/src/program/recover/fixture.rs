@@ -1,6 +1,6 @@
 //! Data folders for the tests of the offline commands, made without a daemon.
 
-use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::program::init::{InitOptions, init_cluster};
 use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::json;
@@ -63,7 +63,7 @@ pub(crate) fn encode_config_changes(state: &State, first: u64, count: u64) -> Ve
 
 /// Appends entries of term 3 to the log and sets the commit index.
 pub(crate) fn append_log_entries(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
-    let disk = DataDisk::new(data);
+    let disk = FilesystemRaftDisk::new(data);
     let mut log =
         recovery::recover_data_folder(disk, RaftLogSettings::default(), Box::new(SystemRng))
             .unwrap()
@@ -98,5 +98,5 @@ pub(crate) fn take_snapshot(data: &Path) {
     let mark = LogPosition { index: state.applied, term: state.term };
     let body = tiebeam_core::state_snapshot::encode(state);
     let meta = SnapshotMeta { position: mark, membership };
-    snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body).unwrap();
+    snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta, &body).unwrap();
 }

@@ -21,15 +21,15 @@ use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::hardening::{self, HardeningError};
 use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};
-use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{Settings, SettingsError};
 use crate::local::wall_clock::wall_now;
-use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError, ReplayedState};
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError, ReplayedState};
 use confirm::{RecoverConfirmationError, confirm_cluster_name, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryParams, IncarnationCause};
+use tiebeam_core::apply::cluster_recovery::{ClusterIncarnationCause, ClusterRecoveryParams};
 use tiebeam_core::config_tree::TreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
@@ -45,7 +45,7 @@ use tiebeamd_store::history::{
 
 /// The options of `recover --only-voter`.
 #[derive(Clone, Debug)]
-pub struct OnlyVoterOptions {
+pub struct RecoverOnlyVoterOptions {
     /// The data folder.
     pub data: PathBuf,
     /// The cluster's name. If absent, the operator is prompted for it.
@@ -56,7 +56,7 @@ pub struct OnlyVoterOptions {
 
 /// The reason that a recovery failed or did not complete.
 #[derive(Debug, thiserror::Error)]
-pub enum RecoverError {
+pub enum ClusterRecoveryError {
     /// A daemon is using the data directory, or another user owns it.
     #[error("the directory cannot be used now")]
     Folder(#[source] HardeningError),
@@ -65,7 +65,7 @@ pub enum RecoverError {
     Identity(#[source] IdentityError),
     /// State cannot be reconstructed from the snapshot and the log.
     #[error("the State of this node cannot be had")]
-    Replay(#[source] OfflineStateError),
+    Replay(#[source] OfflineStateLoadError),
     /// This node is not a member in its own State.
     #[error(
         "this node's own state does not list it in the cluster: it was removed, or joined \
@@ -134,7 +134,7 @@ pub enum RecoverError {
 
 /// The result of a recovery.
 #[derive(Debug)]
-pub struct RecoveredNode {
+pub struct ClusterRecoveryResult {
     /// The node's new identity.
     pub identity: Identity,
     /// The initial replicated state of the cluster's new incarnation (generation).
@@ -142,14 +142,16 @@ pub struct RecoveredNode {
 }
 
 /// A hook that runs between two steps. Tests use it to interrupt the recovery.
-type StepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), RecoverError>;
+type StepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), ClusterRecoveryError>;
 
 /// Makes this node the only member of its cluster, and raises the cluster's incarnation
 /// (generation) number.
 ///
 /// # Errors
-/// See [`RecoverError`]. Run the recovery again after fixing the cause.
-pub fn become_only_voter(options: &OnlyVoterOptions) -> Result<RecoveredNode, RecoverError> {
+/// See [`ClusterRecoveryError`]. Run the recovery again after fixing the cause.
+pub fn become_only_voter(
+    options: &RecoverOnlyVoterOptions,
+) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
     run_only_voter_recovery(options, &mut |step| {
         tiebeamd_host::crash_point(step);
         Ok(())
@@ -157,18 +159,19 @@ pub fn become_only_voter(options: &OnlyVoterOptions) -> Result<RecoveredNode, Re
 }
 
 fn run_only_voter_recovery(
-    options: &OnlyVoterOptions,
+    options: &RecoverOnlyVoterOptions,
     hook: StepHook<'_>,
-) -> Result<RecoveredNode, RecoverError> {
+) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
     let data = &options.data;
-    let identity = Identity::read_for_recovery(data).map_err(RecoverError::Identity)?;
-    let _lock = hardening::lock_data_dir(data).map_err(RecoverError::Folder)?;
+    let identity = Identity::read_for_recovery(data).map_err(ClusterRecoveryError::Identity)?;
+    let _lock = hardening::lock_data_dir(data).map_err(ClusterRecoveryError::Folder)?;
     let resumed = data.join(node_identity::RECOVERY_MARKER).exists();
-    let offline = OfflineRaftStorage::read(data).map_err(RecoverError::Replay)?;
-    // Check membership only against entries that are known to be committed.
+    let offline = OfflineRaftStorage::read(data).map_err(ClusterRecoveryError::Replay)?;
+    // Replay only the log entries that are known to be committed, and check this node's membership
+    // in the resulting State.
     let committed =
-        offline.replay_committed(identity.raft_id()).map_err(RecoverError::Replay)?.state;
-    let role = committed.members.get(&identity.node_id).ok_or(RecoverError::NoMember)?;
+        offline.replay_committed(identity.raft_id()).map_err(ClusterRecoveryError::Replay)?.state;
+    let role = committed.members.get(&identity.node_id).ok_or(ClusterRecoveryError::NoMember)?;
     let next = u32::from(RaftId(role.raft_id).incarnation());
     let alone = committed.voters().all(|(node, _)| node == identity.node_id);
     match (alone && role.voter, resumed) {
@@ -180,25 +183,27 @@ fn run_only_voter_recovery(
                 hook,
             );
         }
-        (true, _) => return Err(RecoverError::OnlyVoter),
-        (false, _) if role.raft_id != identity.raft_id() => return Err(RecoverError::NoMember),
+        (true, _) => return Err(ClusterRecoveryError::OnlyVoter),
+        (false, _) if role.raft_id != identity.raft_id() => {
+            return Err(ClusterRecoveryError::NoMember);
+        }
         (false, _) => {}
     }
-    let replayed = offline.replay_all().map_err(RecoverError::Replay)?;
+    let replayed = offline.replay_all().map_err(ClusterRecoveryError::Replay)?;
     check_history_against_log(data, &replayed, resumed)?;
-    let keys = NodeKeys::load(data).map_err(RecoverError::Keys)?;
+    let keys = NodeKeys::load(data).map_err(ClusterRecoveryError::Keys)?;
     check_ca_key(data, &keys, options.new_ca)?;
     confirm_cluster_name(&replayed.state.cluster.name, options.cluster.as_deref(), || {
         confirmation_text(&identity, &offline, &replayed)
     })
-    .map_err(RecoverError::Confirm)?;
+    .map_err(ClusterRecoveryError::Confirm)?;
     let text = format!("tiebeamd recover --only-voter, since {}\n", wall_now().to_rfc3339());
     durable_file::replace_atomically(
         &data.join(node_identity::RECOVERY_MARKER),
         text.as_bytes(),
         0o600,
     )
-    .map_err(RecoverError::Marker)?;
+    .map_err(ClusterRecoveryError::Marker)?;
     hook("recover.mark.after")?;
     let term = offline.log().hard_state.term.max(replayed.state.term) + 1;
     let uncertain = offline.last_index().saturating_sub(offline.known_commit_index());
@@ -210,9 +215,10 @@ fn run_only_voter_recovery(
     let incarnation = u32::from(RaftId(raft_id.unwrap_or_default()).incarnation());
     let identity = Identity { incarnation, ..identity };
     if replayed.state.shared_key.used {
-        // Log entries that this node had not applied may contain secrets encrypted with the shared
-        // cluster key.
-        keys.activate_next_key(data, &replayed.state.shared_key).map_err(RecoverError::Keys)?;
+        // Activate the pending cluster key if State declares it current. Log entries that this node
+        // had not applied may contain secrets encrypted with the shared cluster key.
+        keys.activate_next_key(data, &replayed.state.shared_key)
+            .map_err(ClusterRecoveryError::Keys)?;
     }
     rotate_keys_and_certificate(data, keys, &identity, options.new_ca)?;
     hook("recover.keys.after")?;
@@ -227,13 +233,13 @@ fn finish_recovery(
     identity: Identity,
     state: State,
     hook: StepHook<'_>,
-) -> Result<RecoveredNode, RecoverError> {
-    identity.rewrite(data).map_err(RecoverError::Identity)?;
+) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
+    identity.rewrite(data).map_err(ClusterRecoveryError::Identity)?;
     hook("recover.identity.after")?;
     let marker = data.join(node_identity::RECOVERY_MARKER);
-    std::fs::remove_file(&marker).map_err(|error| RecoverError::Remove(marker, error))?;
-    durable_file::sync_folder(data).map_err(RecoverError::Marker)?;
-    Ok(RecoveredNode { identity, state })
+    std::fs::remove_file(&marker).map_err(|error| ClusterRecoveryError::Remove(marker, error))?;
+    durable_file::sync_folder(data).map_err(ClusterRecoveryError::Marker)?;
+    Ok(ClusterRecoveryResult { identity, state })
 }
 
 /// Fails if the history is ahead of the log, which means that the log lost its tail. A resumed
@@ -242,20 +248,20 @@ fn check_history_against_log(
     data: &Path,
     replayed: &ReplayedState,
     resumed: bool,
-) -> Result<(), RecoverError> {
+) -> Result<(), ClusterRecoveryError> {
     let folder = data.join("history");
     if resumed || !folder.exists() {
         return Ok(());
     }
-    let report = verify_segments(&folder, None).map_err(RecoverError::History)?;
+    let report = verify_segments(&folder, None).map_err(ClusterRecoveryError::History)?;
     for problem in &report.problems {
         eprintln!("history {}: WRONG: {}", problem.path.display(), problem.what);
     }
     let (history, chain) = (report.to, replayed.state.chain.index);
     if history > chain {
-        return Err(RecoverError::LogLost { history, chain });
+        return Err(ClusterRecoveryError::LogLost { history, chain });
     }
-    newest_record_index(data).map(drop).map_err(RecoverError::Damaged)
+    newest_record_index(data).map(drop).map_err(ClusterRecoveryError::Damaged)
 }
 
 /// Opens the history as a normal start does, and returns the index of its newest record.
@@ -266,14 +272,18 @@ fn newest_record_index(data: &Path) -> Result<u64, HistoryError> {
 }
 
 /// Checks that this node can issue a certificate that verifies against `ca.crt`.
-fn check_ca_key(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), RecoverError> {
+fn check_ca_key(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), ClusterRecoveryError> {
     if new_ca {
         return Ok(());
     }
-    let key = keys.ca_private_key().ok_or(RecoverError::NoAuthority)?;
-    let certificate =
-        ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(RecoverError::Certificates)?;
-    if ca::key_matches_cert(key, &certificate) { Ok(()) } else { Err(RecoverError::NoAuthority) }
+    let key = keys.ca_private_key().ok_or(ClusterRecoveryError::NoAuthority)?;
+    let certificate = ca::read_certificate(data, ca::CA_CERTIFICATE)
+        .map_err(ClusterRecoveryError::Certificates)?;
+    if ca::key_matches_cert(key, &certificate) {
+        Ok(())
+    } else {
+        Err(ClusterRecoveryError::NoAuthority)
+    }
 }
 
 /// The warning shown to the operator before the confirmation prompt.
@@ -312,7 +322,7 @@ fn build_recovered_incarnation(
     keys: &NodeKeys,
     state: &State,
     (term, uncertain, floor): (u64, u64, Option<(u64, Hash)>),
-) -> Result<ClusterRecoveryParams, RecoverError> {
+) -> Result<ClusterRecoveryParams, ClusterRecoveryError> {
     let by = os_user();
     let mut facts = Map::new();
     facts.insert("index".into(), json!(state.applied));
@@ -322,12 +332,13 @@ fn build_recovered_incarnation(
     }
     let reason = format!("the quorum was lost for good; node {} goes on alone", identity.node_id);
     Ok(ClusterRecoveryParams {
-        cause: IncarnationCause::Recovered,
+        cause: ClusterIncarnationCause::Recovered,
         term,
         node: identity.node_id,
         name: identity.name.clone(),
         address: String::new(),
-        key_hash: ca::public_key_hash(&keys.node_key).map_err(RecoverError::Certificates)?,
+        key_hash: ca::public_key_hash(&keys.node_key)
+            .map_err(ClusterRecoveryError::Certificates)?,
         by,
         wall: wall_now(),
         reason,
@@ -343,9 +354,9 @@ fn build_recovered_incarnation(
 fn rewrite_history_tail(
     data: &Path,
     replayed: &ReplayedState,
-    make_params: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, RecoverError>,
-) -> Result<State, RecoverError> {
-    let failed = RecoverError::History;
+    make_params: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, ClusterRecoveryError>,
+) -> Result<State, ClusterRecoveryError> {
+    let failed = ClusterRecoveryError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
     let thread =
         RunningHistory::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
@@ -356,7 +367,7 @@ fn rewrite_history_tail(
         let floor = retention_floor_after_gaps(&thread.history, thread.opened.missing, replayed)?;
         let mut state = replayed.state.clone();
         let records =
-            state.begin_incarnation(&make_params(floor)?).map_err(RecoverError::Config)?;
+            state.begin_incarnation(&make_params(floor)?).map_err(ClusterRecoveryError::Config)?;
         for record in records {
             thread.handle.archive(record).map_err(failed)?;
         }
@@ -373,7 +384,7 @@ fn retention_floor_after_gaps(
     history: &History,
     missing: Option<(u64, u64)>,
     replayed: &ReplayedState,
-) -> Result<Option<(u64, Hash)>, RecoverError> {
+) -> Result<Option<(u64, Hash)>, ClusterRecoveryError> {
     let floor = replayed.state.chain.floor_index.max(1);
     let gaps = history.gaps(floor).into_iter().chain(missing);
     let Some(last) = gaps.map(|(_, to)| to).filter(|to| *to >= floor).max() else {
@@ -384,7 +395,8 @@ fn retention_floor_after_gaps(
     }
     // Read only the record's hash chain link, because the body of a read job's record may have been
     // pruned.
-    let links = history.chained_records(last + 1, last + 1).map_err(RecoverError::History)?;
+    let links =
+        history.chained_records(last + 1, last + 1).map_err(ClusterRecoveryError::History)?;
     let previous = links.first().and_then(|record| chain::from_text(&record.link.previous));
     Ok(previous.map(|previous| (last + 1, previous)))
 }
@@ -396,16 +408,16 @@ fn rotate_keys_and_certificate(
     mut keys: NodeKeys,
     identity: &Identity,
     new_ca: bool,
-) -> Result<(), RecoverError> {
+) -> Result<(), ClusterRecoveryError> {
     let settings =
-        Settings::load(data, std::env::vars_os(), &[]).map_err(RecoverError::Settings)?;
-    keys.rotate_cluster_key(data).map_err(RecoverError::Keys)?;
+        Settings::load(data, std::env::vars_os(), &[]).map_err(ClusterRecoveryError::Settings)?;
+    keys.rotate_cluster_key(data).map_err(ClusterRecoveryError::Keys)?;
     if new_ca {
-        keys.regenerate_ca_key(data).map_err(RecoverError::Keys)?;
+        keys.regenerate_ca_key(data).map_err(ClusterRecoveryError::Keys)?;
     }
-    let ca_key = keys.ca_private_key().ok_or(RecoverError::NoAuthority)?;
+    let ca_key = keys.ca_private_key().ok_or(ClusterRecoveryError::NoAuthority)?;
     issue_certificates(data, &keys, ca_key, (identity, &settings), new_ca)
-        .map_err(RecoverError::Certificates)
+        .map_err(ClusterRecoveryError::Certificates)
 }
 
 /// Issues this node's certificate. With `new_ca`, creates a new CA certificate first.
@@ -435,19 +447,19 @@ fn write_recovery_snapshot(
     identity: &Identity,
     state: &State,
     hook: StepHook<'_>,
-) -> Result<(), RecoverError> {
+) -> Result<(), ClusterRecoveryError> {
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(state);
-    snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
-        .map_err(RecoverError::Snapshot)?;
+    snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
+        .map_err(ClusterRecoveryError::Snapshot)?;
     hook("recover.snapshot.after")?;
     // `recovery::recover` resets the log when the snapshot is ahead of the log.
     recovery::recover_data_folder(
-        DataDisk::new(data),
+        FilesystemRaftDisk::new(data),
         RaftLogSettings::default(),
         Box::new(SystemRng),
     )
-    .map_err(RecoverError::Log)?;
+    .map_err(ClusterRecoveryError::Log)?;
     hook("recover.log.after")
 }

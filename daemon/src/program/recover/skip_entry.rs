@@ -9,8 +9,8 @@ use super::confirm::{RecoverConfirmationError, confirm_cluster_name};
 use super::newest_record_index;
 use crate::local::hardening::{self, HardeningError};
 use crate::local::node_identity::{Identity, IdentityError};
-use crate::local::raft_disk::{DataDisk, SystemRng};
-use crate::program::offline_state::{OfflineRaftStorage, OfflineStateError};
+use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
+use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::path::{Path, PathBuf};
 use tiebeam_core::raft_proposal::{Body, Proposal, ProposalDecodeError};
@@ -40,7 +40,7 @@ pub enum SkipRaftEntryError {
     Identity(#[source] IdentityError),
     /// Snapshot or log cannot be read.
     #[error("snapshot and log cannot be read")]
-    Read(#[source] OfflineStateError),
+    Read(#[source] OfflineStateLoadError),
     /// A snapshot already covers the entry.
     #[error("entry {index} is applied: the snapshot at index {snapshot} covers it")]
     Applied {
@@ -84,7 +84,7 @@ pub enum SkipRaftEntryError {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum SkipEntryOutcome {
-    /// This run replaced the entry.
+    /// The entry was replaced by this invocation of the command.
     Replaced {
         /// SHA-256 of the original entry, in hex. It is the same on all nodes.
         digest: String,
@@ -183,7 +183,7 @@ fn replace_log(
         }
         Ok(()) | Err(_) => {}
     }
-    let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
+    let (disk, rng) = (FilesystemRaftDisk::new(data), Box::new(SystemRng));
     let written =
         recovery::write_replacement_log(disk, sibling, RaftLogSettings::default(), rng, content);
     let exchanged = written.map_err(SkipRaftEntryError::Write).and_then(|()| {

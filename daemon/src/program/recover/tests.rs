@@ -9,7 +9,7 @@ use crate::local::keys::ClusterKeys;
 use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::Value;
 use tiebeam_core::apply::cluster_recovery::GAP;
-use tiebeam_core::replicated_state::{ClusterKeyStatus, HistoryChain, Member};
+use tiebeam_core::replicated_state::{ClusterKeyStatus, HistoryChainEnds, Member};
 use tiebeam_replica::recovery::{FIRST_POSITION, LOG_FOLDER};
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
 use tiebeamd_store::history::fixture::RecordGenerator;
@@ -45,7 +45,7 @@ async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
     let meta =
         SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters(members) };
     let body = tiebeam_core::state_snapshot::encode(&state);
-    let disk = DataDisk::new(&data);
+    let disk = FilesystemRaftDisk::new(&data);
     recovery::bootstrap(disk, RaftLogSettings::default(), Box::new(SystemRng), meta, &body)
         .unwrap();
     let entries = (2..=LAST).map(|index| config_set_proposal(&state, index).encode()).collect();
@@ -53,9 +53,9 @@ async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
     folder
 }
 
-fn recover_request(folder: &ScratchFolder) -> OnlyVoterOptions {
+fn recover_request(folder: &ScratchFolder) -> RecoverOnlyVoterOptions {
     let data = folder.path().to_owned();
-    OnlyVoterOptions { data, cluster: Some("prod".to_owned()), new_ca: false }
+    RecoverOnlyVoterOptions { data, cluster: Some("prod".to_owned()), new_ca: false }
 }
 
 /// Checks the invariants of a recovered data directory, regardless of the number of attempts.
@@ -83,14 +83,18 @@ fn assert_recovered(folder: &ScratchFolder, steps: &str) {
         NodeKeys::load(data).unwrap().cluster.newest_key_number() > 1,
         "the others have the old key"
     );
-    assert!(matches!(become_only_voter(&recover_request(folder)), Err(RecoverError::OnlyVoter)));
+    assert!(matches!(
+        become_only_voter(&recover_request(folder)),
+        Err(ClusterRecoveryError::OnlyVoter)
+    ));
 }
 
 #[tokio::test]
 async fn the_survivor_becomes_the_only_voter_and_keeps_its_entire_log() {
     let folder = survivor_dir().await;
-    let wrong = OnlyVoterOptions { cluster: Some("test".to_owned()), ..recover_request(&folder) };
-    assert!(matches!(become_only_voter(&wrong), Err(RecoverError::Confirm(_))));
+    let wrong =
+        RecoverOnlyVoterOptions { cluster: Some("test".to_owned()), ..recover_request(&folder) };
+    assert!(matches!(become_only_voter(&wrong), Err(ClusterRecoveryError::Confirm(_))));
     assert!(Identity::read(folder.path()).is_ok(), "nothing was begun");
     let outcome = become_only_voter(&recover_request(&folder)).unwrap();
     assert_eq!(outcome.identity.incarnation, 2);
@@ -122,11 +126,11 @@ async fn a_recovery_interrupted_after_any_step_completes_when_rerun() {
             // Interrupt twice at the same step, if the second run reaches it.
             let stopped =
                 run_only_voter_recovery(&recover_request(&folder), &mut |at| match at == step {
-                    true => Err(RecoverError::Stopped(at)),
+                    true => Err(ClusterRecoveryError::Stopped(at)),
                     false => Ok(()),
                 });
             match stopped {
-                Err(RecoverError::Stopped(_)) => {
+                Err(ClusterRecoveryError::Stopped(_)) => {
                     let unfinished = Identity::read(folder.path());
                     assert!(matches!(unfinished, Err(IdentityError::Unfinished(_))), "{step}");
                 }
@@ -145,9 +149,13 @@ async fn a_recovery_interrupted_after_any_step_completes_when_rerun() {
 async fn recovery_without_the_ca_key_requires_a_new_ca() {
     let folder = survivor_dir().await;
     std::fs::remove_file(folder.path().join("keys/ca.key")).unwrap();
-    assert!(matches!(become_only_voter(&recover_request(&folder)), Err(RecoverError::NoAuthority)));
+    assert!(matches!(
+        become_only_voter(&recover_request(&folder)),
+        Err(ClusterRecoveryError::NoAuthority)
+    ));
     let old = ca::read_certificate(folder.path(), ca::CA_CERTIFICATE).unwrap();
-    become_only_voter(&OnlyVoterOptions { new_ca: true, ..recover_request(&folder) }).unwrap();
+    become_only_voter(&RecoverOnlyVoterOptions { new_ca: true, ..recover_request(&folder) })
+        .unwrap();
     assert_ne!(ca::read_certificate(folder.path(), ca::CA_CERTIFICATE).unwrap(), old);
     assert_recovered(&folder, "new CA");
 }
@@ -178,7 +186,7 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
     // Record 22 belongs to a read job, so it is pruned.
     thread.handle.hide_read_jobs_below(31);
     assert_eq!(thread.history.record(22).unwrap(), None);
-    let from = HistoryChain { index: 30, head: hash(30), ..HistoryChain::default() };
+    let from = HistoryChainEnds { index: 30, head: hash(30), ..HistoryChainEnds::default() };
     let replayed = ReplayedState { state: State::default(), from, records: Vec::new() };
     let floor =
         retention_floor_after_gaps(&thread.history, thread.opened.missing, &replayed).unwrap();
@@ -198,7 +206,7 @@ async fn an_unreadable_history_is_detected_before_recovery_starts() {
     bytes[3] = b'7';
     std::fs::write(&segment, bytes).unwrap();
     let refused = become_only_voter(&recover_request(&folder));
-    assert!(matches!(refused, Err(RecoverError::Damaged(_))), "{refused:?}");
+    assert!(matches!(refused, Err(ClusterRecoveryError::Damaged(_))), "{refused:?}");
     assert!(Identity::read(folder.path()).is_ok(), "nothing was begun");
 }
 
@@ -233,7 +241,7 @@ async fn an_undecodable_entry_is_skipped_with_an_audit_record() {
     };
     assert!(matches!(
         OfflineRaftStorage::read(&data).unwrap().replay_all(),
-        Err(OfflineStateError::Entry { .. })
+        Err(OfflineStateLoadError::Entry { .. })
     ));
     assert!(matches!(ask(1), Err(SkipRaftEntryError::Applied { snapshot: 1, .. })));
     assert!(matches!(ask(50), Err(SkipRaftEntryError::NoEntry { last, .. }) if last == LAST + 2));

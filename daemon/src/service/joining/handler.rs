@@ -6,7 +6,7 @@
 //! but the token is spent for any other key. This code handles network input and must not panic.
 
 use super::token::ParsedJoinToken;
-use super::{JoinRequest, JoinResponse, KnownMember};
+use super::{JoinRequest, JoinResponse, MemberContactInfo};
 use crate::cluster::member_address;
 use crate::engine::Engine;
 use crate::engine::login_validity::caller_for_one_time_secret;
@@ -211,7 +211,8 @@ async fn run_node_add(
     let sequence = tiebeam_core::live_job::parse_job_id(&started.id).map(|(_, sequence)| sequence);
     let end = engine.applied.wait_for_job_end(sequence.unwrap_or_default());
     tokio::select! {
-        // The code below checks whether the job has ended.
+        // Ignore a timeout here, because the job's record, read below, shows whether the job has
+        // ended.
         _ = tokio::time::timeout(JOB_WAIT, end) => {}
         () = call.stop.cancelled() => {}
     }
@@ -237,7 +238,7 @@ async fn build_join_response(
     certificate: String,
     ca: String,
 ) -> Result<JoinResponse, JoinRefusal> {
-    let members = state.members.values().map(|member| KnownMember {
+    let members = state.members.values().map(|member| MemberContactInfo {
         raft_id: member.raft_id,
         address: member_address(state, member.raft_id).unwrap_or_default(),
         key_hash: member.key_hash.clone(),

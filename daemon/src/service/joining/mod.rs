@@ -33,7 +33,7 @@ pub struct JoinRequest {
 
 /// The details that a new node needs to connect to a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownMember {
+pub struct MemberContactInfo {
     pub raft_id: u64,
     /// `host:port`.
     pub address: String,
@@ -57,7 +57,7 @@ pub struct JoinResponse {
     /// The content of `cluster.key`.
     pub cluster_key: String,
     /// All members, including the new node.
-    pub members: Vec<KnownMember>,
+    pub members: Vec<MemberContactInfo>,
     /// A base64-encoded snapshot of the replicated state, in which the new node is already a
     /// member.
     pub snapshot: String,

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_devices::device_selector::DeviceSelector;
+use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::record::{JobRecord, Mode};
 use tiebeam_proto::time::Time;
@@ -104,7 +104,7 @@ async fn job_history(
 /// unchanged, so that deleted devices can be found.
 fn canonical_device_name(state: &State, name: String) -> String {
     let registry = DeviceRegistry::from_config_for_device(&state.config, &name);
-    DeviceSelector::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
+    DeviceSelectorResolver::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
 }
 
 fn search_history(
@@ -139,7 +139,8 @@ fn search_history(
     Ok(page)
 }
 
-/// Timeout for finished config changes to be marked committed, which happens every 20 ms.
+/// The longest time to wait for finished config changes to be marked committed. The master marks
+/// changes every 20 ms.
 const STAMPS_WAIT: Duration = Duration::from_millis(500);
 
 /// Waits until the changes made before this call are in the history, so that callers can read their

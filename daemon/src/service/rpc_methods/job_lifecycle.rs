@@ -5,7 +5,7 @@ use super::{
     MethodAccess, RpcMethodDeclaration, caller_name, child_jobs, command_output,
     until_revoked_or_isolated,
 };
-use crate::cluster::CommitWaitGuard;
+use crate::cluster::MemberWaitCountGuard;
 use crate::engine::Engine;
 use crate::engine::unrecorded_read_results;
 use crate::pipeline::{job_result, live_output, submit};
@@ -147,7 +147,7 @@ async fn job_exec(
         engine.volatile.insert(&result_owner_key(&engine, &call), &result, true);
         return result_to_json(result);
     }
-    let _awaits = CommitWaitGuard::begin(&engine.cluster);
+    let _awaits = MemberWaitCountGuard::begin(&engine.cluster);
     // Collect the warnings about numeric parameters before the job is submitted. Validation
     // converts numbers in lists to strings, so the job function cannot detect those numbers.
     let declaration =
@@ -357,8 +357,8 @@ async fn job_info(
     audit_job_read(&engine, &call, &record);
     let ended = ended && is_change_committed(&engine, id);
     if ended && pending_change_index(&engine, id).is_some() {
-        // The job's caller was already told that the change is committed, so wait until the record
-        // shows the same.
+        // The job's caller was already told that the change is committed. Wait until the job is
+        // archived, so that the returned record also shows the change as committed.
         wait_for_archived_record(&engine, id).await;
         record = job_result::visible_job_record(&engine, caller_name(&call), id)?.0;
     }

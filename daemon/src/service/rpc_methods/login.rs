@@ -139,8 +139,8 @@ fn logout_limit_error() -> RpcError {
         .hint("this one is still good: a new password ends all of a user's tokens")
 }
 
-/// Whether a token is revoked or expired. A revocation can fail, because the table of revoked
-/// tokens is bounded.
+/// Whether a token is revoked or expired. Logout uses this to confirm its revocation, which has no
+/// effect if the table of revoked tokens is full.
 fn is_revoked_or_expired(state: &State, claims: &BearerTokenClaims) -> bool {
     state.revoked.contains_key(claims.id.as_str()) || claims.expires_us <= state.clock_us
 }
@@ -201,7 +201,8 @@ fn user_init_response(record: &JobRecord) -> Result<Value, RpcError> {
         Some(Outcome::Failed | Outcome::Timeout | Outcome::Cancelled | Outcome::Conflict) => {
             let why = record.result.result_desc.as_deref().unwrap_or("no password was set");
             let error = RpcError::new(ErrorCode::TooBusy, why);
-            // Each attempt leaves a record, so clients must not retry automatically.
+            // Mark the error as not retryable, because each automatic retry would add a job record
+            // to the history.
             Err(RpcError { retryable: false, ..error }.hint("the one-time secret is still good"))
         }
         _ => Err(invalid_login_error()),

@@ -5,7 +5,7 @@ use super::arguments::RpcArguments;
 use super::{MethodAccess, RpcMethodDeclaration};
 use crate::background::certificates::served_certificate;
 use crate::engine::Engine;
-use crate::engine::login_codes::LoginCodeGrant;
+use crate::engine::login_codes::LoginOrDownloadCodeGrant;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_proto::yaml::{self, YamlError};
@@ -78,7 +78,8 @@ fn issue_console_code(
     }
     let url_prefix = if output.is_some() { "save/" } else { "#code=" };
     let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
-    let code = engine.codes.issue(LoginCodeGrant { call, output }).ok_or_else(too_many)?;
+    let code =
+        engine.codes.issue(LoginOrDownloadCodeGrant { call, output }).ok_or_else(too_many)?;
     let certificate = &served_certificate::describe_certificates(engine)["clients"];
     let url = format!("https://{}/console/{url_prefix}{code}", settings.advertised_address());
     Ok(json!({"code": code, "url": url, "fingerprint": certificate["fingerprint"]}))

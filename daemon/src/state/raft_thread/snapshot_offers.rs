@@ -30,8 +30,9 @@ impl RaftThread {
         }
     }
 
-    /// Lets raft offer a member another snapshot, if the member still needs a snapshot. Meanwhile,
-    /// the entries after the snapshot that the member may be fetching stay in memory.
+    /// Lets raft offer a member another snapshot, if the member still needs one. The member may
+    /// still be downloading the previous snapshot, so the log entries after that snapshot stay in
+    /// memory.
     pub(super) fn reoffer_snapshot(&mut self, peer: u64, now: Instant) {
         self.offered.insert(peer, (now, 0));
         self.node.receive_input(RaftNodeInput::SnapshotSent { peer, delivered: false });
@@ -56,7 +57,8 @@ impl RaftThread {
             let why = std::io::Error::other(format!("{position:?}"));
             exit_fatally("raft took a snapshot that is not here", &why);
         };
-        // The outcome of these proposals is unknown, because the snapshot replaces their entries.
+        // Fail the waiters for all proposals up to the snapshot's index. The outcome of those
+        // proposals is unknown, because the snapshot replaces their log entries.
         let later = self.waiters.split_off(&(position.index + 1, 0));
         let gone = std::mem::replace(&mut self.waiters, later);
         fail_waiters(gone);

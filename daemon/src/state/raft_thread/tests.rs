@@ -68,7 +68,7 @@ fn node(own: u64, mark: LogPosition) -> RaftNode {
 impl LeaderLearnerPair {
     fn new() -> LeaderLearnerPair {
         let ((to_log, for_log), (to_apply, for_apply)) = (channel(), sync_channel(64));
-        let (role, _) = watch::channel(RaftRole::default());
+        let (role, _) = watch::channel(RaftLeadershipView::default());
         let outbox = Arc::new(RecordingOutbox::default());
         let first = LogPosition { index: 1, term: 1 };
         let knobs = RaftThreadOptions {
@@ -328,7 +328,7 @@ fn an_impossible_conf_change_is_reported_as_stale() {
         let body = Body::Raise(RaiseFeatureLevel { level: 1 });
         let proposal = Arc::new(Proposal { header, body });
         let proposed = PendingProposal { payload, proposal, reply, change };
-        pair.step_thread(ToRaft::Request(RaftRequest::Propose(Box::new(proposed))));
+        pair.step_thread(ToRaft::Request(LocalRaftRequest::Propose(Box::new(proposed))));
         answer.try_recv().unwrap()
     };
     let there = RaftMemberChange::AddLearner(LEARNER);

@@ -14,25 +14,26 @@ pub const NAMED_MAX: usize = 1_000;
 /// The size limit for a blob's references text from a peer. The limit is large enough for the ids
 /// of all live jobs.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
-/// The prefix of the line for archived jobs.
+/// The prefix of the single line that stands for the archived jobs in a blob's references text. An
+/// upper bound on their record indexes follows the prefix.
 const RECORDS: &str = "records ";
 
 /// The jobs that reference a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BlobRefs {
+pub struct JobsReferencingBlob {
     jobs: Vec<String>,
     records: u64,
 }
 
-impl BlobRefs {
+impl JobsReferencingBlob {
     /// The references of a blob that belongs to a single job.
-    pub fn for_job(job: &str) -> BlobRefs {
-        BlobRefs { jobs: vec![job.to_owned()], records: 0 }
+    pub fn for_job(job: &str) -> JobsReferencingBlob {
+        JobsReferencingBlob { jobs: vec![job.to_owned()], records: 0 }
     }
 
     /// Parses the text, and skips invalid lines.
-    pub fn parse(text: &str) -> BlobRefs {
-        let (mut refs, mut seen) = (BlobRefs::default(), BTreeSet::new());
+    pub fn parse(text: &str) -> JobsReferencingBlob {
+        let (mut refs, mut seen) = (JobsReferencingBlob::default(), BTreeSet::new());
         for line in text.lines() {
             if let Some(index) = line.strip_prefix(RECORDS) {
                 refs.records = refs.records.max(index.parse().unwrap_or(0));
@@ -57,8 +58,8 @@ impl BlobRefs {
         &self.jobs
     }
 
-    /// Jobs with history records up to this index may reference the blob without being listed by
-    /// id. Zero means that all jobs are listed.
+    /// The history record index up to which any job may reference the blob, even if `job_ids` does
+    /// not list that job. Zero means that `job_ids` lists all referencing jobs.
     pub fn archived_up_to(&self) -> u64 {
         self.records
     }
@@ -69,15 +70,15 @@ impl BlobRefs {
     }
 
     /// Returns the references that are in `other` but not in `self`.
-    pub fn missing_refs(&self, other: &BlobRefs) -> BlobRefs {
+    pub fn missing_refs(&self, other: &JobsReferencingBlob) -> JobsReferencingBlob {
         let known: BTreeSet<&String> = self.jobs.iter().collect();
         let jobs = other.jobs.iter().filter(|job| !known.contains(job)).cloned().collect();
         let records = if other.records > self.records { other.records } else { 0 };
-        BlobRefs { jobs, records }
+        JobsReferencingBlob { jobs, records }
     }
 
     /// Adds the references of `more` that are not yet present.
-    pub fn merge(&mut self, more: BlobRefs) {
+    pub fn merge(&mut self, more: JobsReferencingBlob) {
         let more = self.missing_refs(&more);
         self.jobs.extend(more.jobs);
         self.records = self.records.max(more.records);
@@ -89,7 +90,7 @@ impl BlobRefs {
         mut self,
         is_archived: impl Fn(&str) -> bool,
         head: u64,
-    ) -> BlobRefs {
+    ) -> JobsReferencingBlob {
         let named = self.jobs.len();
         self.jobs.retain(|job| !is_archived(job));
         if self.jobs.len() < named {
@@ -105,27 +106,28 @@ mod tests {
 
     #[test]
     fn refs_round_trip_and_skip_invalid_lines() {
-        let refs =
-            BlobRefs::parse("\n11.1\n\n12.9\n11.1\nx\n13.\nrecords 7\nrecords 5\nrecords x\n");
+        let refs = JobsReferencingBlob::parse(
+            "\n11.1\n\n12.9\n11.1\nx\n13.\nrecords 7\nrecords 5\nrecords x\n",
+        );
         assert_eq!(
             (refs.job_ids(), refs.archived_up_to()),
             (&["11.1".into(), "12.9".into()][..], 7)
         );
-        assert_eq!(BlobRefs::parse(&refs.to_text()), refs);
-        assert!(BlobRefs::parse("").is_empty() && !refs.is_empty());
-        let more = BlobRefs::parse("12.9\n12.10\nrecords 6");
-        assert_eq!(refs.missing_refs(&more), BlobRefs::for_job("12.10"));
-        assert_eq!(more.missing_refs(&refs), BlobRefs::parse("11.1\nrecords 7"));
+        assert_eq!(JobsReferencingBlob::parse(&refs.to_text()), refs);
+        assert!(JobsReferencingBlob::parse("").is_empty() && !refs.is_empty());
+        let more = JobsReferencingBlob::parse("12.9\n12.10\nrecords 6");
+        assert_eq!(refs.missing_refs(&more), JobsReferencingBlob::for_job("12.10"));
+        assert_eq!(more.missing_refs(&refs), JobsReferencingBlob::parse("11.1\nrecords 7"));
         let mut all = refs.clone();
         all.merge(more);
-        assert_eq!(all, BlobRefs::parse("11.1\n12.9\n12.10\nrecords 7"));
+        assert_eq!(all, JobsReferencingBlob::parse("11.1\n12.9\n12.10\nrecords 7"));
     }
 
     #[test]
     fn archived_jobs_become_one_line_and_live_ones_stay() {
-        let many = BlobRefs::parse("11.1\n11.2\n11.3\nrecords 4");
+        let many = JobsReferencingBlob::parse("11.1\n11.2\n11.3\nrecords 4");
         let folded = many.clone().collapse_archived_jobs(|job| job != "11.3", 90);
-        assert_eq!(folded, BlobRefs::parse("11.3\nrecords 90"));
+        assert_eq!(folded, JobsReferencingBlob::parse("11.3\nrecords 90"));
         assert_eq!(
             folded.clone().collapse_archived_jobs(|_| false, 95),
             folded,

@@ -17,7 +17,7 @@ pub mod job_references;
 use crate::durable_file::{self, DurableFileWriteError};
 use fetch_limit::BlobFetchLimiter;
 pub use fetch_limit::BlobFetchPermit;
-use job_references::BlobRefs;
+use job_references::JobsReferencingBlob;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -205,11 +205,13 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn read_refs(&self, digest: &str) -> Result<BlobRefs, BlobError> {
+    pub fn read_refs(&self, digest: &str) -> Result<JobsReferencingBlob, BlobError> {
         let path = self.refs_path(digest)?;
         match fs::read_to_string(&path) {
-            Ok(text) => Ok(BlobRefs::parse(&text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BlobRefs::default()),
+            Ok(text) => Ok(JobsReferencingBlob::parse(&text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Ok(JobsReferencingBlob::default())
+            }
             Err(error) => Err(io_error("read", &path)(error)),
         }
     }
@@ -218,13 +220,21 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn add_refs(&self, digest: &str, refs: &BlobRefs) -> Result<BlobRefs, BlobError> {
+    pub fn add_refs(
+        &self,
+        digest: &str,
+        refs: &JobsReferencingBlob,
+    ) -> Result<JobsReferencingBlob, BlobError> {
         let _lock = self.lock_changes();
         self.add_refs_locked(digest, refs)
     }
 
     /// Like `add_refs`, for callers that already hold the lock.
-    fn add_refs_locked(&self, digest: &str, refs: &BlobRefs) -> Result<BlobRefs, BlobError> {
+    fn add_refs_locked(
+        &self,
+        digest: &str,
+        refs: &JobsReferencingBlob,
+    ) -> Result<JobsReferencingBlob, BlobError> {
         let (path, mut all) = (self.refs_path(digest)?, self.read_refs(digest)?);
         let new = all.missing_refs(refs);
         if new.is_empty() {
@@ -237,11 +247,10 @@ impl BlobStore {
         Ok(all)
     }
 
-    /// Replaces the references of archived jobs with one line that covers the history records up to
-    /// the index `head`.
+    /// Compacts a blob's references file. The ids of archived jobs are replaced by a single line,
+    /// which stands for all history records up to the index `head`.
     ///
-    /// # Errors
-    /// The disk failed.
+    /// # Errors The disk failed.
     pub fn compact_refs(
         &self,
         digest: &str,
@@ -265,8 +274,8 @@ impl BlobStore {
     pub fn add_refs_if_present(
         &self,
         digest: &str,
-        refs: &BlobRefs,
-    ) -> Result<Option<BlobRefs>, BlobError> {
+        refs: &JobsReferencingBlob,
+    ) -> Result<Option<JobsReferencingBlob>, BlobError> {
         let _lock = self.lock_changes();
         self.blob_size(digest).map(|_| self.add_refs_locked(digest, refs)).transpose()
     }
@@ -279,7 +288,7 @@ impl BlobStore {
     pub fn import_output(&self, digest: &str, job: &str, source: &Path) -> Result<bool, BlobError> {
         let _lock = self.lock_changes();
         if fs::metadata(source).is_ok_and(|found| found.is_file()) {
-            self.add_refs_locked(digest, &BlobRefs::for_job(job))?;
+            self.add_refs_locked(digest, &JobsReferencingBlob::for_job(job))?;
             let target = self.blob_path(digest)?;
             fs::rename(source, &target).map_err(io_error("move to the blobs", source))?;
             self.sync_directory()?;
@@ -292,7 +301,11 @@ impl BlobStore {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn remove_if_unchanged(&self, digest: &str, refs: &BlobRefs) -> Result<bool, BlobError> {
+    pub fn remove_if_unchanged(
+        &self,
+        digest: &str,
+        refs: &JobsReferencingBlob,
+    ) -> Result<bool, BlobError> {
         let _lock = self.lock_changes();
         if self.read_refs(digest)? != *refs {
             return Ok(false);
@@ -401,7 +414,7 @@ impl IncomingBlob {
     ///
     /// # Errors
     /// The content does not match the digest, or the disk failed.
-    pub fn verify_and_commit(self, refs: &BlobRefs) -> Result<(), BlobError> {
+    pub fn verify_and_commit(self, refs: &JobsReferencingBlob) -> Result<(), BlobError> {
         let found = canonical::hex(&self.hash.clone().finalize());
         if found != self.digest {
             return Err(BlobError::DigestMismatch(found));
@@ -440,7 +453,7 @@ mod tests {
         let mut corrupt = blobs.begin_receive(&digest).unwrap();
         corrupt.append_chunk(&content[1..]).unwrap();
         assert!(matches!(
-            corrupt.verify_and_commit(&BlobRefs::default()),
+            corrupt.verify_and_commit(&JobsReferencingBlob::default()),
             Err(BlobError::DigestMismatch(_))
         ));
         let mut cut = blobs.begin_receive(&digest).unwrap();
@@ -454,8 +467,8 @@ mod tests {
             one.append_chunk(piece).unwrap();
             other.append_chunk(piece).unwrap();
         }
-        one.verify_and_commit(&BlobRefs::default()).unwrap();
-        other.verify_and_commit(&BlobRefs::default()).unwrap();
+        one.verify_and_commit(&JobsReferencingBlob::default()).unwrap();
+        other.verify_and_commit(&JobsReferencingBlob::default()).unwrap();
         assert_eq!(blobs.list_digests().unwrap(), std::slice::from_ref(&digest));
         assert_eq!(blobs.blob_size(&digest), Some(content.len() as u64));
         let first = blobs.read_chunk(&digest, 0).unwrap();
@@ -474,7 +487,7 @@ mod tests {
         (folder, blobs)
     }
 
-    fn receive(blobs: &BlobStore, bytes: &[u8], refs: &BlobRefs) -> String {
+    fn receive(blobs: &BlobStore, bytes: &[u8], refs: &JobsReferencingBlob) -> String {
         let digest = digest_of(bytes);
         let mut incoming = blobs.begin_receive(&digest).unwrap();
         incoming.append_chunk(bytes).unwrap();
@@ -485,40 +498,49 @@ mod tests {
     #[test]
     fn refs_are_added_compacted_and_removed() {
         let (folder, blobs) = store();
-        let digest = receive(&blobs, b"x", &BlobRefs::default());
+        let digest = receive(&blobs, b"x", &JobsReferencingBlob::default());
         assert!(blobs.read_refs(&digest).unwrap().is_empty());
         for job in ["11.1", "12.9", "11.1"] {
-            blobs.add_refs(&digest, &BlobRefs::for_job(job)).unwrap();
+            blobs.add_refs(&digest, &JobsReferencingBlob::for_job(job)).unwrap();
         }
         let path = folder.path().join(format!("blobs/{digest}.jobs"));
         let mut torn = OpenOptions::new().append(true).open(&path).unwrap();
         torn.write_all(b"13.").unwrap();
-        let all = blobs.add_refs(&digest, &BlobRefs::for_job("13.4")).unwrap();
+        let all = blobs.add_refs(&digest, &JobsReferencingBlob::for_job("13.4")).unwrap();
         assert_eq!(all.job_ids(), ["11.1", "12.9", "13.4"]);
         assert_eq!(blobs.read_refs(&digest).unwrap(), all);
         assert_eq!(blobs.list_digests().unwrap().len(), 1, "the jobs are no blob");
         blobs.compact_refs(&digest, |job| job != "13.4", 77).unwrap();
         let folded = blobs.read_refs(&digest).unwrap();
-        assert_eq!(folded, BlobRefs::parse("13.4\nrecords 77"));
+        assert_eq!(folded, JobsReferencingBlob::parse("13.4\nrecords 77"));
         fs::write(folder.path().join("blobs/.unfinished"), "").unwrap();
         blobs.remove_temp_files().unwrap();
         assert!(blobs.remove_if_unchanged(&digest, &folded).unwrap());
         assert!(blobs.file_names().unwrap().is_empty());
-        assert!(blobs.remove_if_unchanged(&digest, &BlobRefs::default()).is_ok(), "it had gone");
+        assert!(
+            blobs.remove_if_unchanged(&digest, &JobsReferencingBlob::default()).is_ok(),
+            "it had gone"
+        );
     }
 
     #[test]
     fn a_new_reference_prevents_removal() {
         let (_folder, blobs) = store();
-        let digest = receive(&blobs, b"x", &BlobRefs::for_job("11.1"));
+        let digest = receive(&blobs, b"x", &JobsReferencingBlob::for_job("11.1"));
         let old = blobs.read_refs(&digest).unwrap();
         // The old job's record is dropped. Before the blob is removed, a new job produces the same
         // output.
-        assert!(blobs.add_refs_if_present(&digest, &BlobRefs::for_job("11.8")).unwrap().is_some());
+        assert!(
+            blobs
+                .add_refs_if_present(&digest, &JobsReferencingBlob::for_job("11.8"))
+                .unwrap()
+                .is_some()
+        );
         assert!(!blobs.remove_if_unchanged(&digest, &old).unwrap());
         assert!(blobs.blob_size(&digest).is_some());
         assert!(blobs.remove_if_unchanged(&digest, &blobs.read_refs(&digest).unwrap()).unwrap());
-        let gone = blobs.add_refs_if_present(&digest, &BlobRefs::for_job("11.9")).unwrap();
+        let gone =
+            blobs.add_refs_if_present(&digest, &JobsReferencingBlob::for_job("11.9")).unwrap();
         assert_eq!(gone, None, "it is to be fetched");
         assert!(blobs.file_names().unwrap().is_empty(), "nothing is noted of what is not here");
     }
@@ -534,8 +556,8 @@ mod tests {
         assert!(blobs.import_output(&digest, "11.3", &own).is_err());
         let mut incoming = blobs.begin_receive(&digest).unwrap();
         incoming.append_chunk(b"x").unwrap();
-        assert!(incoming.verify_and_commit(&BlobRefs::for_job("11.4")).is_err());
-        let refs = BlobRefs::parse("11.3\n11.4");
+        assert!(incoming.verify_and_commit(&JobsReferencingBlob::for_job("11.4")).is_err());
+        let refs = JobsReferencingBlob::parse("11.3\n11.4");
         assert_eq!(blobs.read_refs(&digest).unwrap(), refs);
         assert_eq!(blobs.orphaned_refs().unwrap(), std::slice::from_ref(&digest));
         fs::remove_dir_all(folder.path().join(format!("blobs/{digest}"))).unwrap();

@@ -16,19 +16,19 @@
 //! indexing leaves a segment that is sealed at the next start, and obsolete batches, which are
 //! deleted.
 //!
-//! Backfill runs on the thread that calls `HistoryHandle::backfill`, while the history thread
+//! Backfill runs on the thread that calls `HistoryWriterHandle::backfill`, while the history thread
 //! appends to other segments. A failure is reported and leaves the gap open, but does not stop the
 //! node.
 
 use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
 use super::lookup::HistoryShared;
 use super::record_batch::RecordBatch;
-use super::segment::{HistoryBlockLocation, HistorySegment, SegmentExtent, segment_path};
+use super::segment::{HistoryBlockLocation, HistorySegment, HistorySegmentExtent, segment_path};
 use super::segment_index_writer::sync_folder;
 use super::segment_set::SegmentSet;
 use super::segment_writer::{list_folder, remove_if_exists};
 use super::write_queue::HistoryWriterCommand;
-use super::writer_thread::HistoryHandle;
+use super::writer_thread::HistoryWriterHandle;
 use super::{BLOCK_RAW_BYTES, HistoryError, hot_indexer, segment_scan};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -90,7 +90,7 @@ pub(super) struct FetchedGapBatches {
     compressor: zstd::bulk::Compressor<'static>,
 }
 
-impl HistoryHandle {
+impl HistoryWriterHandle {
     fn lock_backfill(&self) -> MutexGuard<'_, FetchedGapBatches> {
         // Ignore poisoning. The files are authoritative, and a panic leaves the list in its old or
         // its new state.
@@ -98,9 +98,9 @@ impl HistoryHandle {
     }
 
     /// The range of history records to fetch next, which is the unfetched part of the newest gap.
-    /// `HistoryHandle::backfill` accepts a batch that ends at the end of this range. Returns `None`
-    /// if nothing is missing. May block for up to a second, to finish work caused by a crash or by
-    /// a new retention floor.
+    /// `HistoryWriterHandle::backfill` accepts a batch that ends at the end of this range. Returns
+    /// `None` if nothing is missing. May block for up to a second, to finish work caused by a crash
+    /// or by a new retention floor.
     ///
     /// # Errors
     /// An I/O error.
@@ -236,8 +236,9 @@ impl FetchedGapBatches {
         self.batches.iter().map(|part| part.bytes).sum()
     }
 
-    /// Returns the unfetched part of the newest gap. As a side effect, batches that fill their gap
-    /// become a segment, and obsolete batches are deleted.
+    /// Returns the part of the history's newest gap that still has to be fetched. Also turns
+    /// fetched batches that completely fill a gap into a segment, and deletes batches that are no
+    /// longer needed.
     fn merge_batches_and_find_gap(
         &mut self,
         shared: &HistoryShared,
@@ -327,7 +328,7 @@ impl FetchedGapBatches {
             return self.discard_batches();
         };
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
-        let extent = SegmentExtent {
+        let extent = HistorySegmentExtent {
             previous: oldest.previous,
             last: newest.last,
             head: newest.head,

@@ -110,8 +110,8 @@ impl BlockHeader {
         crc32c::crc32c_append(crc32c::crc32c(&self.to_bytes()[8..]), stored)
     }
 
-    /// Encodes this header for a copy of the block at `offset` in another file. The bytes before
-    /// `offset` count as synced.
+    /// Encodes this header for a copy of the block at `offset` in another file. The new header
+    /// declares that all bytes before `offset` are durable.
     pub(super) fn encode_at_offset(&self, offset: u64, stored: &[u8]) -> [u8; HEADER_BYTES] {
         let mut header = BlockHeader { durable_to: offset, ..self.clone() };
         header.crc = header.checksum(stored);

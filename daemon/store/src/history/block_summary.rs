@@ -5,7 +5,7 @@
 //! unsealed block is in the hot index. A sealed segment's index file has one summary for about
 //! every 512 records. This module does no I/O, and decoding invalid bytes returns `None`.
 
-use super::index_fields::{IndexFields, JobId, RecordSubject};
+use super::index_fields::{HistoryRecordKindAndJob, IndexFields, JobId};
 use std::collections::BTreeMap;
 use tiebeam_proto::{Kind, Outcome};
 
@@ -113,7 +113,9 @@ pub(super) fn encode_summary<'a>(
         let ended = fact.master_end_time();
         times = (times.0.min(ended), times.1.max(ended));
         rows.push(encode_flags(fact));
-        if let RecordSubject::Job(id) | RecordSubject::Addendum(id) = fact.subject {
+        if let HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) =
+            fact.subject
+        {
             put_varint(&mut rows, u64::from(id.node));
             put_zigzag_varint(&mut rows, (id.sequence as i64).wrapping_sub(sequence));
             sequence = id.sequence as i64;
@@ -190,13 +192,13 @@ impl<'a> BlockSummary<'a> {
         let revision = reader.read_varint()?.checked_sub(1);
         let note = std::str::from_utf8(reader.read_length_prefixed()?).ok()?.to_owned();
         let subject = match flags & 3 {
-            0 => RecordSubject::Job(id),
-            1 => RecordSubject::Addendum(id),
-            2 => RecordSubject::Audit,
-            _ if flags >> 2 & 3 == 0 => RecordSubject::Tree,
-            _ => RecordSubject::Other,
+            0 => HistoryRecordKindAndJob::Job(id),
+            1 => HistoryRecordKindAndJob::Addendum(id),
+            2 => HistoryRecordKindAndJob::Audit,
+            _ if flags >> 2 & 3 == 0 => HistoryRecordKindAndJob::Tree,
+            _ => HistoryRecordKindAndJob::Other,
         };
-        let (name, event) = if subject == RecordSubject::Other {
+        let (name, event) = if subject == HistoryRecordKindAndJob::Other {
             (String::new(), name)
         } else {
             (name, String::new())
@@ -227,16 +229,16 @@ impl<'a> BlockSummary<'a> {
 /// Packs a record's subject type, job kind, outcome and committed flag into one byte.
 fn encode_flags(facts: &IndexFields) -> u8 {
     let subject = match facts.subject {
-        RecordSubject::Job(_) => 0,
-        RecordSubject::Addendum(_) => 1,
-        RecordSubject::Audit => 2,
-        RecordSubject::Tree | RecordSubject::Other => 3,
+        HistoryRecordKindAndJob::Job(_) => 0,
+        HistoryRecordKindAndJob::Addendum(_) => 1,
+        HistoryRecordKindAndJob::Audit => 2,
+        HistoryRecordKindAndJob::Tree | HistoryRecordKindAndJob::Other => 3,
     };
     // Tree and Other records have no job kind, so the kind bits instead distinguish full
     // configuration trees (0) from other records (3).
     let kind = match facts.kind {
-        _ if facts.subject == RecordSubject::Tree => 0,
-        _ if facts.subject == RecordSubject::Other => 3,
+        _ if facts.subject == HistoryRecordKindAndJob::Tree => 0,
+        _ if facts.subject == HistoryRecordKindAndJob::Other => 3,
         Some(Kind::Read) => 0,
         Some(Kind::Modify) => 1,
         Some(Kind::Act) => 2,
@@ -256,7 +258,11 @@ mod tests {
         for (at, outcome) in Outcome::ALL.into_iter().enumerate() {
             let id = JobId { node: 11, sequence: u64::MAX - at as u64 * 3 };
             facts.push(IndexFields {
-                subject: if at == 3 { RecordSubject::Addendum(id) } else { RecordSubject::Job(id) },
+                subject: if at == 3 {
+                    HistoryRecordKindAndJob::Addendum(id)
+                } else {
+                    HistoryRecordKindAndJob::Job(id)
+                },
                 kind: [None, Some(Kind::Read), Some(Kind::Modify), Some(Kind::Act)][at % 4],
                 outcome: Some(outcome).filter(|_| at != 5),
                 committed: at % 2 == 0,
@@ -270,8 +276,12 @@ mod tests {
                 ..IndexFields::default()
             });
         }
-        facts.push(IndexFields { subject: RecordSubject::Audit, ..IndexFields::default() });
-        facts.push(IndexFields { subject: RecordSubject::Tree, ..IndexFields::default() });
+        facts.push(IndexFields {
+            subject: HistoryRecordKindAndJob::Audit,
+            ..IndexFields::default()
+        });
+        facts
+            .push(IndexFields { subject: HistoryRecordKindAndJob::Tree, ..IndexFields::default() });
         facts.push(IndexFields { event: "started".into(), ..IndexFields::default() });
         let bytes = encode_summary(40, facts.iter());
         let summary = BlockSummary::parse_header(&bytes).unwrap();

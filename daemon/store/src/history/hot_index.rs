@@ -60,8 +60,9 @@ pub struct IndexBatch {
 pub type IndexRow = (Vec<u8>, Vec<u8>);
 
 /// A sorted map of small rows that survives a restart.
-pub trait HotIndex: Send + Sync {
-    /// Writes a batch atomically. The batch is durable after the next [`HotIndex::sync`].
+pub trait HistoryKeyValueIndex: Send + Sync {
+    /// Writes a batch atomically. The batch is durable after the next
+    /// [`HistoryKeyValueIndex::sync`].
     ///
     /// # Errors
     /// Fails if the storage engine fails.
@@ -133,7 +134,7 @@ fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, HotIndexE
 }
 
 /// Drops a failed index, catching any panic of the storage engine while it closes.
-pub(super) fn drop_failed_index(index: Box<dyn HotIndex>) {
+pub(super) fn drop_failed_index(index: Box<dyn HistoryKeyValueIndex>) {
     if catch_unwind(AssertUnwindSafe(|| drop(index))).is_err() {
         tracing::warn!("the hot index panicked when it was closed");
     }
@@ -144,7 +145,7 @@ fn sync_path(path: &Path) -> Result<(), HotIndexError> {
     synced.map_err(|error| HotIndexError::Sync(path.to_owned(), error))
 }
 
-impl HotIndex for SledHotIndex {
+impl HistoryKeyValueIndex for SledHotIndex {
     fn write(&self, batch: IndexBatch) -> Result<(), HotIndexError> {
         let mut rows = sled::Batch::default();
         batch.removes.into_iter().for_each(|key| rows.remove(key));
@@ -187,11 +188,13 @@ pub(super) fn summary_key(first: u64) -> Vec<u8> {
     encode_key(b'b', &[&first.to_be_bytes()])
 }
 
-/// Job sequence numbers or revisions that differ only in this many low bits share an index row, so
-/// a block's jobs span two or three rows.
+/// The number of low bits of a job sequence number or revision that select an entry within an index
+/// row. Numbers that differ only in these bits share a row, so the jobs of one block need only two
+/// or three rows.
 const SHARED_BITS: u32 = 6;
 
-/// The key of a shared row, and the slot of one job or revision in that row.
+/// The location of one job or revision in the hot index. Several jobs or revisions share a row, so
+/// the location is the row's key and a position within the row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HotIndexRowSlot {
     pub(super) key: Vec<u8>,
@@ -199,14 +202,16 @@ pub(super) struct HotIndexRowSlot {
 }
 
 impl HotIndexRowSlot {
-    /// The slot that holds the record index of a job.
+    /// The location of a job's record index in the hot index: the key of a row that consecutive
+    /// jobs share, and this job's position in that row.
     pub(super) fn for_job(id: JobId) -> HotIndexRowSlot {
         let high = id.sequence >> SHARED_BITS;
         let key = encode_key(b'j', &[&id.node.to_be_bytes(), &high.to_be_bytes()]);
         HotIndexRowSlot { key, low: slot_in_row(id.sequence) }
     }
 
-    /// The slot that holds the index of the record that created a revision.
+    /// The location in the hot index that maps `revision` to the index of the record that created
+    /// it.
     pub(super) fn for_revision(revision: u64) -> HotIndexRowSlot {
         let high = revision >> SHARED_BITS;
         HotIndexRowSlot {
@@ -220,14 +225,16 @@ fn slot_in_row(number: u64) -> u8 {
     (number & ((1 << SHARED_BITS) - 1)) as u8
 }
 
-/// Decodes a shared row into record indexes, keyed by the low bits of the job sequence or revision.
+/// Decodes an index row that holds several consecutive jobs or revisions. Returns a map from the
+/// low bits of each job sequence number or revision to its record index.
 pub(super) fn decode_shared_row(row: &[u8]) -> BTreeMap<u8, u64> {
     let decode_entry =
         |decode_entry: &[u8]| Some((*decode_entry.first()?, trailing_u64(decode_entry).ok()?));
     row.chunks_exact(9).filter_map(decode_entry).collect()
 }
 
-/// Encodes record indexes as a shared row.
+/// Encodes a hot index row that several jobs or revisions share. Each entry is the low bits of the
+/// job sequence or revision, followed by the record index.
 pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
     let mut row = Vec::with_capacity(entries.len() * 9);
     for (low, index) in entries {
@@ -237,7 +244,8 @@ pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
     row
 }
 
-/// Reconstructs a revision from a shared row's key and the low bits.
+/// Reconstructs a config revision number. The index row's `key` holds the number's high bits, and
+/// `low` holds its low bits.
 pub(super) fn decode_revision(key: &[u8], low: u8) -> Result<u64, HotIndexError> {
     Ok(trailing_u64(key)? << SHARED_BITS | u64::from(low))
 }

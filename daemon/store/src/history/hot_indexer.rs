@@ -10,13 +10,13 @@ use super::HistoryError;
 use super::block_format::RecordBlock;
 use super::block_summary::{self, BlockSummary};
 use super::hot_index::{
-    HotIndex, HotIndexError, HotIndexRowSlot, IndexBatch, SledHotIndex, addendum_key,
+    HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot, IndexBatch, SledHotIndex, addendum_key,
     decode_shared_row, encode_shared_row, summary_key, trailing_u64, watermark_key,
 };
-use super::index_fields::{IndexFields, RecordSubject};
+use super::index_fields::{HistoryRecordKindAndJob, IndexFields};
 use super::segment::HistorySegment;
 use super::segment_index_writer;
-use super::segment_writer::SegmentWriter;
+use super::segment_writer::HistorySegmentWriter;
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -30,7 +30,7 @@ const FROM: &str = "history.from";
 
 /// The hot index, together with the first record that it covers.
 pub(super) struct OpenedHotIndex {
-    pub(super) index: Box<dyn HotIndex>,
+    pub(super) index: Box<dyn HistoryKeyValueIndex>,
     /// The oldest record that is in the hot index.
     pub(super) from: u64,
     /// The reason for a rebuild, if there was one.
@@ -40,7 +40,7 @@ pub(super) struct OpenedHotIndex {
 /// Opens the index and makes it agree with the segments.
 pub(super) fn open(
     folder: &Path,
-    segments: &SegmentWriter,
+    segments: &HistorySegmentWriter,
 ) -> Result<OpenedHotIndex, HistoryError> {
     let (index, applied, from, rebuilt) = match open_existing(folder, segments) {
         Ok((index, applied, from)) => (index, applied, from, None),
@@ -63,11 +63,12 @@ pub(super) fn open(
     Ok(hot)
 }
 
-/// Opens the existing index and returns it with its `applied` and `from` watermarks. The error says
-/// why the index is unusable.
+/// Opens the existing hot index. Also returns the two record indexes that are stored in it as
+/// `APPLIED` and `FROM`, which mark the range that it covers. The error says why the index is
+/// unusable.
 fn open_existing(
     folder: &Path,
-    segments: &SegmentWriter,
+    segments: &HistorySegmentWriter,
 ) -> Result<(SledHotIndex, u64, u64), String> {
     let index = SledHotIndex::open(folder).map_err(|error| chain(&error))?;
     let read = |name| index.get(&watermark_key(name)).map_err(|error| chain(&error));
@@ -90,18 +91,18 @@ fn open_existing(
 }
 
 impl OpenedHotIndex {
-    /// Indexes all unsealed records above `applied`. Segments that this index cannot cover are
-    /// sealed immediately.
+    /// Adds the records after index `applied` to the hot index, unless their segment is sealed. A
+    /// finished segment that the hot index does not fully cover is sealed immediately instead.
     fn index_or_seal_backlog(
         &mut self,
-        segments: &SegmentWriter,
+        segments: &HistorySegmentWriter,
         applied: u64,
     ) -> Result<(), HistoryError> {
         for segment in segments.segments_to_seal() {
             let is_covered =
                 applied >= segment.last_index() && self.is_block_indexed(segment.first)?;
-            // A fully indexed segment is left to the sealing thread, so that it does not delay
-            // startup.
+            // Seal a segment now only if the hot index does not fully cover it. The background
+            // thread seals the other segments later, so that they do not delay startup.
             if !is_covered {
                 seal_blocking(&segment)?;
             }
@@ -112,7 +113,8 @@ impl OpenedHotIndex {
         };
         let file = segment.open()?;
         let locations = segment.block_locations()?;
-        // Skip blocks that end at or below `applied`. Few blocks remain, even after a kill.
+        // Index only the blocks that have records after the index `applied`. There are few such
+        // blocks, even if the process was killed.
         let after = locations.partition_point(|place| place.first <= applied);
         for location in locations.iter().skip(after.saturating_sub(1)) {
             let block = segment.read_block(&file, *location)?;
@@ -131,8 +133,9 @@ impl OpenedHotIndex {
         Ok(row.is_some() && self.from > 0 && self.from <= first)
     }
 
-    /// Writes the initial watermarks of an index that is empty because all segments are sealed.
-    fn init_watermarks(&mut self, segments: &SegmentWriter) -> Result<(), HotIndexError> {
+    /// Initializes a hot index that is empty because all segments are sealed. Stores the newest
+    /// record as already indexed, and the next record as the first one that the hot index covers.
+    fn init_watermarks(&mut self, segments: &HistorySegmentWriter) -> Result<(), HotIndexError> {
         let newest = segments.segment_set.segments().pop();
         let Some(segment) = newest.filter(|_| self.from == 0) else {
             return Ok(());
@@ -159,7 +162,7 @@ impl OpenedHotIndex {
             for slot in row_slots(fields) {
                 shared_rows.entry(slot.key).or_default().insert(slot.low, index);
             }
-            if let RecordSubject::Addendum(id) = fields.subject {
+            if let HistoryRecordKindAndJob::Addendum(id) = fields.subject {
                 batch.puts.push((addendum_key(id, index), Vec::new()));
             }
         }
@@ -202,7 +205,7 @@ impl OpenedHotIndex {
             let fields = summary.decode_rows().ok_or(HotIndexError::CorruptRow)?;
             for (index, fields) in (summary.first..).zip(&fields) {
                 shared.extend(row_slots(fields).map(|shared| shared.key));
-                if let RecordSubject::Addendum(id) = fields.subject {
+                if let HistoryRecordKindAndJob::Addendum(id) = fields.subject {
                     batch.removes.push(addendum_key(id, index));
                 }
             }
@@ -227,7 +230,8 @@ impl OpenedHotIndex {
     }
 }
 
-/// The places in the hot index that point to a record. Several records share one row.
+/// The positions in the hot index at which a record's index is stored: one for its job id and one
+/// for its revision, if it has them. Each position is part of a row that several records share.
 fn row_slots(fields: &IndexFields) -> impl Iterator<Item = HotIndexRowSlot> {
     fields
         .job_id()

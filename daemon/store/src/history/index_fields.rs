@@ -46,7 +46,7 @@ impl std::fmt::Display for JobId {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RecordSubject {
+pub enum HistoryRecordKindAndJob {
     /// The record of this job.
     Job(JobId),
     /// An addendum to the record of this job.
@@ -63,7 +63,7 @@ pub enum RecordSubject {
 /// The fields of a record that searches match and listings show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexFields {
-    pub subject: RecordSubject,
+    pub subject: HistoryRecordKindAndJob,
     pub kind: Option<Kind>,
     pub outcome: Option<Outcome>,
     /// True if the job's last stage is `committed`, false if it is `finished`.
@@ -104,7 +104,7 @@ struct RecordFields {
     object: Option<String>,
     kind: Option<Kind>,
     outcome: Option<Outcome>,
-    scheduling: Option<JobRecordMasterField>,
+    scheduling: Option<IndexedJobMasterNode>,
     stages: Option<JobStageTimes>,
     #[serde(default)]
     commands: Vec<IndexedCommandFields>,
@@ -118,7 +118,7 @@ struct ConfigTreeRecordFields {
 }
 
 #[derive(Deserialize)]
-struct JobRecordMasterField {
+struct IndexedJobMasterNode {
     master: u32,
 }
 
@@ -165,7 +165,7 @@ impl IndexFields {
         nodes.dedup();
         IndexFields {
             subject: match &parsed.tree {
-                Some(_) => RecordSubject::Tree,
+                Some(_) => HistoryRecordKindAndJob::Tree,
                 None => {
                     let (job, addendum) = (parsed.job.as_deref(), parsed.addendum.as_deref());
                     classify_record(job, addendum, parsed.audit.is_some())
@@ -225,8 +225,8 @@ impl IndexFields {
     /// The name under which the record is indexed.
     pub(super) fn indexed_name(&self) -> &str {
         match self.subject {
-            RecordSubject::Other if self.kind == Some(Kind::Read) => PRUNED,
-            RecordSubject::Other => &self.event,
+            HistoryRecordKindAndJob::Other if self.kind == Some(Kind::Read) => PRUNED,
+            HistoryRecordKindAndJob::Other => &self.event,
             _ => &self.name,
         }
     }
@@ -234,21 +234,22 @@ impl IndexFields {
     /// Whether the record may be an event. This is inexact because earlier versions indexed no
     /// event name.
     pub(super) fn may_be_event(&self) -> bool {
-        self.subject == RecordSubject::Other && self.indexed_name() != PRUNED
+        self.subject == HistoryRecordKindAndJob::Other && self.indexed_name() != PRUNED
     }
 
     /// The job's id, if this is a job record.
     pub fn job_id(&self) -> Option<JobId> {
         match self.subject {
-            RecordSubject::Job(id) => Some(id),
-            RecordSubject::Addendum(_)
-            | RecordSubject::Audit
-            | RecordSubject::Tree
-            | RecordSubject::Other => None,
+            HistoryRecordKindAndJob::Job(id) => Some(id),
+            HistoryRecordKindAndJob::Addendum(_)
+            | HistoryRecordKindAndJob::Audit
+            | HistoryRecordKindAndJob::Tree
+            | HistoryRecordKindAndJob::Other => None,
         }
     }
 
-    /// The fields of a pruned record, which was a read job that ended at or after `since_us`.
+    /// Creates placeholder index fields for a pruned record. The record is only known to describe a
+    /// read-only job that ended at or after `since_us`.
     pub(super) fn for_pruned_record(since_us: i64) -> IndexFields {
         let kind = Some(Kind::Read);
         IndexFields { kind, begun: since_us, ended: since_us, ..IndexFields::default() }
@@ -262,8 +263,10 @@ impl IndexFields {
     /// The job's id, if this is a job record or an addendum.
     pub fn related_job_id(&self) -> Option<JobId> {
         match self.subject {
-            RecordSubject::Job(id) | RecordSubject::Addendum(id) => Some(id),
-            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => None,
+            HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) => Some(id),
+            HistoryRecordKindAndJob::Audit
+            | HistoryRecordKindAndJob::Tree
+            | HistoryRecordKindAndJob::Other => None,
         }
     }
 
@@ -276,10 +279,12 @@ impl IndexFields {
     /// The `kind` of the record's line in `chain.jsonl`.
     pub fn chain_line_kind(&self) -> &'static str {
         match self.subject {
-            RecordSubject::Addendum(_) => "addendum",
-            RecordSubject::Audit => "audit",
-            RecordSubject::Tree => "tree",
-            RecordSubject::Job(_) | RecordSubject::Other => self.kind.map_or("unknown", Kind::name),
+            HistoryRecordKindAndJob::Addendum(_) => "addendum",
+            HistoryRecordKindAndJob::Audit => "audit",
+            HistoryRecordKindAndJob::Tree => "tree",
+            HistoryRecordKindAndJob::Job(_) | HistoryRecordKindAndJob::Other => {
+                self.kind.map_or("unknown", Kind::name)
+            }
         }
     }
 
@@ -295,12 +300,14 @@ impl IndexFields {
         put("index", json!(index));
         put("kind", json!(self.chain_line_kind()));
         match self.subject {
-            RecordSubject::Job(id) | RecordSubject::Addendum(id) => {
+            HistoryRecordKindAndJob::Job(id) | HistoryRecordKindAndJob::Addendum(id) => {
                 put("job", json!(id.to_string()))
             }
-            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
+            HistoryRecordKindAndJob::Audit
+            | HistoryRecordKindAndJob::Tree
+            | HistoryRecordKindAndJob::Other => {}
         }
-        let audit = self.subject == RecordSubject::Audit;
+        let audit = self.subject == HistoryRecordKindAndJob::Audit;
         put(if audit { "audit" } else { "name" }, json!(self.name));
         put("user", json!(self.user));
         put("outcome", json!(self.outcome));
@@ -319,12 +326,16 @@ impl IndexFields {
     }
 }
 
-fn classify_record(job: Option<&str>, addendum: Option<&str>, audit: bool) -> RecordSubject {
+fn classify_record(
+    job: Option<&str>,
+    addendum: Option<&str>,
+    audit: bool,
+) -> HistoryRecordKindAndJob {
     match (job.and_then(JobId::parse), addendum.and_then(JobId::parse)) {
-        (Some(id), _) => RecordSubject::Job(id),
-        (None, Some(id)) => RecordSubject::Addendum(id),
-        (None, None) if audit => RecordSubject::Audit,
-        (None, None) => RecordSubject::Other,
+        (Some(id), _) => HistoryRecordKindAndJob::Job(id),
+        (None, Some(id)) => HistoryRecordKindAndJob::Addendum(id),
+        (None, None) if audit => HistoryRecordKindAndJob::Audit,
+        (None, None) => HistoryRecordKindAndJob::Other,
     }
 }
 
@@ -360,10 +371,13 @@ mod tests {
     #[test]
     fn any_bytes_yield_index_fields() {
         assert_eq!(IndexFields::from_json(b"\xff"), IndexFields::default());
-        assert_eq!(IndexFields::from_json(b"{\"name\":7}").subject, RecordSubject::Other);
+        assert_eq!(IndexFields::from_json(b"{\"name\":7}").subject, HistoryRecordKindAndJob::Other);
         let long = format!("{{\"addendum\":\"1.2\",\"note\":\"{}\"}}", "é".repeat(100));
         let fields = IndexFields::from_json(long.as_bytes());
-        assert_eq!(fields.subject, RecordSubject::Addendum(JobId { node: 1, sequence: 2 }));
+        assert_eq!(
+            fields.subject,
+            HistoryRecordKindAndJob::Addendum(JobId { node: 1, sequence: 2 })
+        );
         assert_eq!(fields.note.len(), 120);
     }
 }

@@ -9,8 +9,8 @@
 use super::HistoryError;
 use super::backfill::FetchedGapBatches;
 use super::hot_index::{
-    HotIndex, HotIndexError, HotIndexRowSlot as SharedRow, addendum_key, decode_revision,
-    decode_shared_row, trailing_u64, watermark_key,
+    HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot as SharedRow, addendum_key,
+    decode_revision, decode_shared_row, trailing_u64, watermark_key,
 };
 use super::hot_indexer::OpenedHotIndex;
 use super::index_fields::{IndexFields, JobId};
@@ -36,8 +36,8 @@ use tiebeam_proto::time::Time;
 /// larger.
 const RANGE_BYTES_MAX: usize = 1 << 20;
 
-/// The bytes that each record counts toward the size limit of a page of chain links, in addition to
-/// its JSON.
+/// The overhead in bytes that is added to each record's JSON size when a page of hash chain links
+/// is checked against its size limit.
 const LINK_BYTES: usize = 100;
 
 /// Maximum records that one page of [`History::revision_page`] scans. Each costs a block read.
@@ -51,7 +51,8 @@ pub(super) struct HistoryShared {
     /// The retention floor. Readers see no records below this index, even if they are still on
     /// disk.
     pub(super) floor: AtomicU64,
-    /// The bounds up to which records of read jobs are hidden or may be removed from disk.
+    /// The history indexes below which records of read-only jobs are hidden, and below which they
+    /// may be removed from disk.
     pub(super) reads: ReadJobPruneBounds,
     /// The hash chain head that the history last skipped ahead to, as after installing a snapshot.
     /// Earlier records may be missing.
@@ -117,7 +118,7 @@ impl History {
 
     pub(super) fn with_hot_index<T>(
         &self,
-        read: impl FnOnce(&dyn HotIndex) -> Result<T, HotIndexError>,
+        read: impl FnOnce(&dyn HistoryKeyValueIndex) -> Result<T, HotIndexError>,
     ) -> Result<T, HistoryError> {
         let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
         let hot = slot.as_ref().ok_or(HotIndexError::Disabled);
@@ -174,7 +175,8 @@ impl History {
                 return Ok(Some(index));
             }
         }
-        // The job may be too recent for the index files, so report a failure of the hot index.
+        // No sealed segment has the job. If the hot index lookup failed, return that error, because
+        // a recent job would be only in the hot index.
         hot_result
     }
 
@@ -232,7 +234,8 @@ impl History {
     fn revision_at_most(&self, revision: u64) -> Result<Option<(u64, u64)>, HistoryError> {
         let mut best = self.shared.queue.revision_at_most(revision);
         let (first, slot) = (SharedRow::for_revision(0), SharedRow::for_revision(revision));
-        // Scan two rows, because the revision's own row may hold only higher revisions.
+        // Each index row holds a range of revisions. Read the preceding row too, because the row
+        // for `revision` may contain only higher revisions.
         let rows = self.with_hot_index(|index| index.scan(&first.key, &slot.key, true, 2))?;
         for (key, row) in &rows {
             let top = if *key == slot.key { slot.low } else { u8::MAX };
@@ -314,9 +317,9 @@ impl History {
         Ok(records)
     }
 
-    /// Returns the links of all records from `from` to `to`, oldest first and including pruned
-    /// ones, up to about 1 MiB per call. Records that are hidden but still stored include their
-    /// content.
+    /// Returns all records from `from` to `to` with their hash chain links, oldest first, up to
+    /// about 1 MiB per call. A pruned record is returned with its link, and also with its content
+    /// if that content is only hidden and still stored.
     ///
     /// # Errors
     /// Fails on corruption or an I/O error.
@@ -428,7 +431,7 @@ impl History {
         self.shared.gaps(floor)
     }
 
-    /// Reads a watermark stored by [`super::HistoryHandle::set_watermark`].
+    /// Reads a watermark stored by [`super::HistoryWriterHandle::set_watermark`].
     ///
     /// # Errors
     /// Fails if the hot index fails.

@@ -7,18 +7,20 @@
 
 use super::HistoryError;
 use super::lookup::{History, HistoryShared};
-use super::segment_writer::SegmentWriter;
+use super::segment_writer::HistorySegmentWriter;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
 impl HistoryShared {
-    /// The hash chain head that the history last skipped ahead to, as after installing a snapshot.
+    /// The hash chain head to which the history last jumped, leaving a gap. Installing a snapshot
+    /// causes such a jump.
     fn last_skip_ahead_chain_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The missing records from `floor` on, as inclusive ranges, oldest first.
+    /// The records at index `floor` or later that this node lacks, as inclusive ranges, oldest
+    /// first.
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         // Read the head before the segments. Otherwise a segment added in between would look like a
         // gap.
@@ -50,7 +52,7 @@ impl HistoryShared {
     }
 }
 
-impl SegmentWriter {
+impl HistorySegmentWriter {
     /// If `head` is beyond the newest record, continues the history after `head` and returns true.
     /// The caller must have synced all appended records.
     pub(super) fn skip_to(&mut self, head: Head) -> Result<bool, HistoryError> {
@@ -83,7 +85,9 @@ impl History {
 
     /// The last index of the contiguous range of records that starts after index `above`.
     pub fn contiguous_to(&self, above: u64) -> u64 {
-        // Read the newest index before the gaps, because skipping ahead records its gap first.
+        // Read the newest index before the gaps. When the history skips ahead to an installed
+        // snapshot, it records the gap before it raises the newest index, so this order cannot miss
+        // the gap.
         let newest = self.newest_index();
         let gaps = self.shared.gaps(self.retention_floor());
         let gap = gaps.iter().find(|(_, to)| *to > above);
@@ -96,8 +100,8 @@ impl History {
         self.shared.floor().max(1)
     }
 
-    /// The number of records above the retention floor that are neither stored nor fetched from a
-    /// peer.
+    /// The number of records that the cluster retains, but that this node has neither stored nor
+    /// fetched from a peer yet.
     pub fn missing_record_count(&self) -> u64 {
         let gaps = self.shared.gaps(self.retention_floor());
         let missing: u64 = gaps.iter().map(|(from, to)| to + 1 - from).sum();

@@ -2,9 +2,9 @@
 //!
 //! This module owns `<data>/history/` (segments of compressed blocks, and an index file for each
 //! sealed segment) and `<data>/index/` (the hot index). Apply delivers [`Archived`] records through
-//! [`HistoryHandle`], and a single thread writes them. Any thread may read through [`History`], and
-//! sees a record as soon as it is queued. State, not this module, determines the order of records,
-//! their hashes and the floor.
+//! [`HistoryWriterHandle`], and a single thread writes them. Any thread may read through
+//! [`History`], and sees a record as soon as it is queued. State, not this module, determines the
+//! order of records, their hashes and the floor.
 //!
 //! ```text
 //! archive() ─► pending (memory, bounded) ─► segment block ─► hot index ─► sealed segment's index
@@ -18,7 +18,7 @@
 //! **Gaps.** A segment is named after its first record, and each block stores the hash that
 //! precedes its records, so a history may have gaps. A node that installed a snapshot appends after
 //! State's head while older records are still missing. [`History::gaps`] lists the gaps.
-//! [`HistoryHandle::fill`] backfills them from a peer, newest first, and verifies each batch
+//! [`HistoryWriterHandle::fill`] backfills them from a peer, newest first, and verifies each batch
 //! against the hash that follows it. The backfilled records become ordinary segments.
 //!
 //! **The floor** is set by State. As soon as a new floor is applied, readers see nothing below it.
@@ -68,19 +68,19 @@ pub mod fixture;
 mod tests;
 
 pub use backfill::{BackfillError, BackfillOutcome};
-pub use hot_index::{HotIndex, HotIndexError, IndexBatch, IndexRow, SledHotIndex};
-pub use index_fields::{IndexFields, JobId, RecordSubject};
+pub use hot_index::{HistoryKeyValueIndex, HotIndexError, IndexBatch, IndexRow, SledHotIndex};
+pub use index_fields::{HistoryRecordKindAndJob, IndexFields, JobId};
 pub use lookup::{ChainedRecord, History, RevisionPage, changes_path};
 pub use options::HistoryOptions;
 pub use record_batch::{BATCH_BYTES, RecordBatch, RecordBatchError};
-pub use search::{PAGE_RECORDS_MAX, SearchHits, SearchPage};
-pub use search_filter::{HistoryFilter, HistoryRequest, RecordSelection};
+pub use search::{HistorySearchIndexPage, PAGE_RECORDS_MAX, SearchPage};
+pub use search_filter::{HistoryFilter, HistoryRecordTypeFilter, HistoryRequest};
 pub use segment_writer::HistoryOpenReport;
 pub use verify::{
-    HistoryDigestChainBounds, HistoryProblem, HistoryVerifyReport, verify_against_state,
+    HistoryCorruption, HistoryDigestChainBounds, HistoryVerifyReport, verify_against_state,
     verify_segments,
 };
-pub use writer_thread::{HistoryHandle, HistoryMetrics, RunningHistory};
+pub use writer_thread::{HistoryMetrics, HistoryWriterHandle, RunningHistory};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

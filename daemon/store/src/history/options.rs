@@ -33,9 +33,9 @@ impl HistoryOptions {
         }
     }
 
-    /// Options for a node that recovers from a snapshot with this chain head. Records missing below
-    /// the head are a gap, because the snapshot may come from a peer. Records beyond the head are
-    /// retained.
+    /// Options for a node that recovers from a snapshot. `head` is the newest history record
+    /// according to that snapshot. Missing records before `head` count as a gap to fill, because
+    /// the snapshot may come from a peer. Records after `head` are retained.
     pub fn for_recovery(data_folder: &std::path::Path, head: Head) -> HistoryOptions {
         HistoryOptions { keep_beyond: true, ..HistoryOptions::in_data_dir(data_folder, Some(head)) }
     }

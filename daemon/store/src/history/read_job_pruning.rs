@@ -15,13 +15,13 @@ use super::HistoryError;
 use super::block_format::{RECORD_OVERHEAD, RecordBlock, RecordBody, StoredRecord, ZSTD_LEVEL};
 use super::index_fields::IndexFields;
 use super::lookup::HistoryShared;
-use super::segment::{HistoryBlockLocation, HistorySegment, SegmentExtent, index_path};
+use super::segment::{HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path};
 use super::segment_index::SegmentIndex;
 use super::segment_index_writer::{self, sync_folder};
 use super::segment_set::SegmentSet;
 use super::segment_writer::remove_if_exists;
 use super::write_queue::HistoryWriterCommand;
-use super::{BLOCK_RAW_BYTES, History, HistoryHandle};
+use super::{BLOCK_RAW_BYTES, History, HistoryWriterHandle};
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -36,7 +36,8 @@ use tiebeam_proto::record::Archived;
 /// Delay between attempts to take the exclusive file lock. A search holds the lock for up to 30 ms.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Attempts to take the lock before pruning of the segment is postponed.
+/// Maximum number of attempts to take the exclusive file lock. If all of them fail, pruning of the
+/// segment is postponed.
 const LOCK_ATTEMPTS: u32 = 6_000;
 
 /// The bounds for pruning the records of read jobs. The indexes never decrease.
@@ -44,12 +45,14 @@ const LOCK_ATTEMPTS: u32 = 6_000;
 pub(super) struct ReadJobPruneBounds {
     /// Records of read jobs below this index are hidden. The replicated state sets the value.
     below: AtomicU64,
-    /// The value of `below` in the latest durable snapshot.
+    /// The index below which records of read jobs are hidden, as stored in the latest durable
+    /// snapshot.
     durable_below: AtomicU64,
-    /// The hash chain lines of the records up to this index have been copied to other storage.
+    /// The highest record index that may be pruned. The hash chain lines of the records up to this
+    /// index are durably stored outside the history.
     released: AtomicU64,
-    /// The first record of the second hash chain, which covers record digests, and the link before
-    /// that record. The index is 0 if there is no such chain.
+    /// The start of the second hash chain, which covers record digests: the index of its first
+    /// record, and the hash that precedes that record. The index is 0 if there is no such chain.
     proof: Mutex<(u64, Hash)>,
 }
 
@@ -77,7 +80,7 @@ impl ReadJobPruneBounds {
     }
 }
 
-impl HistoryHandle {
+impl HistoryWriterHandle {
     /// Hides the records of read jobs below `index`, which comes from the replicated state. The
     /// bound never decreases.
     pub fn hide_read_jobs_below(&self, index: u64) {
@@ -91,8 +94,8 @@ impl HistoryHandle {
         *proof = (first, begin);
     }
 
-    /// Schedules the removal of read records below `index` from sealed segments. Call only after a
-    /// snapshot with this index is durable.
+    /// Schedules the removal of the records of read-only jobs below `index` from sealed segments.
+    /// Call this only after a snapshot whose state contains this pruning index is durable.
     pub fn prune_below(&self, index: u64) {
         self.hide_read_jobs_below(index);
         if self.shared.reads.durable_below.fetch_max(index, Relaxed) < index {
@@ -100,8 +103,9 @@ impl HistoryHandle {
         }
     }
 
-    /// Allows pruning up to record `index`, whose hash chain lines are durably stored elsewhere.
-    /// Nothing is pruned without this call.
+    /// Allows the records of read jobs to be pruned up to record `index`. The caller must have
+    /// durably stored the hash chain lines of those records outside the history. Nothing is pruned
+    /// without this call.
     pub fn allow_pruning_to(&self, index: u64) {
         if self.shared.reads.released.fetch_max(index, Relaxed) < index {
             wake_writer(&self.shared);
@@ -187,7 +191,8 @@ struct SegmentRewriteFiles {
 impl SegmentRewriteFiles {
     fn for_segment(segment: &HistorySegment) -> SegmentRewriteFiles {
         let extent = segment.read_lock_extent().clone();
-        let extent = SegmentExtent { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
+        let extent =
+            HistorySegmentExtent { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
         let draft = HistorySegment::with_path(
             segment.path.with_extension("seg.tmp"),
             segment.first,
@@ -275,7 +280,8 @@ fn rename(from: &Path, to: &Path) -> Result<(), HistoryError> {
     fs::rename(from, to).map_err(HistoryError::io("rename", from))
 }
 
-/// A record's bytes, or for a pruned record its digest, if it has one.
+/// `Ok` holds a record's bytes. `Err` marks a pruned record, and holds that record's digest if
+/// there is one.
 type RecordOrDigest = Result<Vec<u8>, Option<Hash>>;
 
 /// The records collected for the next block, and their total size.

@@ -15,7 +15,7 @@ use super::lookup::{History, HistoryShared};
 use super::segment::{HistorySegment, index_path};
 use super::segment_index_writer::sync_folder;
 use super::segment_set::SegmentSet;
-use super::segment_writer::{SegmentWriter, remove_if_exists};
+use super::segment_writer::{HistorySegmentWriter, remove_if_exists};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,12 +36,12 @@ impl SegmentSet {
     }
 }
 
-impl SegmentWriter {
-    /// Removes the segments that end below `floor` and returns their number. The sealing thread
-    /// must not be working on any of them.
+impl HistorySegmentWriter {
+    /// Removes the segments that end below the record index `floor`, and returns how many were
+    /// removed. The sealing thread must not be working on any of them.
     ///
-    /// # Errors
-    /// Fails on an I/O error. Remaining files are dropped after the next start.
+    /// # Errors Fails on an I/O error. Files that were not deleted are removed after the next
+    /// start.
     pub(super) fn drop_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
         let segments = self.segment_set.segments();
         let old = |segment: &&Arc<HistorySegment>| segment.last_index() < floor;

@@ -12,7 +12,7 @@ use super::block_summary::BlockSummary;
 use super::hot_index::{HotIndexError, summary_key};
 use super::index_fields::{IndexFields, JobId};
 use super::lookup::History;
-use super::search_filter::{HistoryFilter, RecordSelection};
+use super::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
 use super::segment::HistorySegment;
 use super::segment_index::{SegmentIndex, record_runs_with_term};
 use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
@@ -36,13 +36,14 @@ const SUMMARIES_PER_SCAN: usize = 32;
 pub struct SearchPage {
     /// Summaries, newest first.
     pub records: Vec<Value>,
-    /// The next page's cursor; `None` at the end. A short or empty page may have one.
+    /// The cursor for the next page, or `None` on the last page. Even a short or empty page may be
+    /// followed by more pages.
     pub cursor: Option<String>,
 }
 
 /// A page of search results as index fields.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SearchHits {
+pub struct HistorySearchIndexPage {
     /// The indexes and index fields of the records, newest first.
     pub records: Vec<(u64, IndexFields)>,
     /// The record at which the next page starts, or `None` on the last page.
@@ -57,7 +58,7 @@ struct SearchScan<'a> {
     budget: usize,
     /// Records below this index are not scanned.
     floor: u64,
-    /// Read records below this index are skipped.
+    /// The records of read-only jobs below this index are skipped.
     reads_below: u64,
     /// The next record to scan.
     next: u64,
@@ -105,7 +106,7 @@ impl History {
         visible_to: Option<&str>,
         newest: u64,
         limit: usize,
-    ) -> Result<SearchHits, HistoryError> {
+    ) -> Result<HistorySearchIndexPage, HistoryError> {
         let mut walk = SearchScan {
             filter,
             visible_to,
@@ -122,7 +123,7 @@ impl History {
             self.search_all_records(&mut walk)?
         };
         let more = ended.is_break() && walk.next > 0;
-        Ok(SearchHits { records: walk.found, next: more.then_some(walk.next) })
+        Ok(HistorySearchIndexPage { records: walk.found, next: more.then_some(walk.next) })
     }
 
     /// Scans only the few records that the filter's job id or revision identifies.
@@ -194,8 +195,8 @@ impl History {
             if rows.len() == SUMMARIES_PER_SCAN && walk.next >= segment.first {
                 continue;
             }
-            // If the segment was sealed during the scan, its rows may have been removed before they
-            // were read.
+            // If the segment was sealed during the scan, its rows may have left the hot index
+            // before they were read. Continue the search in the sealed segment's own index file.
             return match segment.verified_index()? {
                 Some(sealed) => search_sealed_segment(walk, segment, &sealed),
                 None => Ok(ControlFlow::Continue(())),
@@ -217,7 +218,7 @@ fn search_sealed_segment(
     let mut wanted: Option<Vec<usize>> = None;
     let filter_terms = walk.filter.required_index_terms(walk.visible_to);
     let event_names = match walk.filter.subjects {
-        RecordSelection::Events(words) => words,
+        HistoryRecordTypeFilter::Events(words) => words,
         _ => &[],
     };
     let terms = if filter_terms.is_empty() && event_names.is_empty() {

@@ -2,7 +2,7 @@
 //! block summaries.
 
 use super::block_summary::BlockSummary;
-use super::index_fields::{IndexFields, RecordSubject};
+use super::index_fields::{HistoryRecordKindAndJob, IndexFields};
 use super::search::PAGE_RECORDS_MAX;
 use super::segment_index_writer::encode_term;
 use serde_json::Value;
@@ -14,7 +14,7 @@ const DEFAULT_PAGE_SIZE: usize = 50;
 
 /// The types of records that a search selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RecordSelection {
+pub enum HistoryRecordTypeFilter {
     /// All records except cluster events, such as a change of master.
     #[default]
     Listed,
@@ -22,21 +22,23 @@ pub enum RecordSelection {
     Notable,
     /// Jobs that created a config revision.
     Changes,
-    /// Events of one of these types, and events whose type is not in the index.
+    /// Events of one of these types. Also matches events whose type the index does not record.
     Events(&'static [&'static str]),
 }
 
-impl RecordSelection {
+impl HistoryRecordTypeFilter {
     fn includes(self, facts: &IndexFields) -> bool {
         match (self, facts.subject) {
-            (RecordSelection::Listed, subject) => subject != RecordSubject::Other,
-            (RecordSelection::Notable, RecordSubject::Other) => facts.may_be_event(),
-            (RecordSelection::Notable, RecordSubject::Tree) => false,
-            (RecordSelection::Notable, _) => {
+            (HistoryRecordTypeFilter::Listed, subject) => subject != HistoryRecordKindAndJob::Other,
+            (HistoryRecordTypeFilter::Notable, HistoryRecordKindAndJob::Other) => {
+                facts.may_be_event()
+            }
+            (HistoryRecordTypeFilter::Notable, HistoryRecordKindAndJob::Tree) => false,
+            (HistoryRecordTypeFilter::Notable, _) => {
                 !(facts.is_read_job() && facts.outcome == Some(Outcome::Ok))
             }
-            (RecordSelection::Changes, _) => facts.revision.is_some(),
-            (RecordSelection::Events(words), _) => {
+            (HistoryRecordTypeFilter::Changes, _) => facts.revision.is_some(),
+            (HistoryRecordTypeFilter::Events(words), _) => {
                 facts.may_be_event() && may_match_event(words, facts.indexed_name())
             }
         }
@@ -83,7 +85,7 @@ pub struct HistoryFilter {
     /// A full-text query. This version rejects it.
     pub text: Option<String>,
     /// The types of records to match.
-    pub subjects: RecordSelection,
+    pub subjects: HistoryRecordTypeFilter,
     /// The lowest record index to search.
     pub first_record: u64,
     /// If the caller may see only their own jobs, the lowest job sequence number that belongs to
@@ -224,7 +226,7 @@ impl HistoryFilter {
     ) -> bool {
         let user = |user: &str| summary.users.contains(&user);
         let has_events = match self.subjects {
-            RecordSelection::Events(words) => {
+            HistoryRecordTypeFilter::Events(words) => {
                 summary.names.iter().any(|word| may_match_event(words, word))
             }
             _ => true,

@@ -21,7 +21,7 @@ pub(super) struct HistoryBlockLocation {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct SegmentExtent {
+pub(super) struct HistorySegmentExtent {
     /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
     /// Index of the last record; one less than the first while there is none.
@@ -42,7 +42,7 @@ pub(super) struct HistorySegment {
     /// The index of the first record, which is also the file name.
     pub(super) first: u64,
     pub(super) path: PathBuf,
-    extent: RwLock<SegmentExtent>,
+    extent: RwLock<HistorySegmentExtent>,
 }
 
 /// The file of the segment that begins with this record.
@@ -56,23 +56,30 @@ pub(super) fn index_path(folder: &Path, first: u64) -> PathBuf {
 }
 
 impl HistorySegment {
-    pub(super) fn new(folder: &Path, first: u64, extent: SegmentExtent) -> HistorySegment {
+    pub(super) fn new(folder: &Path, first: u64, extent: HistorySegmentExtent) -> HistorySegment {
         HistorySegment::with_path(segment_path(folder, first), first, extent)
     }
 
     /// Creates a segment with an explicit path, for a temporary file that is being written.
-    pub(super) fn with_path(path: PathBuf, first: u64, extent: SegmentExtent) -> HistorySegment {
+    pub(super) fn with_path(
+        path: PathBuf,
+        first: u64,
+        extent: HistorySegmentExtent,
+    ) -> HistorySegment {
         HistorySegment { first, path, extent: RwLock::new(extent) }
     }
 
     /// Locks the segment's mutable state for reading. Hold the guard only briefly.
-    pub(super) fn read_lock_extent(&self) -> RwLockReadGuard<'_, SegmentExtent> {
+    pub(super) fn read_lock_extent(&self) -> RwLockReadGuard<'_, HistorySegmentExtent> {
         // The lock guards plain fields, which no panic leaves half written.
         self.extent.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Modifies the segment's extent under its write lock.
-    pub(super) fn update_extent<T>(&self, change: impl FnOnce(&mut SegmentExtent) -> T) -> T {
+    pub(super) fn update_extent<T>(
+        &self,
+        change: impl FnOnce(&mut HistorySegmentExtent) -> T,
+    ) -> T {
         change(&mut self.extent.write().unwrap_or_else(PoisonError::into_inner))
     }
 

@@ -39,7 +39,7 @@ pub(super) enum IndexSection {
     Runs,
     /// Per block of the segment: first record, offset.
     Locations,
-    /// For each search term, the numbers of the runs of records that contain the term.
+    /// For each search term, the numbers of the rows in `Runs` whose records contain the term.
     Terms,
     /// One row per job: node id, sequence number and record index.
     Jobs,
@@ -79,7 +79,7 @@ pub(super) struct IndexFooter {
     pub(super) times: (i64, i64),
     /// Lowest and highest revision; (MAX, 0) if there is none.
     pub(super) revisions: (u64, u64),
-    /// Lowest and highest sequence of a job or addendum.
+    /// The lowest and highest job sequence number among the segment's job records and addenda.
     pub(super) sequences: (u64, u64),
     /// The number of unpruned read records, or `None` if they were not counted.
     pub(super) reads: Option<u64>,
@@ -155,7 +155,7 @@ pub(super) struct SegmentIndex {
 }
 
 /// The location of one block summary in the file.
-pub(super) struct SummaryLocation {
+pub(super) struct HistoryBlockSummaryLocation {
     pub(super) first: u64,
     offset: u64,
     bytes: u32,
@@ -346,10 +346,13 @@ impl SegmentIndex {
         self.read_section(IndexSection::Terms)
     }
 
-    /// The location of the summary of each run of records, oldest first.
-    pub(super) fn read_summary_locations(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
+    /// Reads the locations of the index file's summaries, oldest first. Each summary covers one
+    /// group of consecutive records (a run).
+    pub(super) fn read_summary_locations(
+        &self,
+    ) -> Result<Vec<HistoryBlockSummaryLocation>, HistoryError> {
         let bytes = self.read_section(IndexSection::Runs)?;
-        let run = |row: &[u8]| SummaryLocation {
+        let run = |row: &[u8]| HistoryBlockSummaryLocation {
             first: u64_at(row, 0),
             offset: u64_at(row, 8),
             bytes: (u64_at(row, 16) >> 32) as u32,
@@ -357,11 +360,11 @@ impl SegmentIndex {
         Ok(bytes.chunks_exact(24).map(run).collect())
     }
 
-    /// The block summary of a run.
+    /// Reads the encoded block summary at the location `run`.
     pub(super) fn read_summary(
         &self,
         file: &File,
-        run: &SummaryLocation,
+        run: &HistoryBlockSummaryLocation,
     ) -> Result<Vec<u8>, HistoryError> {
         let mut bytes = vec![0; run.bytes as usize];
         file.read_exact_at(
@@ -384,7 +387,8 @@ fn u64_at(row: &[u8], at: usize) -> u64 {
     bytes.map_or(0, u64::from_be_bytes)
 }
 
-/// The numbers of the runs of records that contain a search term, oldest first.
+/// Looks up a search term, and returns the numbers of the runs (groups of consecutive records) that
+/// contain it, oldest first.
 pub(super) fn record_runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(terms);
     while let (Some(key), Some(packed)) =

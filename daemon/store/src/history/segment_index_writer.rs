@@ -6,7 +6,7 @@
 
 use super::HistoryError;
 use super::block_summary;
-use super::index_fields::{IndexFields, RecordSubject};
+use super::index_fields::{HistoryRecordKindAndJob, IndexFields};
 use super::segment::{HistoryBlockLocation, HistorySegment, index_path};
 use super::segment_index::{
     HistoryIndexSectionSpan, IndexFooter, IndexSection, SECTIONS, SegmentIndex,
@@ -84,7 +84,8 @@ fn write_sections(
         at: 0,
         span: HistoryIndexSectionSpan::default(),
     };
-    let mut tables = IndexTables { newest_us: since_us, ..IndexTables::default() };
+    let mut tables =
+        HistorySegmentIndexBuilder { newest_us: since_us, ..HistorySegmentIndexBuilder::default() };
     write_record_group_summaries(segment, locations, stop, &mut tables, &mut |outline| {
         out.put(outline)
     })?;
@@ -129,7 +130,7 @@ impl HistoryIndexFileWriter {
 
 /// Accumulates all sections except the block summaries while a segment is read.
 #[derive(Default)]
-struct IndexTables {
+struct HistorySegmentIndexBuilder {
     runs: Vec<u8>,
     run_count: u64,
     summary_bytes: u64,
@@ -149,7 +150,7 @@ fn write_record_group_summaries(
     segment: &HistorySegment,
     locations: &[HistoryBlockLocation],
     stop: &AtomicBool,
-    tables: &mut IndexTables,
+    tables: &mut HistorySegmentIndexBuilder,
     put: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
 ) -> Result<(), HistoryError> {
     let file = segment.open()?;
@@ -172,7 +173,7 @@ fn write_record_group_summaries(
     Ok(())
 }
 
-impl IndexTables {
+impl HistorySegmentIndexBuilder {
     /// Extracts a record's index fields and counts read jobs. A pruned record gets the time of the
     /// preceding record.
     fn extract_fields(&mut self, canonical: Option<&[u8]>) -> IndexFields {
@@ -189,9 +190,13 @@ impl IndexTables {
     fn index_record_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
         for (index, fields) in (first..).zip(run) {
             match fields.subject {
-                RecordSubject::Job(id) => self.jobs.push((id.node, id.sequence, index)),
-                RecordSubject::Addendum(id) => self.addenda.push((id.node, id.sequence, index)),
-                RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
+                HistoryRecordKindAndJob::Job(id) => self.jobs.push((id.node, id.sequence, index)),
+                HistoryRecordKindAndJob::Addendum(id) => {
+                    self.addenda.push((id.node, id.sequence, index))
+                }
+                HistoryRecordKindAndJob::Audit
+                | HistoryRecordKindAndJob::Tree
+                | HistoryRecordKindAndJob::Other => {}
             }
             self.revisions.extend(fields.revision.map(|revision| (revision, index)));
             let ended = fields.master_end_time();

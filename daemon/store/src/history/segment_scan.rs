@@ -14,7 +14,7 @@ use std::path::Path;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 #[derive(Debug)]
-pub(super) struct SegmentScan {
+pub(super) struct HistorySegmentScanResult {
     pub(super) locations: Vec<HistoryBlockLocation>,
     /// The chain hash that precedes the first record.
     pub(super) previous: Hash,
@@ -32,10 +32,10 @@ pub(super) fn scan_segment(
     path: &Path,
     first: u64,
     tail: bool,
-) -> Result<SegmentScan, HistoryError> {
+) -> Result<HistorySegmentScanResult, HistoryError> {
     let mut window = ChunkedFileReader::open(path)?;
     let length = window.length;
-    let mut scan = SegmentScan {
+    let mut scan = HistorySegmentScanResult {
         locations: Vec::new(),
         previous: GENESIS,
         last: first.saturating_sub(1),
@@ -169,7 +169,8 @@ fn unknown_block_format(file: &File, offset: u64) -> Option<char> {
     let mut begin = [0; MAGIC.len() + 1];
     file.read_exact_at(&mut begin, offset).ok()?;
     let (format, name) = begin.split_last()?;
-    // A format number that differs from a known one in a single bit counts as corruption.
+    // A format byte that differs from a known format in only one bit is treated as corruption, not
+    // as an unknown format.
     let is_other = FORMATS.iter().all(|own| (format ^ own).count_ones() > 1);
     let is_named = name == MAGIC && format.is_ascii_alphanumeric();
     (is_named && is_other).then(|| char::from(*format))

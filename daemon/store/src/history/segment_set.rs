@@ -22,7 +22,8 @@ pub(super) struct SegmentSet {
     segments: RwLock<Vec<Arc<HistorySegment>>>,
     /// Most recently used first.
     cache: Mutex<VecDeque<Arc<RecordBlock>>>,
-    /// Held shared to read the files of sealed segments, and exclusively to replace them.
+    /// Guards the files of sealed segments. Reading the files takes the read lock, and replacing
+    /// them takes the write lock.
     files: RwLock<()>,
 }
 
@@ -40,7 +41,7 @@ impl SegmentSet {
     }
 
     /// Takes the exclusive lock on the files of sealed segments, if no reader holds it. This never
-    /// blocks, because readers would queue behind the waiter.
+    /// waits for the lock, because a waiting writer would block new readers.
     pub(super) fn try_lock_files_exclusive(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         match self.files.try_write() {
             Ok(guard) => Some(guard),
@@ -86,8 +87,9 @@ impl SegmentSet {
             return Ok(None);
         };
         match self.read_and_cache_block(&segment, index) {
-            // The segment was dropped during the read. Its files are deleted after it leaves the
-            // list.
+            // Treat the block as absent if its segment was dropped during the read. A segment
+            // leaves the list before its files are deleted, so this check catches every such
+            // failure.
             Err(_) if !self.contains(&segment) => Ok(None),
             read => read,
         }

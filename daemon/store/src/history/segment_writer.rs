@@ -12,7 +12,7 @@ use super::HistoryError;
 use super::block_format::{RecordBlock, ZSTD_LEVEL};
 use super::retention;
 use super::segment::{
-    HistoryBlockLocation, HistorySegment, SegmentExtent, index_path, segment_path,
+    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path, segment_path,
 };
 use super::segment_index::SegmentIndex;
 use super::segment_index_writer::sync_folder;
@@ -69,7 +69,7 @@ impl RecordToAppend {
 }
 
 /// The writer of the history segments.
-pub(super) struct SegmentWriter {
+pub(super) struct HistorySegmentWriter {
     pub(super) segment_set: Arc<SegmentSet>,
     /// The segment being appended to. After a full segment or a gap, it is `None` until the next
     /// append.
@@ -83,7 +83,7 @@ pub(super) struct SegmentWriter {
     compressor: zstd::bulk::Compressor<'static>,
 }
 
-impl SegmentWriter {
+impl HistorySegmentWriter {
     /// Opens or creates the history directory. `expected`, if given, is the hash chain head
     /// according to the replicated state. Records beyond that head are truncated unless
     /// `keep_beyond` is set. A segment is full at `segment_bytes`.
@@ -95,7 +95,7 @@ impl SegmentWriter {
         folder: &Path,
         (expected, keep_beyond): (Option<Head>, bool),
         segment_bytes: u64,
-    ) -> Result<(SegmentWriter, HistoryOpenReport), HistoryError> {
+    ) -> Result<(HistorySegmentWriter, HistoryOpenReport), HistoryError> {
         let mut builder = DirBuilder::new();
         builder
             .recursive(true)
@@ -109,7 +109,7 @@ impl SegmentWriter {
         let segment_set = Arc::new(SegmentSet::new(folder.to_owned(), segments));
         let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
             .map_err(HistoryError::io("compress for", folder))?;
-        let mut writer = SegmentWriter {
+        let mut writer = HistorySegmentWriter {
             segment_set,
             open: None,
             head: None,
@@ -319,7 +319,7 @@ impl SegmentWriter {
             .open(&path)
             .map_err(HistoryError::io("create", &path))?;
         sync_folder(&folder)?;
-        let extent = SegmentExtent {
+        let extent = HistorySegmentExtent {
             previous: entry.previous,
             last: entry.index - 1,
             head: entry.previous,
@@ -414,7 +414,7 @@ fn load_segments(
         let bytes = fs::metadata(&path).map_err(HistoryError::io("read", &path))?.len();
         let sealed = SegmentIndex::open(&index_path(folder, *first), bytes)?;
         let extent = match sealed {
-            Some(sealed) => SegmentExtent {
+            Some(sealed) => HistorySegmentExtent {
                 previous: sealed.footer.previous,
                 last: sealed.footer.last,
                 head: sealed.footer.head,
@@ -443,7 +443,7 @@ fn scan_and_repair_segment(
     first: u64,
     tail: bool,
     opened: &mut HistoryOpenReport,
-) -> Result<SegmentExtent, HistoryError> {
+) -> Result<HistorySegmentExtent, HistoryError> {
     let scan = segment_scan::scan_segment(path, first, tail)?;
     if scan.torn > 0 {
         opened.torn_bytes = scan.torn;
@@ -452,7 +452,7 @@ fn scan_and_repair_segment(
             .and_then(|()| file.sync_all())
             .map_err(HistoryError::io("cut", path))?;
     }
-    Ok(SegmentExtent {
+    Ok(HistorySegmentExtent {
         previous: scan.previous,
         last: scan.last,
         head: scan.head,

@@ -301,9 +301,12 @@ fn a_flipped_bit_is_never_silently_dropped() {
 fn blocks_that_were_never_synced_may_be_lost_in_any_order() {
     let (folder, _) = sealed_history(0);
     let mut maker = RecordGenerator::new();
-    let (mut segments, _) =
-        segment_writer::SegmentWriter::open(&folder.path().join("history"), (None, false), 1 << 20)
-            .unwrap();
+    let (mut segments, _) = segment_writer::HistorySegmentWriter::open(
+        &folder.path().join("history"),
+        (None, false),
+        1 << 20,
+    )
+    .unwrap();
     let mut offsets = Vec::new();
     for synced in [true, false, false, false] {
         let entries: Vec<_> = maker
@@ -363,7 +366,7 @@ fn a_missing_or_corrupt_hot_index_is_rebuilt() {
 /// A hot index whose operations all fail.
 struct FailingHotIndex;
 
-impl HotIndex for FailingHotIndex {
+impl HistoryKeyValueIndex for FailingHotIndex {
     fn write(&self, _: IndexBatch) -> Result<(), HotIndexError> {
         Err(HotIndexError::Panicked)
     }

@@ -5,7 +5,7 @@
 //! with the next segment. Unreadable records do not count as verified.
 
 use super::block_format::{RecordBlock, StoredRecord};
-use super::segment::{HistorySegment, SegmentExtent, index_path, segment_path};
+use super::segment::{HistorySegment, HistorySegmentExtent, index_path, segment_path};
 use super::segment_index::SegmentIndex;
 use super::segment_scan;
 use super::{HistoryError, segment_writer};
@@ -20,7 +20,7 @@ const PROBLEMS_MAX: usize = 100;
 
 /// A corruption found by verification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HistoryProblem {
+pub struct HistoryCorruption {
     /// The file.
     pub path: PathBuf,
     /// A description of the corruption and its position.
@@ -43,8 +43,8 @@ pub struct HistoryVerifyReport {
     pub to: u64,
     /// The hash of the last record, in text form.
     pub head: String,
-    /// The first record of the second hash chain, from which every link is recomputed. 0 if there
-    /// is no such chain.
+    /// The index of the first record in the second hash chain, which covers record digests.
+    /// Verification recomputes every link from that record on. 0 if there is no such chain.
     pub computed_from: u64,
     /// Inclusive ranges of missing records.
     pub gaps: Vec<(u64, u64)>,
@@ -52,7 +52,7 @@ pub struct HistoryVerifyReport {
     pub torn_bytes: u64,
     pub problem_count: u64,
     /// The first problems found, up to `PROBLEMS_MAX`.
-    pub problems: Vec<HistoryProblem>,
+    pub problems: Vec<HistoryCorruption>,
 }
 
 impl HistoryVerifyReport {
@@ -91,7 +91,7 @@ impl HistoryVerifyReport {
     fn add_problem(&mut self, path: &Path, what: impl Into<String>) {
         self.problem_count += 1;
         if self.problems.len() < PROBLEMS_MAX {
-            self.problems.push(HistoryProblem { path: path.to_owned(), what: what.into() });
+            self.problems.push(HistoryCorruption { path: path.to_owned(), what: what.into() });
         }
     }
 }
@@ -100,11 +100,11 @@ impl HistoryVerifyReport {
 pub struct HistoryDigestChainBounds {
     /// The first record of the second chain, or 0 if there is no second chain.
     pub first: u64,
-    /// The link that precedes the first record.
+    /// The chain hash that precedes record `first`.
     pub begin: Hash,
-    /// The record whose link in the second hash chain is stored in the replicated state.
+    /// The index of the newest record in the second hash chain, according to the replicated state.
     pub last: u64,
-    /// The link of record `last`.
+    /// The hash of the second chain at record `last`.
     pub head: Hash,
 }
 
@@ -124,11 +124,11 @@ pub fn verify_segments(
 }
 
 /// Like [`verify_segments`], but also checks the history against the replicated state. `begin` is
-/// the chain head at which old records were dropped, and the next record must link to its hash. The
-/// second hash chain must match `proven`.
+/// the index and hash of the last record that retention has dropped, and the oldest retained record
+/// must link to that hash. `proven` gives the expected start and end of the second hash chain,
+/// which covers record digests.
 ///
-/// # Errors
-/// As [`verify_segments`].
+/// # Errors As [`verify_segments`].
 pub fn verify_against_state(
     folder: &Path,
     begin: Head,
@@ -150,8 +150,8 @@ pub(super) struct HistoryVerifyCursor {
     /// The last record visited, or `None` after corruption.
     head: Option<Head>,
     proven: HistoryDigestChainBounds,
-    /// The second-chain link of the last record visited. `None` before the second chain starts and
-    /// after a gap.
+    /// The last visited record's hash in the second hash chain, which covers record digests. `None`
+    /// before that chain starts and after a gap.
     link: Option<Hash>,
 }
 
@@ -161,7 +161,8 @@ impl HistoryVerifyCursor {
         HistoryVerifyCursor { upto, proven, ..HistoryVerifyCursor::default() }
     }
 
-    /// Computes a record's link in the second chain. The error describes an inconsistency.
+    /// Computes and checks a record's link in the second hash chain, which covers record digests.
+    /// The error describes the inconsistency that was found.
     fn check_digest_chain_link(&mut self, stored: &StoredRecord<'_>) -> Result<(), &'static str> {
         let HistoryDigestChainBounds { first, begin, last, head } = self.proven;
         if first == 0 || stored.index < first {
@@ -227,7 +228,7 @@ pub(super) fn verify_with_lock<T>(
 fn verify_index_file(
     folder: &Path,
     first: u64,
-    scan: &segment_scan::SegmentScan,
+    scan: &segment_scan::HistorySegmentScanResult,
     report: &mut HistoryVerifyReport,
 ) {
     let path = index_path(folder, first);
@@ -255,12 +256,12 @@ fn verify_index_file(
 fn verify_segment_blocks(
     folder: &Path,
     first: u64,
-    scan: segment_scan::SegmentScan,
+    scan: segment_scan::HistorySegmentScanResult,
     walk: &mut HistoryVerifyCursor,
     report: &mut HistoryVerifyReport,
 ) {
     report.segments += 1;
-    let extent = SegmentExtent {
+    let extent = HistorySegmentExtent {
         previous: scan.previous,
         last: scan.last,
         head: scan.head,

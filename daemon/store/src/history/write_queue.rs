@@ -5,7 +5,7 @@
 //! faster than the disk blocks. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
-use super::index_fields::{IndexFields, JobId, RecordSubject};
+use super::index_fields::{HistoryRecordKindAndJob, IndexFields, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -29,9 +29,10 @@ pub(super) type SyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>
 pub(super) enum HistoryWriterCommand {
     /// Runs the callback once all records up to this index are durable.
     SyncTo(u64, SyncCallback),
-    /// Stores a watermark.
+    /// Stores a named progress marker (watermark) in the hot index.
     SetWatermark(String, u64),
-    /// Skips ahead to this hash chain head, then runs the callback.
+    /// Skips the history ahead, so that the next record follows this hash chain head. Then runs the
+    /// callback.
     SkipTo(Head, SyncCallback),
     /// Removes the segments that lie entirely below this record.
     DropBelow(u64),
@@ -47,7 +48,7 @@ pub(super) struct PendingRecord {
 }
 
 #[derive(Default)]
-struct WriteQueueState {
+struct HistoryWriteQueueState {
     pending: BTreeMap<u64, PendingRecord>,
     jobs: BTreeMap<JobId, u64>,
     addenda: BTreeSet<(JobId, u64)>,
@@ -57,7 +58,8 @@ struct WriteQueueState {
     taken: u64,
     untaken_bytes: usize,
     commands: Vec<HistoryWriterCommand>,
-    /// Whether the thread waits for a first record, as opposed to more records for a small block.
+    /// Whether the writer thread is waiting on an empty queue. False while the thread only waits
+    /// for more records to fill a small block.
     idle: bool,
     stopping: bool,
     failed: Option<Arc<str>>,
@@ -73,13 +75,13 @@ pub(super) struct HistoryWriterWork {
 /// The queue that producers, the writer thread and readers share.
 #[derive(Default)]
 pub(super) struct HistoryWriteQueue {
-    inner: Mutex<WriteQueueState>,
+    inner: Mutex<HistoryWriteQueueState>,
     work: Condvar,
     not_full: Condvar,
 }
 
 impl HistoryWriteQueue {
-    fn lock(&self) -> MutexGuard<'_, WriteQueueState> {
+    fn lock(&self) -> MutexGuard<'_, HistoryWriteQueueState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -153,9 +155,11 @@ impl HistoryWriteQueue {
             inner.bytes -= removed.record.canonical.len();
             let index = removed.record.link.index;
             match removed.fields.subject {
-                RecordSubject::Job(id) => drop(inner.jobs.remove(&id)),
-                RecordSubject::Addendum(id) => drop(inner.addenda.remove(&(id, index))),
-                RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
+                HistoryRecordKindAndJob::Job(id) => drop(inner.jobs.remove(&id)),
+                HistoryRecordKindAndJob::Addendum(id) => drop(inner.addenda.remove(&(id, index))),
+                HistoryRecordKindAndJob::Audit
+                | HistoryRecordKindAndJob::Tree
+                | HistoryRecordKindAndJob::Other => {}
             }
             if let Some(revision) = removed.fields.revision {
                 inner.revisions.remove(&revision);
@@ -232,7 +236,7 @@ impl HistoryWriteQueue {
     }
 }
 
-impl WriteQueueState {
+impl HistoryWriteQueueState {
     fn is_full(&self) -> bool {
         self.pending.len() >= PENDING_RECORDS_MAX || self.bytes >= PENDING_BYTES_MAX
     }
@@ -248,9 +252,11 @@ impl WriteQueueState {
     fn insert(&mut self, pending: PendingRecord) {
         let (index, bytes) = (pending.record.link.index, pending.record.canonical.len());
         match pending.fields.subject {
-            RecordSubject::Job(id) => drop(self.jobs.insert(id, index)),
-            RecordSubject::Addendum(id) => drop(self.addenda.insert((id, index))),
-            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
+            HistoryRecordKindAndJob::Job(id) => drop(self.jobs.insert(id, index)),
+            HistoryRecordKindAndJob::Addendum(id) => drop(self.addenda.insert((id, index))),
+            HistoryRecordKindAndJob::Audit
+            | HistoryRecordKindAndJob::Tree
+            | HistoryRecordKindAndJob::Other => {}
         }
         if let Some(revision) = pending.fields.revision {
             self.revisions.insert(revision, index);
@@ -258,7 +264,8 @@ impl WriteQueueState {
         let before = self.pending.insert(index, pending);
         self.bytes = self.bytes + bytes - before.map_or(0, |old| old.record.canonical.len());
         self.untaken_bytes += bytes;
-        // Rewind `taken`, so that the thread also takes a redelivered record.
+        // Move the writer thread's position back before this record, so that the thread also
+        // processes a record that is queued a second time.
         self.taken = self.taken.min(index.saturating_sub(1));
     }
 

@@ -16,7 +16,7 @@ use super::index_fields::IndexFields;
 use super::lookup::{History, HistoryShared};
 use super::read_job_pruning::{self, ReadJobPruneBounds};
 use super::segment::HistorySegment;
-use super::segment_writer::{HistoryOpenReport, RecordToAppend, SegmentWriter};
+use super::segment_writer::{HistoryOpenReport, HistorySegmentWriter, RecordToAppend};
 use super::write_queue::{
     HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWork, SyncCallback,
 };
@@ -73,7 +73,8 @@ pub struct HistoryMetrics {
     pub pruned: AtomicU64,
     /// Records backfilled from a peer.
     pub filled: AtomicU64,
-    /// The records that were fetched for a gap and are in no segment yet. Readers do not see them.
+    /// The number of records that were fetched from peers to fill a gap in the history, but are not
+    /// in a segment yet. Readers do not see these records.
     pub collected: AtomicU64,
     /// Record batches from a peer that did not fit the range being backfilled.
     pub mismatches: AtomicU64,
@@ -89,7 +90,7 @@ pub struct HistoryMetrics {
 /// A running history.
 pub struct RunningHistory {
     /// The write handle, which is cheap to clone.
-    pub handle: HistoryHandle,
+    pub handle: HistoryWriterHandle,
     /// The read handle, which is cheap to clone.
     pub history: History,
     pub opened: HistoryOpenReport,
@@ -98,7 +99,7 @@ pub struct RunningHistory {
 
 /// Sends records and commands to the history thread.
 #[derive(Clone)]
-pub struct HistoryHandle {
+pub struct HistoryWriterHandle {
     pub(super) shared: Arc<HistoryShared>,
 }
 
@@ -110,7 +111,7 @@ impl RunningHistory {
     /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
     /// State's head is not in this history, or an I/O error.
     pub fn spawn(options: &HistoryOptions) -> Result<RunningHistory, HistoryError> {
-        let (segments, mut opened) = SegmentWriter::open(
+        let (segments, mut opened) = HistorySegmentWriter::open(
             &options.folder,
             (options.expected, options.keep_beyond),
             options.segment_bytes,
@@ -154,7 +155,7 @@ impl RunningHistory {
             .name("history".to_owned())
             .spawn(move || writer.run())
             .map_err(HistoryError::io("start the thread of", &options.folder))?;
-        let handle = HistoryHandle { shared: Arc::clone(&shared) };
+        let handle = HistoryWriterHandle { shared: Arc::clone(&shared) };
         Ok(RunningHistory { handle, history: History::new(shared), opened, join })
     }
 
@@ -175,7 +176,7 @@ impl RunningHistory {
     }
 }
 
-impl HistoryHandle {
+impl HistoryWriterHandle {
     /// Queues a record, which readers see immediately. Blocks while more than 8,192 records or 32
     /// MiB are unwritten.
     ///
@@ -186,8 +187,8 @@ impl HistoryHandle {
         self.shared.queue.push_record(record, fields)
     }
 
-    /// Like [`HistoryHandle::archive`], but takes the index fields from the typed `job` instead of
-    /// parsing the canonical JSON.
+    /// Like [`HistoryWriterHandle::archive`], but takes the index fields from the typed `job`
+    /// instead of parsing the canonical JSON.
     ///
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread has ended.
@@ -273,7 +274,7 @@ impl HistoryHandle {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HistorySegmentTask {
+enum HistorySegmentTaskKind {
     Seal,
     /// Prunes read records below this index.
     Prune(u64),
@@ -284,14 +285,15 @@ type Waiter = (u64, SyncCallback);
 
 struct HistoryWriter {
     shared: Arc<HistoryShared>,
-    segments: SegmentWriter,
+    segments: HistorySegmentWriter,
     index_folder: PathBuf,
     waiters: Vec<Waiter>,
     /// The thread that seals or prunes a segment. At most one runs at a time.
-    sealing: Option<JoinHandle<(HistorySegmentTask, Result<(), HistoryError>)>>,
-    /// Failed tasks, each with its segment's first record. A failed task blocks no other segment,
-    /// and is retried at the next full segment or the next pruning.
-    tried: Vec<(HistorySegmentTask, u64)>,
+    sealing: Option<JoinHandle<(HistorySegmentTaskKind, Result<(), HistoryError>)>>,
+    /// The sealing and pruning tasks that failed, each with the index of its segment's first
+    /// record. A failed task does not block work on other segments. It is retried when the next
+    /// segment fills up or the next pruning starts.
+    tried: Vec<(HistorySegmentTaskKind, u64)>,
     /// The pruning bound and the segment count at the last scan that found nothing to prune. The
     /// scan is skipped while both are unchanged.
     prune_checked: (u64, usize),
@@ -312,7 +314,8 @@ impl HistoryWriter {
         let worked = catch_unwind(AssertUnwindSafe(|| self.write_loop()));
         self.stop_sealing.store(true, Relaxed);
         if let Some(sealing) = self.sealing.take() {
-            // Unfinished sealing is done at the next start.
+            // Ignore the result, because a segment that is left unsealed is sealed at the next
+            // startup.
             let _ = sealing.join();
         }
         let failed = match worked {
@@ -396,8 +399,9 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Continues the history after `head`. The outer error stops the thread, and the inner one goes
-    /// to the caller.
+    /// Skips the history ahead, so that the next record follows `head`. An error in the outer
+    /// `Result` stops the writer thread. An error in the inner `Result` is returned to the caller
+    /// that requested the skip.
     fn skip_to(&mut self, head: Head) -> Result<Result<u64, HistoryError>, HistoryError> {
         self.sync()?;
         let skipped = match self.segments.skip_to(head) {
@@ -567,7 +571,7 @@ struct GroupedHistoryWriterCommands {
 }
 
 impl GroupedHistoryWriterCommands {
-    /// All callbacks that wait for a result, including those of skips.
+    /// The callbacks of all `SyncTo` and `SkipTo` commands, which wait for a result.
     fn into_waiters(self) -> impl Iterator<Item = Waiter> {
         let skips = self.skips.into_iter().map(|(head, then)| (head.index, then));
         self.waiters.into_iter().chain(skips)
@@ -593,7 +597,8 @@ fn group_commands_by_kind(commands: Vec<HistoryWriterCommand>) -> GroupedHistory
 impl HistoryShared {
     /// The index of the newest queued or written record.
     pub(super) fn newest_index(&self) -> Option<u64> {
-        // Check the queue first, because a record counts as written before it leaves the queue.
+        // Read the queue before `written`. The writer updates `written` before it removes a record
+        // from the queue, so this order cannot miss a record.
         let waiting = self.queue.newest_index();
         let written = self.metrics.written.load(Relaxed);
         waiting.max(Some(written).filter(|index| *index > 0))

@@ -18,8 +18,9 @@ pub(super) struct JobFileBoundsFile {
 }
 
 impl JobFileBoundsFile {
-    /// Loads the bounds of a directory in which the files after record `known` will be rewritten.
-    /// Without `bounds.json`, it is unknown which older job files were deleted legitimately.
+    /// Loads `bounds.json`, the range of records whose job files must exist. The range is set to
+    /// end at record `known`, because later files will be rewritten. Without `bounds.json` the
+    /// range starts empty, because older job files may have been deleted legitimately.
     pub(super) fn open(folder: &Path, known: u64) -> JobFileBoundsFile {
         let path = folder.join(NAME);
         let written: Option<Bounds> =
@@ -37,7 +38,8 @@ impl JobFileBoundsFile {
         self.current.files_from = self.current.files_from.max(index + 1);
     }
 
-    /// Raises the lower bound past these job files before they are deleted.
+    /// Raises the lower bound above the record indexes of these job files, so that verification
+    /// accepts their absence. Call this before deleting the files.
     pub(super) fn raise_bound_past_files(&mut self, files: &[PathBuf]) -> io::Result<()> {
         let index_of = |path: &PathBuf| {
             let text = std::fs::read_to_string(path).ok()?;

@@ -3,7 +3,7 @@
 //!
 //! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
 //! crash in between leaves an extra line, which is truncated at the next start, but never a missing
-//! one. A power loss may drop lines. `DigestChainFile::last_record_before_gap` then returns the
+//! one. A power loss may drop lines. `DigestChainFileTail::last_record_before_gap` then returns the
 //! record after which both files must be rewritten.
 
 use super::hash_chain_file::{LINE_BYTES_MAX, truncate_above, truncate_torn_line};
@@ -16,14 +16,17 @@ use tiebeam_proto::chain::{Hash, to_text};
 use tiebeam_proto::proof::{self, LINES_NAME, ProofLine};
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct DigestChainFile {
+pub(super) struct DigestChainFileTail {
     /// The index and chain link of the newest record that has a line in `proof.jsonl`.
     last: Option<(u64, Hash)>,
 }
 
-impl DigestChainFile {
+impl DigestChainFileTail {
     /// Truncates the lines of records above `upto` and finds the last remaining line.
-    pub(super) fn open_and_truncate(days: &[PathBuf], upto: u64) -> io::Result<DigestChainFile> {
+    pub(super) fn open_and_truncate(
+        days: &[PathBuf],
+        upto: u64,
+    ) -> io::Result<DigestChainFileTail> {
         let mut last = None;
         for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
             let file = OpenOptions::new().read(true).write(true).open(&path)?;
@@ -31,7 +34,7 @@ impl DigestChainFile {
             truncate_above(&file, upto)?;
             last = read_last_link(&file)?.max(last);
         }
-        Ok(DigestChainFile { last })
+        Ok(DigestChainFileTail { last })
     }
 
     /// Whether any line has been written to `proof.jsonl`.
@@ -39,8 +42,9 @@ impl DigestChainFile {
         self.last.is_some()
     }
 
-    /// The record after which lines are missing, given that `chain.jsonl` is complete up to `upto`
-    /// and the second chain starts at record `first`. Returns `None` if no line is missing.
+    /// Returns the index of the record up to which `proof.jsonl` is complete, or `None` if that
+    /// file lacks no line. The file needs a line for each record from `first`, the start of the
+    /// second hash chain, to `upto`, the end of `chain.jsonl`.
     pub(super) fn last_record_before_gap(&self, upto: u64, first: u64) -> Option<u64> {
         let complete_to = self.last.map_or(0, |(last, _)| last).max(first.saturating_sub(1));
         (first > 0 && complete_to < upto).then_some(complete_to)
@@ -62,7 +66,9 @@ impl DigestChainFile {
                 _ => (index == first).then_some(begin),
             };
             let digest = record.canonical.as_deref().map(proof::digest).or(record.digest);
-            // The chain cannot continue after a corrupt record, because its link is unknown.
+            // Write no line if the previous link or this record's digest is unknown. The chain
+            // cannot continue after a corrupt record, because that record's link cannot be
+            // computed.
             let Some((previous, digest)) = previous.zip(digest) else { continue };
             let line = ProofLine { digest: to_text(&digest), index, previous: to_text(&previous) };
             text.push_str(&line.to_line());

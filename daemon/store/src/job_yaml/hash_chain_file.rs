@@ -7,7 +7,7 @@
 //! nothing is rewritten after a mere process exit.
 
 use super::day_directories::{create_private_dir, day_dirs, day_path};
-use super::digest_chain_file::DigestChainFile;
+use super::digest_chain_file::DigestChainFileTail;
 use crate::history::{ChainedRecord, IndexFields};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -22,7 +22,7 @@ use tiebeam_proto::time::Time;
 pub(super) const LINE_BYTES_MAX: usize = 1024;
 
 /// Appends to the `chain.jsonl` files of all days.
-pub(super) struct ChainFile {
+pub(super) struct HashChainFileWriter {
     folder: PathBuf,
     /// The index of the newest record whose hash chain line has been written.
     pub(super) upto: u64,
@@ -30,21 +30,24 @@ pub(super) struct ChainFile {
     /// filed under this time.
     ended: i64,
     /// The `proof.jsonl` files of the second chain, in the same directories.
-    pub(super) proofs: DigestChainFile,
+    pub(super) proofs: DigestChainFileTail,
 }
 
-impl ChainFile {
-    /// Finds the last valid line and truncates everything after it. `days` are the day directories
-    /// in order. Lines above the watermark `mark`, which defaults to the newest line, are accepted
-    /// up to record `newest` if their hashes form a chain that ends in the hash that `in_history`
-    /// returns. If there are no lines, all lines must be written again.
+impl HashChainFileWriter {
+    /// Opens the `chain.jsonl` files in `days`, the day directories in order, and truncates
+    /// everything after the last valid line.
+    ///
+    /// Lines up to record `mark` are trusted. If `mark` is `None`, all lines are trusted. Later
+    /// lines, up to record `newest`, are kept only if each links to the previous one and the last
+    /// has the hash that `in_history` returns for its record. If the files have no lines, the lines
+    /// of all records must be written again.
     pub(super) fn open_and_truncate(
         folder: &Path,
         days: &[PathBuf],
         mark: Option<u64>,
         newest: u64,
         in_history: impl Fn(u64) -> Option<String>,
-    ) -> io::Result<ChainFile> {
+    ) -> io::Result<HashChainFileWriter> {
         let (mut last, mut files) = (0, Vec::new());
         for day in days {
             let path = day.join(LINES_NAME);
@@ -59,12 +62,13 @@ impl ChainFile {
         let confirmed = linked.filter(|(index, this)| in_history(*index).as_ref() == Some(this));
         let upto = confirmed.map_or(mark, |(index, _)| index);
         files.iter().try_for_each(|file| truncate_above(file, upto))?;
-        let proofs = DigestChainFile::open_and_truncate(days, upto)?;
-        Ok(ChainFile { folder: folder.to_owned(), upto, ended: 0, proofs })
+        let proofs = DigestChainFileTail::open_and_truncate(days, upto)?;
+        Ok(HashChainFileWriter { folder: folder.to_owned(), upto, ended: 0, proofs })
     }
 
-    /// Truncates the `chain.jsonl` lines of records that lack a line in `proof.jsonl`, whose chain
-    /// starts at record `first`. The lines of both files are then written again.
+    /// Truncates `chain.jsonl` at the first record whose line is missing from `proof.jsonl`, so
+    /// that the lines of both files are written again from there. `first` is the first record that
+    /// `proof.jsonl` covers.
     pub(super) fn truncate_lines_without_proof(&mut self, first: u64) -> io::Result<()> {
         let Some(complete_to) = self.proofs.last_record_before_gap(self.upto, first) else {
             return Ok(());
@@ -77,8 +81,9 @@ impl ChainFile {
         Ok(())
     }
 
-    /// Appends the lines of the next records, oldest first. `proof` holds the first record of the
-    /// second hash chain (`proof.jsonl`) and the link before that record.
+    /// Appends one hash chain line for each of `records`, oldest first. `proof` is the start of the
+    /// second hash chain (`proof.jsonl`): the index of its first record, and the hash that precedes
+    /// that record.
     pub(super) fn append(
         &mut self,
         records: &[ChainedRecord],
@@ -149,8 +154,8 @@ pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> 
     }
     let retained = found.iter().filter_map(|(_, span)| span.filter(|(_, last)| *last > cut));
     let below = retained.map(|(first, _)| first).min().map_or(cut + 1, |first| first.min(cut + 1));
-    // A job that ended after midnight has its file under the previous day, which may have no chain
-    // lines.
+    // A day directory without chain lines also counts as expired. Such a directory can exist
+    // because a job that ended after midnight has its file under the previous day.
     let is_expired = |span: &Option<(u64, u64)>| span.is_none_or(|(_, last)| last < below);
     let newest = found.iter().rposition(|(_, span)| span.is_some() && is_expired(span));
     found.truncate(newest.map_or(0, |at| at + 1));
@@ -166,8 +171,8 @@ fn repair_and_read_index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
     Ok(ChainLine::parse(line.trim_ascii_end()).map(|first| (first.index, last)))
 }
 
-/// The index and hash of the last line that continues the hash chain from record `mark` without a
-/// break, up to record `newest`.
+/// Follows the hash chain lines after record `mark`, stopping at the first broken link or after
+/// record `newest`. Returns the record index and hash of the last valid line.
 fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u64, String)>> {
     let mut last: Option<(u64, String)> = None;
     for file in files {

@@ -1,29 +1,32 @@
-//! The thread that follows the history and writes job files and chain lines.
+//! The thread that follows the history and writes job files and the lines of the hash chain files.
 //!
-//! The thread polls the history for new records and appends their lines in order. It writes job
-//! files newest first, so that the most recent jobs appear first. The backlog is a few index
-//! ranges, however large the lag is. Records that exceed the limits before they are written are
-//! skipped and counted. Files are not synced individually. The thread periodically syncs the file
-//! system and then advances a watermark. Everything above the watermark is rewritten at startup.
+//! The thread polls the history for new records and appends one line per record, in order. It
+//! writes job files newest first, so that the most recent jobs appear first. The backlog of
+//! unwritten files is stored as a few index ranges, however large the lag is. A record that falls
+//! outside the retention limits for job files before its file is written is skipped and counted.
+//! Files are not synced individually. The thread periodically syncs the file system and then stores
+//! the index up to which the output is durable (the watermark). Everything above the watermark is
+//! rewritten at startup.
 //!
 //! The thread runs at nice 10 and uses at most 5% of a core while jobs wait. It writes only derived
 //! data, so an error is logged and counted but never stops the node.
 //!
 //! At a gap in the history, the thread waits until the gap is filled. The lines therefore always
-//! form one unbroken chain, and every file has its line. If the cluster drops the awaited records,
-//! all earlier output is deleted too, and the thread restarts at the floor. Only a corrupt record
-//! has no line, which `tiebeam verify` should detect.
+//! form one unbroken chain, and every job file has its line. If the cluster drops the awaited
+//! records, all earlier output is deleted too, and the thread restarts at the oldest retained
+//! record. Only a corrupt record has no line, and `tiebeam verify` should detect the missing line.
 //!
-//! When read records are pruned, their files are deleted but their lines remain. The records are
-//! removed from the history only afterwards, because the line of a removed record could not name
-//! its job.
+//! When the records of read-only jobs are pruned, their job files are deleted but their lines
+//! remain. A record is removed from the history only after its line is written, because the job's
+//! id for the line comes from the record.
 
 use super::bounds_file::JobFileBoundsFile;
 use super::day_directories::{JobFileDir, JobFileLimits, day_dirs, list_job_files, remove_day};
-use super::hash_chain_file::{ChainFile, expired_days};
+use super::hash_chain_file::{HashChainFileWriter, expired_days};
 use super::render;
 use crate::history::{
-    ChainedRecord, History, HistoryError, HistoryHandle, IndexFields, JobId, RecordSubject,
+    ChainedRecord, History, HistoryError, HistoryRecordKindAndJob, HistoryWriterHandle,
+    IndexFields, JobId,
 };
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -72,7 +75,7 @@ pub struct JobFileWriterOptions {
     /// `<data>/jobs`.
     pub folder: PathBuf,
     pub history: History,
-    pub handle: HistoryHandle,
+    pub handle: HistoryWriterHandle,
     /// The number of jobs that wait on this node. The caller updates it.
     pub jobs_waiting: Arc<AtomicU64>,
     pub limits: JobFileLimits,
@@ -93,9 +96,9 @@ pub struct JobFileMetrics {
     pub skipped: AtomicU64,
     /// Files removed because a limit was exceeded or their records were pruned.
     pub pruned: AtomicU64,
-    /// Failed attempts to write files or lines.
+    /// Failed attempts to write job files or hash chain lines.
     pub failed: AtomicU64,
-    /// The record up to which files are durable or skipped.
+    /// The history index up to which every job file has been either written durably or skipped.
     pub durable: AtomicU64,
 }
 
@@ -194,7 +197,8 @@ impl JobFileBacklog {
         Some(index)
     }
 
-    /// The index up to which no record is in the backlog. Returns `known` if the backlog is empty.
+    /// The index just before the oldest record in the backlog. Returns `known` if the backlog is
+    /// empty.
     fn done_through(&self, known: u64) -> u64 {
         self.ranges.front().map_or(known, |(from, _)| from - 1)
     }
@@ -205,13 +209,14 @@ struct JobFileWorker<'a> {
     metrics: &'a JobFileMetrics,
     folder: JobFileDir,
     bounds: JobFileBoundsFile,
-    lines: ChainFile,
+    lines: HashChainFileWriter,
     backlog: JobFileBacklog,
     /// The newest record that has been added to the backlog.
     known: u64,
     /// The job files of pruned read jobs have been removed up to this record.
     reads_removed_to: u64,
-    /// The day directories of dropped records have been removed up to this record.
+    /// The index of the last record that retention had dropped when the per-day directories were
+    /// last cleaned up.
     dropped_to: u64,
     /// Whether `proof.jsonl` has been checked for missing lines. The check runs only once, because
     /// a corrupt record leaves a permanent hole.
@@ -267,20 +272,27 @@ impl<'a> JobFileWorker<'a> {
                 links.into_iter().next().map(|linked| linked.link.this)
             };
             let newest = options.history.newest_index();
-            let lines =
-                ChainFile::open_and_truncate(&options.folder, &days, lines_mark, newest, hash_at)?;
+            let lines = HashChainFileWriter::open_and_truncate(
+                &options.folder,
+                &days,
+                lines_mark,
+                newest,
+                hash_at,
+            )?;
             Ok((folder, lines, days.is_empty()))
         });
         let (folder, mut lines, empty) = match opened {
             Ok(opened) => opened,
             Err(error) => return Err((Box::new(options), error)),
         };
-        // The retention floor may not be known yet, so start below any gap that precedes the oldest
-        // record and wait for the backfill.
+        // This node may not know yet which old records the cluster retains. If records are missing
+        // before the oldest stored one, start before that gap and wait until they are fetched from
+        // peers.
         let oldest = options.history.oldest_index().unwrap_or(1);
         let gaps = options.history.gaps(options.history.retention_floor());
         let before = gaps.first().map_or(oldest, |(from, _)| oldest.min(*from)) - 1;
-        // Refill an emptied directory regardless of the watermark.
+        // If the directory is empty, write all job files again, even those that the saved progress
+        // (`files_mark`) counts as written.
         let known = if empty { before } else { files_mark.unwrap_or(before).max(before) };
         let known = known.min(options.history.newest_index());
         lines.upto = lines.upto.max(before);
@@ -301,7 +313,8 @@ impl<'a> JobFileWorker<'a> {
             is_proof_checked: false,
             attempts: 0,
             synced_at: Instant::now(),
-            // Start dirty if a watermark is missing, so that the next sync writes it.
+            // If a stored progress marker (watermark) is missing, set `dirty` so that the next sync
+            // writes the marker.
             dirty: lines_mark.is_none() || reads_mark.is_none(),
         })
     }
@@ -347,8 +360,9 @@ impl<'a> JobFileWorker<'a> {
     }
 
     /// Whether the second hash chain has begun but its first record is still unknown, because the
-    /// raft log is being replayed. If the node stopped at this point, `chain.jsonl` lines without
-    /// `proof.jsonl` lines would look like tampering.
+    /// raft log is being replayed. The writer must wait meanwhile. Otherwise a node that stops now
+    /// would leave `chain.jsonl` lines without matching `proof.jsonl` lines, which looks like
+    /// tampering.
     fn is_digest_chain_start_unknown(&self, newest: u64) -> bool {
         let has_log = |linked: ChainedRecord| {
             let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
@@ -369,9 +383,9 @@ impl<'a> JobFileWorker<'a> {
         ERROR_RETRY_DELAY
     }
 
-    /// Deletes the day directories whose records fell below the retention floor. If such a record
-    /// never got its hash chain line, the earlier lines cannot be linked to later lines, and all
-    /// days are deleted.
+    /// Deletes the day directories whose records are older than the oldest retained record. If a
+    /// record was dropped before its hash chain line was written, the chain has a hole, so all day
+    /// directories are deleted.
     fn remove_dropped_days(&mut self) -> io::Result<()> {
         let cut = self.options.history.retention_floor() - 1;
         if cut == self.dropped_to {
@@ -387,7 +401,9 @@ impl<'a> JobFileWorker<'a> {
         };
         self.bounds.raise_lower_bound(cut);
         for day in &gone {
-            // A job that was submitted on this day may have ended above the retention floor.
+            // Raise the bound past this day's files too. A job is filed under the day of its
+            // submission, so a job that ended later may have a record that the history still
+            // retains.
             self.bounds.raise_bound_past_files(&list_job_files(day)?)?;
             remove_day(day)?;
         }
@@ -401,8 +417,8 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Writes `bounds.json` once the second hash chain has started. Until then, the node may be
-    /// downgraded to a version that does not maintain the file.
+    /// Writes `bounds.json`, but only after the second hash chain has started. Before that, the
+    /// node could still be downgraded to a daemon version that does not keep the file up to date.
     fn write_bounds(&mut self) -> io::Result<()> {
         let first_proven = self.options.history.second_chain_start().0;
         if first_proven == 0 {
@@ -481,8 +497,8 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Writes the next batch of job files from the backlog. Does nothing until all hash chain lines
-    /// are written, so that no file lacks its line.
+    /// Writes the next batch of job files from the backlog. Does nothing until the hash chain lines
+    /// of all known records are written, so that every job file has its line in `chain.jsonl`.
     fn write_files(&mut self) -> io::Result<()> {
         if self.lines.upto < self.known {
             return Ok(());
@@ -526,9 +542,13 @@ impl<'a> JobFileWorker<'a> {
             IndexFields::from_value(&parsed)
         };
         match fields.subject {
-            RecordSubject::Job(id) => self.write_job_file(id, &parsed, &record.link, &fields),
-            RecordSubject::Addendum(id) => self.rewrite_job_file(&history, id),
-            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => Ok(()),
+            HistoryRecordKindAndJob::Job(id) => {
+                self.write_job_file(id, &parsed, &record.link, &fields)
+            }
+            HistoryRecordKindAndJob::Addendum(id) => self.rewrite_job_file(&history, id),
+            HistoryRecordKindAndJob::Audit
+            | HistoryRecordKindAndJob::Tree
+            | HistoryRecordKindAndJob::Other => Ok(()),
         }
     }
 
@@ -906,9 +926,11 @@ mod tests {
             // Lines above the watermark are rejected if the history lacks their records.
             let opened = |newest, this: fn(u64) -> Option<String>| {
                 let days = std::slice::from_ref(&day);
-                hash_chain_file::ChainFile::open_and_truncate(&folder, days, mark, newest, this)
-                    .unwrap()
-                    .upto
+                hash_chain_file::HashChainFileWriter::open_and_truncate(
+                    &folder, days, mark, newest, this,
+                )
+                .unwrap()
+                .upto
             };
             assert_eq!(opened(mark.unwrap_or(49), |_| None), mark.unwrap_or(49));
             let projection = spawn(&scratch, &thread, limits(1000));
@@ -939,9 +961,15 @@ mod tests {
         };
         let opened = |newest| {
             let days = std::slice::from_ref(&day);
-            hash_chain_file::ChainFile::open_and_truncate(&folder, days, Some(20), newest, this)
-                .unwrap()
-                .upto
+            hash_chain_file::HashChainFileWriter::open_and_truncate(
+                &folder,
+                days,
+                Some(20),
+                newest,
+                this,
+            )
+            .unwrap()
+            .upto
         };
         assert_eq!(opened(50), 50);
         assert_eq!(verify_folder(&folder).unwrap().problem_count, 0);

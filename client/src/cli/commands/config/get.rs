@@ -12,7 +12,7 @@ use serde_json::json;
 /// Secrets are shown as commitments (hashes). Prints YAML, or JSON with -j.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
-pub struct Get {
+pub struct ConfigGetCommand {
     /// The path to print, e.g. users/alice (default: everything)
     #[arg(value_name = "PATH")]
     path: Option<String>,
@@ -21,7 +21,7 @@ pub struct Get {
     revision: Option<u64>,
 }
 
-impl Get {
+impl ConfigGetCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let params =
             params_without_nulls([("path", json!(self.path)), ("revision", json!(self.revision))]);

@@ -2,7 +2,7 @@
 
 use super::confirm_change::UnconfirmedConfigChange;
 use super::params_without_nulls;
-use crate::cli::args::file_placeholders::{ArgumentFileReader, CachingFileSource};
+use crate::cli::args::file_placeholders::{ArgumentFileReader, CachingArgumentFileReader};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -35,7 +35,7 @@ pub struct ConfigImportCommand {
 
 impl ConfigImportCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let content = CachingFileSource::default().read(&self.file.to_string_lossy())?;
+        let content = CachingArgumentFileReader::default().read(&self.file.to_string_lossy())?;
         let (path, value, left_out) =
             parse_import_file(&self.file, &content, self.path.as_deref())?;
         if let Ok(text) = yaml::decode(&content) {

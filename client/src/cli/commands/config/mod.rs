@@ -36,7 +36,7 @@ pub struct ConfigCommand {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum ConfigSubcommand {
-    Get(get::Get),
+    Get(get::ConfigGetCommand),
     Set(set::ConfigSetCommand),
     Edit(edit::ConfigEditCommand),
     Delete(delete::ConfigDeleteCommand),

@@ -2,7 +2,7 @@
 
 use super::{params_without_nulls, print_new_revision, run_job};
 use crate::StartOptions;
-use crate::cli::args::file_placeholders::{self, CachingFileSource};
+use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
@@ -45,7 +45,7 @@ impl ConfigSetCommand {
         let mut parameters = job_params::Parameters::from([("value".to_owned(), given)]);
         file_placeholders::expand_file_placeholders(
             &mut parameters,
-            &mut CachingFileSource::default(),
+            &mut CachingArgumentFileReader::default(),
         )?;
         let value = parameters.remove("value").map(|given| given.into_value("VALUE"));
         let mut params = params_without_nulls([

@@ -1,14 +1,16 @@
 //! The profile for AMI's MegaRAC, as found in Gigabyte's servers. It is based on HPE's Firmware
 //! Action Service.
 
-use super::{RedfishResources, VendorProfile};
+use super::{VendorProfile, VendorProfileRedfishInputs};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::Value;
 
 struct AmiVendorProfile;
 
-pub fn detect_ami_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
+pub fn detect_ami_profile(
+    resources: VendorProfileRedfishInputs<'_>,
+) -> Option<&'static dyn VendorProfile> {
     let is_ami = resources.is_made_by("Ami") || resources.has_oem_extension("AMIUpdateService");
     is_ami.then_some(&AmiVendorProfile)
 }
@@ -24,7 +26,8 @@ impl VendorProfile for AmiVendorProfile {
         )?;
         let phase = match status.as_str() {
             "Completed" => BmcTaskPhase::Done,
-            // Preparing, Downloading, VerifyingFirmware, Flashing.
+            // The statuses of a running update all contain "ing": Preparing, Downloading,
+            // VerifyingFirmware, Flashing.
             word if word.contains("ing") => BmcTaskPhase::Running,
             _ => BmcTaskPhase::Failed,
         };

@@ -1,6 +1,6 @@
 //! The profile for HPE's iLO 5 and later, based on HPE's ilorest and its API reference.
 
-use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
 use crate::check_result::sanitized_string;
 use crate::device_selector::json_array_strings;
 use crate::firmware::bmc_inventory::FirmwareItem;
@@ -11,7 +11,9 @@ struct Ilo;
 
 /// Recognises iLO by its OEM extension. HPE Cray EX controllers have the same manufacturer but lack
 /// the extension.
-pub fn detect_ilo_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
+pub fn detect_ilo_profile(
+    resources: VendorProfileRedfishInputs<'_>,
+) -> Option<&'static dyn VendorProfile> {
     resources.has_oem_extension("Hpe").then_some(&Ilo)
 }
 
@@ -51,7 +53,8 @@ impl VendorProfile for Ilo {
         let phase = match word.as_str() {
             "idle" => return None,
             "complete" | "completed" => BmcTaskPhase::Done,
-            // Uploading, Verifying, Writing, Updating, Progressing, BackingUp.
+            // The states of an update in progress all contain "ing": Uploading, Verifying, Writing,
+            // Updating, Progressing and BackingUp.
             word if word.contains("ing") => BmcTaskPhase::Running,
             _ => BmcTaskPhase::Failed,
         };

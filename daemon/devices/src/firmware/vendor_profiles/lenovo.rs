@@ -1,12 +1,14 @@
 //! The profile for Lenovo's XClarity Controller, based on its REST API guide and
 //! python-redfish-lenovo.
 
-use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
 use serde_json::{Value, json};
 
 struct Xcc;
 
-pub fn detect_xcc_profile(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
+pub fn detect_xcc_profile(
+    resources: VendorProfileRedfishInputs<'_>,
+) -> Option<&'static dyn VendorProfile> {
     resources.is_made_by("Lenovo").then_some(&Xcc)
 }
 

@@ -24,10 +24,10 @@ use serde_json::{Value, json};
 /// The Redfish resources from which a BMC's vendor is detected. A resource that was not read is
 /// null.
 #[derive(Clone, Copy)]
-pub struct RedfishResources<'a> {
+pub struct VendorProfileRedfishInputs<'a> {
     /// The service root.
     pub root: &'a Value,
-    /// The device's own system.
+    /// The Redfish `ComputerSystem` resource of this device.
     pub system: &'a Value,
     /// The update service.
     pub service: &'a Value,
@@ -37,7 +37,7 @@ pub struct RedfishResources<'a> {
     pub enclosure: &'a Value,
 }
 
-impl RedfishResources<'_> {
+impl VendorProfileRedfishInputs<'_> {
     /// Whether the service root names this vendor, or a resource has the vendor's OEM extension.
     fn is_made_by(&self, maker: &str) -> bool {
         let is_vendor = self.root["Vendor"].as_str().is_some_and(|v| v.eq_ignore_ascii_case(maker));
@@ -63,7 +63,7 @@ impl RedfishResources<'_> {
 #[derive(Clone, Copy)]
 pub struct FirmwareTransferInputs<'a> {
     /// The BMC's resources.
-    pub resources: RedfishResources<'a>,
+    pub resources: VendorProfileRedfishInputs<'a>,
     /// The Redfish path of the firmware component that the image updates.
     pub item_path: &'a str,
     /// The Redfish resource of the firmware component that the image updates.
@@ -86,7 +86,12 @@ pub trait VendorProfile: Sync {
     fn name(&self) -> &'static str;
 
     /// Adds the details from the vendor's OEM extensions to `system`.
-    fn add_oem_system_details(&self, _resources: RedfishResources<'_>, _system: &mut BmcSystem) {}
+    fn add_oem_system_details(
+        &self,
+        _resources: VendorProfileRedfishInputs<'_>,
+        _system: &mut BmcSystem,
+    ) {
+    }
 
     /// The machine's current POST step, if the vendor reports it in an OEM field.
     fn current_post_step(&self, _system: &Value) -> Option<String> {
@@ -130,8 +135,8 @@ pub trait VendorProfile: Sync {
         false
     }
 
-    /// Components that this BMC flashes only during a host restart, although they need no restart
-    /// by default.
+    /// The kinds of components that normally need no restart, but that this vendor's BMC flashes
+    /// only during a host restart.
     fn staged_components(&self) -> &'static [FirmwareComponentKind] {
         &[]
     }
@@ -146,16 +151,16 @@ pub trait VendorProfile: Sync {
         None
     }
 
-    /// The paths of the Redfish collections that still list a BMC job, under its task's id, after
-    /// the task is gone.
-    fn job_collection_paths(&self, _resources: RedfishResources<'_>) -> Vec<String> {
+    /// The paths of the Redfish job collections to search once a task has disappeared. These
+    /// collections still list the matching BMC job under the task's id.
+    fn job_collection_paths(&self, _resources: VendorProfileRedfishInputs<'_>) -> Vec<String> {
         Vec::new()
     }
 
     /// The path and body of the Redfish action that deletes all jobs in the BMC's queue.
     fn clear_queue_request(
         &self,
-        _resources: RedfishResources<'_>,
+        _resources: VendorProfileRedfishInputs<'_>,
         _force: bool,
     ) -> Option<(String, Value)> {
         None
@@ -185,7 +190,7 @@ impl VendorProfile for GenericRedfishProfile {
 }
 
 /// Detects a BMC's vendor and returns its profile.
-pub fn detect_profile(resources: RedfishResources<'_>) -> &'static dyn VendorProfile {
+pub fn detect_profile(resources: VendorProfileRedfishInputs<'_>) -> &'static dyn VendorProfile {
     // Other vendors also ship AMI's firmware, so AMI is detected before those vendors.
     let tests = [
         dell::detect_idrac_profile,

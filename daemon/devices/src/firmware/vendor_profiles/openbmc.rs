@@ -1,6 +1,6 @@
 //! The profile for OpenBMC, based on bmcweb's `update_service.hpp`.
 
-use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
 use crate::firmware::bmc_inventory::resource_id;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ struct OpenBmc;
 pub const PROFILE: &dyn VendorProfile = &OpenBmc;
 
 pub fn detect_openbmc_profile(
-    resources: RedfishResources<'_>,
+    resources: VendorProfileRedfishInputs<'_>,
 ) -> Option<&'static dyn VendorProfile> {
     let is_bmcweb = resources.manager["Model"] == "OpenBmc"
         || resources.manager_path().is_some_and(|path| resource_id(&path) == "bmc");

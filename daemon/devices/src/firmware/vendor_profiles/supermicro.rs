@@ -1,7 +1,7 @@
 //! The profile for Supermicro's X12 and later, based on its Redfish guide, bmclib and NVIDIA's
 //! libredfish.
 
-use super::{FirmwareTransferInputs, RedfishResources, VendorProfile};
+use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::{FirmwareItem, resource_id};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ const COPY_PREFIXES: [&str; 3] = ["Backup_", "Golden_", "Staging_"];
 struct Supermicro;
 
 pub fn detect_supermicro_profile(
-    resources: RedfishResources<'_>,
+    resources: VendorProfileRedfishInputs<'_>,
 ) -> Option<&'static dyn VendorProfile> {
     let is_own =
         resources.is_made_by("Supermicro") || resources.has_manufacturer_prefix("Supermicro");

@@ -5,9 +5,9 @@ const ITEMS: &str = "/redfish/v1/UpdateService/FirmwareInventory";
 
 fn with_profile<T>(
     all: &Value,
-    ask: impl FnOnce(&'static dyn VendorProfile, RedfishResources<'_>) -> T,
+    ask: impl FnOnce(&'static dyn VendorProfile, VendorProfileRedfishInputs<'_>) -> T,
 ) -> T {
-    let resources = RedfishResources {
+    let resources = VendorProfileRedfishInputs {
         root: &all["root"],
         system: &all["system"],
         service: &all["service"],

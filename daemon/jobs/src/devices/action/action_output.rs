@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct ActionOutput {
+pub(super) struct DeviceActionOutput {
     /// The job's outcome, or a more specific word such as `left off`.
     pub result: Option<String>,
     /// The protocol, escalation step or program that was used. It is null for a device without a
@@ -31,7 +31,7 @@ pub(super) struct ActionOutput {
     pub output: Option<String>,
 }
 
-impl ActionOutput {
+impl DeviceActionOutput {
     pub fn power_state(&self) -> &str {
         self.power.as_ref().and_then(Value::as_str).unwrap_or_default()
     }

@@ -4,7 +4,7 @@ use crate::JobError;
 use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::shared_params;
 use crate::error::check_param_range;
-use crate::node_batches::{self, NodeBatchPolicy};
+use crate::node_batches::{self, RollingNodeBatchLimits};
 use tiebeam_core::device_action::{self, ActionOnDevice, JobDeviceAuthorization};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
 use tiebeam_core::path_lock::JobPathLock;
@@ -97,7 +97,8 @@ impl DeviceActionParams {
     /// present, `device_run` if `program` is present, and `device_reboot` otherwise.
     pub fn parse(params: &Params) -> Result<DeviceActionParams, RpcError> {
         if params.contains_key("batch")
-            && NodeBatchPolicy::parse_size(shared_params::str_param(params, "batch"), 1).is_none()
+            && RollingNodeBatchLimits::parse_size(shared_params::str_param(params, "batch"), 1)
+                .is_none()
         {
             return Err(RpcError::invalid(
                 "batch",
@@ -164,14 +165,15 @@ impl DeviceActionParams {
         }
     }
 
-    /// The permits that cover this call on these devices.
+    /// The ids of the caller's permits (delegated rights) that allow this action on `devices`.
     pub(crate) fn covering_permits(
         &self,
         rights: &CallerDevicePermits<'_>,
         devices: &[Device],
     ) -> Vec<u64> {
-        // A user's permit allows only the escalation steps that are configured for the device.
-        // Steps that the caller passes in `ladder` could run any program.
+        // A user's permit (a delegated right) covers only the escalation steps that are configured
+        // for the device. It does not cover other steps that the caller passes in `ladder`, because
+        // those could run any program.
         let is_own = |one: &Device| {
             self.escalation_steps(one)
                 .iter()
@@ -217,7 +219,9 @@ pub(crate) fn action_permit_scope(
     params: &Params,
 ) -> JobDeviceAuthorization {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
-    // A child job inherits its parent job's permits, and always targets one device.
+    // A caller without permits (delegated rights) gets no authorization here, unless the caller may
+    // issue permits or the call names one device. Such a call may be a child job, which always
+    // targets one device and inherits its parent job's permits.
     if !has_permit && !state.may_issue_permits(caller.user) && !is_single_device(params) {
         return JobDeviceAuthorization::default();
     }

@@ -14,7 +14,7 @@ use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::machine_status::{self, MachineStatus};
-use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
@@ -28,8 +28,9 @@ const MESSAGE_LINES: usize = 8;
 /// again, the job must end with the recorded outcome.
 pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 
-/// The policy for a request to the device itself. The request expires, and counts as an action on
-/// the device.
+/// The policy for a request to the device itself. Nothing is sent after the request's deadline. The
+/// request counts as an action on the device, so the job's first such request consumes one use of a
+/// permit.
 pub(crate) const DEVICE_POLICY: DeviceRequestPolicy =
     DeviceRequestPolicy { expires: true, counts: true, restores: false };
 /// The policy for a request to another system, such as a workload scheduler or a ticket system.
@@ -42,7 +43,7 @@ pub(crate) const RESTORE_POLICY: DeviceRequestPolicy =
 /// The extent to which a request reached the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DeviceRequestDelivery {
-    /// Certainly nothing was sent.
+    /// No part of the request was sent to the device. This is known for certain.
     NotSent,
     /// The request was carried out completely.
     Complete,
@@ -132,7 +133,8 @@ impl<'a> DeviceActionContext<'a> {
         job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
     }
 
-    /// Fails if the job has given up or must stop, so that it starts no further step.
+    /// Fails if the job has recorded that it aborted, was cancelled or has passed its deadline, so
+    /// that the job starts no further work on the device.
     pub fn ensure_not_stopped(&self) -> Result<(), JobError> {
         let job = self.current_job()?;
         let gave_up = job.recorded.get(GAVE_UP_KEY).cloned().map(serde_json::from_value);
@@ -179,11 +181,14 @@ impl<'a> DeviceActionContext<'a> {
     /// Probes the device once. Fails if the probe was cut short because the job must stop.
     pub async fn probe_once(
         &self,
-        question: ProbeRequestKind,
+        question: DeviceProbeKind,
         checks: &[DeviceCheck],
-    ) -> Result<DeviceReport, JobError> {
-        let base =
-            DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
+    ) -> Result<DeviceCheckReport, JobError> {
+        let base = DevicePollRequest {
+            timeout_s: question.timeout_s(),
+            question,
+            ..DevicePollRequest::default()
+        };
         let devices = std::slice::from_ref(self.device);
         let checks = |_: &Device| checks.to_vec();
         self.wait_briefly_until(|| !self.online_proxy_nodes().is_empty()).await;
@@ -205,10 +210,10 @@ impl<'a> DeviceActionContext<'a> {
     pub async fn poll_until_state_check_runs(
         &self,
         checks: &[DeviceCheck],
-    ) -> Result<DeviceReport, JobError> {
+    ) -> Result<DeviceCheckReport, JobError> {
         let began_s = self.now_s();
         loop {
-            let report = self.probe_once(ProbeRequestKind::Checks, checks).await?;
+            let report = self.probe_once(DeviceProbeKind::Checks, checks).await?;
             let Some(Err(failure)) = report.cells.get(&DeviceCheck::State) else {
                 return Ok(report);
             };
@@ -228,7 +233,7 @@ impl<'a> DeviceActionContext<'a> {
     /// Probes the machine's current status.
     pub async fn probe_status(&self) -> Result<MachineStatus, JobError> {
         Ok(MachineStatus::from_report(
-            &self.probe_once(ProbeRequestKind::Checks, &machine_status::CHECKS).await?,
+            &self.probe_once(DeviceProbeKind::Checks, &machine_status::CHECKS).await?,
         ))
     }
 
@@ -256,7 +261,7 @@ impl<'a> DeviceActionContext<'a> {
     }
 
     /// Sends a request to the device at most once. `choose` selects the sending node, and is
-    /// awaited only if the log has no intent entry for the command yet.
+    /// awaited only if the raft log has no entry for this request yet.
     pub async fn send_at_most_once(
         &self,
         key: &str,

@@ -25,7 +25,7 @@ pub(crate) use preconditions::restart_limit_reason;
 
 use super::{access_rights, shared_params as device_params};
 use crate::{JobError, Run};
-use action_output::ActionOutput;
+use action_output::DeviceActionOutput;
 use action_params::{DeviceActionKind, DeviceActionParams};
 use device_handle::DeviceActionContext;
 use serde_json::{Value, json};
@@ -53,11 +53,11 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
     let registry = registry.retain_pdu_neighbors(&device);
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
-    let mut job_output = ActionOutput::default();
+    let mut job_output = DeviceActionOutput::default();
     let ended = run_single_device_action(&machine, &mut job_output).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
-        // Report a decline after a request was sent as a failure, because "declined" tells callers
-        // that nothing was done.
+        // If a request may already have been sent to the device, report `Failed` instead of
+        // `Declined`, because `Declined` tells callers that nothing was done.
         Err(Outcome::Declined) if machine.current_job()?.has_device_request_intent() => {
             Outcome::Failed
         }
@@ -77,7 +77,7 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
 /// collects the result.
 async fn run_single_device_action(
     machine: &DeviceActionContext<'_>,
-    job_output: &mut ActionOutput,
+    job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     preconditions::admit_action(machine).await?;
     let acted = async {

@@ -2,13 +2,13 @@
 //! Devices that are cluster nodes go last.
 
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
-use crate::node_batches::NodeBatchPolicy;
+use crate::node_batches::RollingNodeBatchLimits;
 use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_devices::check_result;
 use tiebeam_devices::device_config::Device;
 use tiebeam_proto::record::JobRecord;
@@ -53,9 +53,9 @@ impl DeviceChildJobResult {
     }
 }
 
-/// Splits the devices into those that may be handled concurrently and the cluster nodes that the
-/// action disrupts. Among the nodes, online voters come late and the master last, so that
-/// leadership is transferred only once.
+/// Splits the devices into two lists: the devices that may be handled concurrently, and the cluster
+/// nodes that the action disrupts. In the second list, non-voters come first, then offline voters,
+/// then online voters. The master comes last, so that leadership is transferred only once.
 pub(crate) fn partition_cluster_nodes_last(
     run: &Run,
     call: &DeviceActionParams,
@@ -69,7 +69,7 @@ pub(crate) fn partition_cluster_nodes_last(
         Some((
             node == world.cluster().master_and_term().0,
             votes,
-            world.cluster().node_state(node) == NodeState::Online,
+            world.cluster().node_state(node) == MemberLiveness::Online,
         ))
     };
     devices.sort_by_cached_key(|device| (rank(device), natural::key(&device.target.name)));
@@ -101,7 +101,8 @@ pub(crate) async fn run_on_many_devices(
     };
     let [others, members] = run.memoize_across_reruns("order", order).await?;
     let count = others.len() + members.len();
-    let NodeBatchPolicy { size, mut failures_max } = NodeBatchPolicy::from_params(run, count);
+    let RollingNodeBatchLimits { size, mut failures_max } =
+        RollingNodeBatchLimits::from_params(run, count);
     if run.param("stop_after_failures").is_none()
         && call.is_restart()
         && count > LARGE_RESTART_LIMIT.0
@@ -125,7 +126,8 @@ impl<'a> MultiDeviceRun<'a> {
         names: &'a [String],
         concurrency: usize,
     ) -> Result<(), JobError> {
-        // Children that an earlier master started come first, so that their failures count at once.
+        // First resume the child jobs that an earlier master started, so that their failures count
+        // toward `failures_max` before any new child starts.
         let (begun, new): (Vec<_>, Vec<_>) =
             names.iter().partition(|name| self.was_child_started(name));
         let mut live = FuturesUnordered::new();

@@ -14,7 +14,7 @@ use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::device_state::DeviceState;
-use tiebeam_devices::probe_protocol::{BmcSystem, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state;
 
@@ -53,8 +53,8 @@ pub(crate) async fn admit_action(machine: &DeviceActionContext<'_>) -> Result<()
     {
         return decline_if(Some("its entry changed while the call was on its way".to_owned()));
     }
-    // A job that was submitted at the previous feature level has no recorded target device, and may
-    // already have sent its request.
+    // Skip the remaining checks for a job that was submitted before the feature level that records
+    // the target device. Such a job may already have sent its request.
     if job.own_device_action().is_none() {
         return Ok(());
     }
@@ -174,7 +174,7 @@ pub(crate) async fn in_use_reason(
 /// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
 /// undeclared cluster node.
 async fn verify_machine_identity(machine: &DeviceActionContext<'_>) -> Result<BmcSystem, JobError> {
-    let mut report = machine.probe_once(ProbeRequestKind::Machine, &[DeviceCheck::Bmc]).await?;
+    let mut report = machine.probe_once(DeviceProbeKind::Machine, &[DeviceCheck::Bmc]).await?;
     quorum_guard::check_cluster_node_declared(machine, &report)?;
     let needs_bmc = machine.call.job == "device_power";
     if let Some(failure) = report
@@ -196,8 +196,8 @@ pub(crate) async fn wait_until_bmc_idle(machine: &DeviceActionContext<'_>) -> Re
     loop {
         let BmcSystem { starting, updating, has_told_tasks, .. } =
             verify_machine_identity(machine).await?;
-        // Remember the last known task, because a BMC often stops responding while it writes
-        // firmware.
+        // If this poll could not read the BMC's tasks, keep the last known update task, because a
+        // BMC often stops responding while it writes firmware.
         task = if has_told_tasks { updating } else { task };
         if starting != step {
             (step, moved_s) = (starting, machine.now_s());

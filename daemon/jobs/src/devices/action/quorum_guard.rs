@@ -7,12 +7,12 @@ use crate::JobError;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
-use tiebeam_devices::probe_protocol::DeviceReport;
+use tiebeam_devices::probe_protocol::DeviceCheckReport;
 
 /// Timeout in seconds for acquiring the `nodes` lock. Most jobs hold it for milliseconds.
 const LOCK_TIMEOUT_S: u64 = 60;
@@ -30,7 +30,7 @@ pub(crate) fn affected_cluster_node(machine: &DeviceActionContext<'_>) -> Option
 /// field does not name that node. Without the field, the action would skip the quorum check.
 pub(crate) fn check_cluster_node_declared(
     machine: &DeviceActionContext<'_>,
-    report: &DeviceReport,
+    report: &DeviceCheckReport,
 ) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let named = machine.device.entry.node;
@@ -53,7 +53,7 @@ pub(crate) fn check_cluster_node_declared(
 /// The attribute (UUID, address or name) that identifies the device as this cluster node, if any.
 fn node_identifying_attribute(
     device: &Device,
-    report: &DeviceReport,
+    report: &DeviceCheckReport,
     member: &Value,
     machine: &Value,
 ) -> Option<&'static str> {
@@ -96,7 +96,7 @@ pub(crate) fn check_quorum_survives(
         **node != own
             && !gone.contains(node)
             && !unsure.contains(node)
-            && world.cluster().node_state(**node) == NodeState::Online
+            && world.cluster().node_state(**node) == MemberLiveness::Online
     };
     let left = voters.len() - 1;
     let online = voters.iter().filter(is_available).count();
@@ -142,7 +142,9 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Re
     let lock = [JobPathLock::write("nodes")];
     let began_s = machine.now_s();
     while !machine.current_job()?.locks.contains(&lock[0]) {
-        // A job from the previous feature level cannot acquire a lock while it runs.
+        // Decline after the timeout. Decline immediately if the job has no device action of its own
+        // in State. Such a job was submitted at the previous feature level, and cannot acquire a
+        // lock while it runs.
         if machine.now_s() >= began_s + LOCK_TIMEOUT_S
             || machine.current_job()?.own_device_action().is_none()
         {
@@ -178,7 +180,7 @@ pub(crate) async fn wait_for_node_state(machine: &DeviceActionContext<'_>) -> Re
     let world = machine.run.world();
     let is_off = matches!(machine.call.verb, DeviceActionKind::SetPower(_));
     let is_settled = || match world.cluster().node_state(node) {
-        NodeState::Online => !is_off && world.cluster().is_caught_up(node),
+        MemberLiveness::Online => !is_off && world.cluster().is_caught_up(node),
         _ => is_off,
     };
     let began_s = machine.memoize_cluster_time("settling").await?;

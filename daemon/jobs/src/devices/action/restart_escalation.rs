@@ -1,7 +1,7 @@
-//! Restarts a machine by escalation. Each step polls, sends a request and watches, until the
-//! machine is back.
+//! Restarts a machine by trying increasingly forceful methods (escalation steps) until the machine
+//! is up again. Each step polls the machine, sends a restart request and watches the result.
 
-use super::action_output::ActionOutput;
+use super::action_output::DeviceActionOutput;
 use super::device_handle::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY, RESTORE_POLICY,
 };
@@ -11,7 +11,7 @@ use serde_json::json;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::machine_status::{self, MachineStatus};
-use tiebeam_devices::restart_watch::{RestartOutcome, RestartWatch};
+use tiebeam_devices::restart_watch::{DeviceRestartOutcome, DeviceRestartTracker};
 
 /// An escalation step whose request may have reached the machine.
 struct DeviceRestartAttempt {
@@ -21,17 +21,17 @@ struct DeviceRestartAttempt {
     before: MachineStatus,
     step: DeviceActionRequest,
     sent: DeviceRequestDelivery,
-    /// The cluster time, in seconds, of the request's intent entry in the log.
+    /// The cluster time, in seconds, of the log entry that started the restart request.
     began_s: u64,
 }
 
 /// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
 /// status.
-type WatchResult = (RestartOutcome, MachineStatus, u64);
+type WatchResult = (DeviceRestartOutcome, MachineStatus, u64);
 
 struct DeviceRestartEscalation<'a> {
     machine: &'a DeviceActionContext<'a>,
-    job_output: &'a mut ActionOutput,
+    job_output: &'a mut DeviceActionOutput,
     /// One message for each escalation step that failed.
     failures: Vec<String>,
     /// The most recently polled status.
@@ -44,7 +44,7 @@ struct DeviceRestartEscalation<'a> {
 /// Performs `device_reboot`, and `device_power` with reset or cycle.
 pub(super) async fn restart_device(
     machine: &DeviceActionContext<'_>,
-    job_output: &mut ActionOutput,
+    job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     let status = machine.memoize("sight", prepare_outage_and_probe(machine)).await?;
     let mut escalation = DeviceRestartEscalation {
@@ -118,7 +118,7 @@ impl DeviceRestartEscalation<'_> {
         let poll = async { Ok((prepare_outage_and_probe(machine).await?, machine.now_s())) };
         let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
         let is_back = last.rebuild_restart_watch(machine, at_s).process_poll(&status, 0)
-            == Some(RestartOutcome::Up);
+            == Some(DeviceRestartOutcome::Up);
         if is_back {
             *self.job_output = last.success_output(machine, at_s);
         }
@@ -160,18 +160,20 @@ impl DeviceRestartEscalation<'_> {
         let (verdict, status, at_s) = self.watch_and_restore_power(&attempt).await?;
         let entry = &machine.device.entry;
         let why = match (verdict, &status.login) {
-            (RestartOutcome::Up, _) => {
+            (DeviceRestartOutcome::Up, _) => {
                 *self.job_output = attempt.success_output(machine, at_s);
                 return Ok(true);
             }
-            (RestartOutcome::Off, _) => "the power stays off".to_owned(),
-            (RestartOutcome::NotDown, _) => {
+            (DeviceRestartOutcome::Off, _) => "the power stays off".to_owned(),
+            (DeviceRestartOutcome::NotDown, _) => {
                 format!("not down within {} s", entry.shutdown_timeout_s())
             }
-            (RestartOutcome::NotUp, Err(failure)) if status.has_ssh_key_problem() => {
+            (DeviceRestartOutcome::NotUp, Err(failure)) if status.has_ssh_key_problem() => {
                 format!("it answers, but {}", failure.why)
             }
-            (RestartOutcome::NotUp, _) => format!("not up within {} s", entry.boot_timeout_s()),
+            (DeviceRestartOutcome::NotUp, _) => {
+                format!("not up within {} s", entry.boot_timeout_s())
+            }
         };
         self.record_failure(&attempt.rung, &format!("{why} ({})", answer.message));
         (self.status, self.last) = (status, Some(attempt));
@@ -206,7 +208,7 @@ impl DeviceRestartEscalation<'_> {
         }
         let mut watched = attempt.poll_until_outcome(machine, 1).await;
         let may_be_off = self.is_left_off || !feeds.is_empty();
-        if let Ok((RestartOutcome::Off, ..)) = watched {
+        if let Ok((DeviceRestartOutcome::Off, ..)) = watched {
             self.is_left_off = true;
             set_power::restore_power(machine, key).await?;
             watched = attempt.poll_until_outcome(machine, 2).await;
@@ -278,16 +280,17 @@ impl DeviceRestartAttempt {
         &'a self,
         machine: &'a DeviceActionContext<'_>,
         since_s: u64,
-    ) -> RestartWatch<'a> {
-        let mut watch = RestartWatch::new(machine.device, &self.before);
+    ) -> DeviceRestartTracker<'a> {
+        let mut watch = DeviceRestartTracker::new(machine.device, &self.before);
         watch.has_cut_power = matches!(self.step, DeviceActionRequest::Cycle { .. });
         watch.down_after_s =
             self.recorded_first_seen_down_s(machine).map(|down_s| down_s.saturating_sub(since_s));
         watch
     }
 
-    /// Polls until the attempt has an outcome. The time at which the machine went down is memoized
-    /// immediately, because a new master would otherwise restart it a second time.
+    /// Polls until the restart attempt has an outcome. The time at which the machine went down is
+    /// memoized immediately, because a new master would otherwise restart the machine a second
+    /// time.
     async fn poll_until_outcome(
         &self,
         machine: &DeviceActionContext<'_>,
@@ -321,13 +324,13 @@ impl DeviceRestartAttempt {
         machine.memoize(&format!("{}-verdict-{nth}", self.key), poll).await
     }
 
-    fn success_output(&self, machine: &DeviceActionContext<'_>, up_s: u64) -> ActionOutput {
+    fn success_output(&self, machine: &DeviceActionContext<'_>, up_s: u64) -> DeviceActionOutput {
         let after = |at_s: u64| at_s.saturating_sub(self.began_s);
-        ActionOutput {
+        DeviceActionOutput {
             by: Some(json!(self.rung.to_string())),
             down_after_s: self.recorded_first_seen_down_s(machine).map(after),
             up_after_s: Some(after(up_s)),
-            ..ActionOutput::default()
+            ..DeviceActionOutput::default()
         }
     }
 }

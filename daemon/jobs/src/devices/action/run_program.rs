@@ -1,6 +1,6 @@
 //! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
-use super::action_output::ActionOutput;
+use super::action_output::DeviceActionOutput;
 use super::device_handle::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery};
 use super::preconditions;
 use crate::JobError;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
 use tiebeam_core::device_action::DeviceRequestPolicy;
 use tiebeam_devices::action_request::DeviceActionRequest;
-use tiebeam_devices::probe_protocol::ProbeRequestKind;
+use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
 /// Number of trailing output bytes in the job's result. The command's record holds more.
 const OUTPUT_BYTES: usize = 2000;
@@ -18,7 +18,7 @@ const OUTPUT_BYTES: usize = 2000;
 pub(super) async fn run_device_program(
     machine: &DeviceActionContext<'_>,
     name: &str,
-    job_output: &mut ActionOutput,
+    job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     let program = machine.registry.find_action_program("program", name)?;
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
@@ -26,8 +26,8 @@ pub(super) async fn run_device_program(
     if rekeys {
         boot = machine.memoize("sight", machine.probe_status()).await?.boot;
     }
-    // The request never expires. A program's effects are unknown, so it must not be assumed to have
-    // ended.
+    // Send the request with `expires: false`. The program's effects are unknown, so the job must
+    // not assume that the program has ended just because the request's deadline has passed.
     let request = (
         DeviceActionRequest::Program { program, words: BTreeMap::new() },
         DeviceRequestPolicy { expires: false, ..DEVICE_POLICY },
@@ -83,7 +83,7 @@ async fn wait_for_new_host_key(
     let unpinned =
         DeviceActionContext::new(machine.run, machine.registry, machine.call, &unpinned_device);
     loop {
-        let key = unpinned.probe_once(ProbeRequestKind::Trust, &[]).await?.pins.ssh;
+        let key = unpinned.probe_once(DeviceProbeKind::Trust, &[]).await?.pins.ssh;
         if key.is_some() && key != old {
             return Ok(key);
         }

@@ -1,7 +1,7 @@
 //! Sets a device's power state. Success is decided by reading the state afterwards, never by the
 //! BMC's response.
 
-use super::action_output::ActionOutput;
+use super::action_output::DeviceActionOutput;
 use super::device_handle::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
     failed_check_to_job_error,
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::Cell;
-use tiebeam_devices::probe_protocol::ProbeRequestKind;
+use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
 /// Maximum number of requests for one power change, because busy BMCs drop some.
 const REQUESTS_MAX: u32 = 5;
@@ -21,7 +21,7 @@ const REQUESTS_MAX: u32 = 5;
 pub(super) async fn set_power(
     machine: &DeviceActionContext<'_>,
     to: PowerRequest,
-    job_output: &mut ActionOutput,
+    job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     let entry = &machine.device.entry;
     job_output.by = Some(json!(machine.device.target.bmc.as_ref().map(|bmc| bmc.kind)));
@@ -109,8 +109,7 @@ async fn wait_for_power_state(
 ) -> Result<(u32, Cell), JobError> {
     let began_s = machine.now_s();
     loop {
-        let mut report =
-            machine.probe_once(ProbeRequestKind::Checks, &[DeviceCheck::Power]).await?;
+        let mut report = machine.probe_once(DeviceProbeKind::Checks, &[DeviceCheck::Power]).await?;
         if *report.value_of_check(&DeviceCheck::Power) == to.resulting_power_state()
             || machine.now_s() >= began_s + wait_s
         {

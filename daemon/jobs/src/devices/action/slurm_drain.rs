@@ -9,13 +9,13 @@ use super::{preconditions, quorum_guard};
 use crate::JobError;
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
-use tiebeam_core::membership::NodeState;
+use tiebeam_core::membership::MemberLiveness;
 use tiebeam_devices::action_request::{
     DRAIN_REASON_PREFIX, DeviceActionRequest, NOT_RESPONDING, SlurmDrainRequest,
 };
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::probe_protocol::{DeviceSurvey, ProbeRequestKind};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::slurm_node_state;
 use tiebeam_proto::Outcome;
 
@@ -30,7 +30,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 /// A device's status in Slurm.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SlurmNode {
+pub(crate) struct DeviceSlurmStatus {
     /// The id of the cluster node that ran Slurm's commands.
     member: u32,
     /// The device's node name in Slurm.
@@ -51,7 +51,7 @@ pub(crate) struct SlurmNode {
     pub queue_error: Option<String>,
 }
 
-impl SlurmNode {
+impl DeviceSlurmStatus {
     /// Whether Slurm jobs are running on the device.
     pub fn has_jobs(&self) -> bool {
         // Check the node state too, because `PrivateData=jobs` hides other users' jobs from
@@ -64,18 +64,18 @@ impl SlurmNode {
 pub(crate) async fn query_slurm_status(
     machine: &DeviceActionContext<'_>,
     max_age_s: u64,
-) -> Result<SlurmNode, DeviceCheckFailure> {
+) -> Result<DeviceSlurmStatus, DeviceCheckFailure> {
     let entry = &machine.device.entry;
     let target = &machine.device.target;
     entry.scheduler.ok_or_else(|| {
         DeviceCheckFailureKind::Skipped.into_failure("the device has no scheduler")
     })?;
-    let survey = DeviceSurvey {
-        question: ProbeRequestKind::Slurm,
+    let survey = DevicePollRequest {
+        question: DeviceProbeKind::Slurm,
         timeout_s: POLL_TIMEOUT_S,
         max_age_s,
         counts_jobs: true,
-        ..DeviceSurvey::default()
+        ..DevicePollRequest::default()
     };
     let via = probe_requests::slurm_query_selectors(&entry.via_selectors());
     let (member, nodes) =
@@ -89,7 +89,7 @@ pub(crate) async fn query_slurm_status(
         .as_str()
         .filter(|reason| *reason != NOT_RESPONDING);
     let reason = reason.filter(|_| !slurm_node_state::is_in_service(&state));
-    Ok(SlurmNode {
+    Ok(DeviceSlurmStatus {
         member,
         node: node.clone(),
         has_reason: reason.is_some(),
@@ -114,7 +114,7 @@ pub(crate) async fn send_drain_request(
             .await
             .map_err(|failure| JobError::Failed(failure.why))
     };
-    let SlurmNode { member, node, .. } = machine.memoize("seat", first).await?;
+    let DeviceSlurmStatus { member, node, .. } = machine.memoize("seat", first).await?;
     let step = DeviceActionRequest::Slurm {
         change,
         node,
@@ -126,7 +126,7 @@ pub(crate) async fn send_drain_request(
     let mut attempt = 1;
     loop {
         let actor = async {
-            Ok(if world.cluster().node_state(member) == NodeState::Online {
+            Ok(if world.cluster().node_state(member) == MemberLiveness::Online {
                 member
             } else {
                 world.cluster().master_and_term().0
@@ -194,7 +194,7 @@ pub(crate) async fn wait_until_drained(
                 Ok(slurm_node) if slurm_node.has_jobs() => {
                     format!("Slurm still has jobs there ({})", slurm_node.state)
                 }
-                Ok(SlurmNode { queue_error: Some(why), .. }) => why,
+                Ok(DeviceSlurmStatus { queue_error: Some(why), .. }) => why,
                 Ok(_) => return machine.ensure_not_stopped(),
                 Err(failure) => failure.why,
             };
@@ -220,8 +220,9 @@ pub(crate) async fn revert_drain(
     {
         return Ok(());
     }
-    // Record the failure before undraining. Otherwise a replay of the job function on a new master
-    // could act on a machine that accepts Slurm jobs again.
+    // Record the failure before lifting the drain. Otherwise a new master could run the job
+    // function again and perform the device action while Slurm is already starting jobs on the
+    // machine.
     machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let answer = send_drain_request(machine, "undrain", SlurmDrainRequest::Undrain).await?;
     if answer.sent != DeviceRequestDelivery::Complete {

@@ -3,21 +3,21 @@
 use super::super::evacuation;
 use super::super::inventory::FirmwareStatus;
 use super::super::poll_timer::PollTimer;
-use super::operation::FlashOperation;
+use super::operation::FirmwareFlashState;
 use super::restart;
 use crate::JobError;
 use crate::devices::action::quorum_guard;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::flash_outcome::{
-    AGREEING_POLLS, RunningVersion, STALE_VERSION_POLLS,
+    AGREEING_POLLS, ObservedFirmwareVersion, STALE_VERSION_POLLS,
 };
 
 /// The running version and the BMC's last message. `None` if the machine stays powered off.
-type VersionReading = Option<(RunningVersion, Option<String>)>;
+type VersionReading = Option<(ObservedFirmwareVersion, Option<String>)>;
 
 /// Waits until the machine runs the image, and returns the version that it reports.
-pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, JobError> {
+pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<String, JobError> {
     let mut found = operation.machine.memoize("runs", poll_stable_version(operation, true)).await?;
     if found.is_none() {
         restart::send_with_retry(operation, "revive", DeviceActionRequest::Power(PowerRequest::On))
@@ -28,8 +28,8 @@ pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, J
             .await?;
     }
     match found {
-        Some((RunningVersion::New(version), _)) => Ok(version),
-        Some((RunningVersion::Old, message)) => {
+        Some((ObservedFirmwareVersion::New(version), _)) => Ok(version),
+        Some((ObservedFirmwareVersion::Old, message)) => {
             let detail =
                 message.map(|detail| format!("; the BMC says: {detail}")).unwrap_or_default();
             Err(JobError::Failed(format!(
@@ -37,14 +37,16 @@ pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, J
                 operation.before.item.version
             )))
         }
-        Some((RunningVersion::Other(what), _)) => Err(JobError::Indeterminate(what)),
+        Some((ObservedFirmwareVersion::Other(what), _)) => Err(JobError::Indeterminate(what)),
         None => Err(JobError::Indeterminate("its power stays off".to_owned())),
     }
 }
 
 /// Waits up to `up_s` until vCenter reconnects to a restarted host. A vCenter host has no ssh login
 /// to test, and a machine that is still booting would miss the next shutdown request.
-pub async fn wait_for_vcenter_reconnect(operation: &FlashOperation<'_>) -> Result<(), JobError> {
+pub async fn wait_for_vcenter_reconnect(
+    operation: &FirmwareFlashState<'_>,
+) -> Result<(), JobError> {
     let machine = operation.machine;
     if machine.device.entry.host.is_none() || !operation.was_down {
         return Ok(());
@@ -67,14 +69,14 @@ pub async fn wait_for_vcenter_reconnect(operation: &FlashOperation<'_>) -> Resul
     machine.memoize("connected", connected).await
 }
 
-fn should_be_powered_on(operation: &FlashOperation<'_>) -> bool {
+fn should_be_powered_on(operation: &FirmwareFlashState<'_>) -> bool {
     operation.was_down || operation.before.seen.has_power_state("on")
 }
 
 /// The reason why a poll does not confirm the update yet. If the machine is reachable by ssh, only
 /// a new boot id proves a restart.
 async fn unconfirmed_reason(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     polled: &FirmwareStatus,
 ) -> Result<Option<String>, JobError> {
     if should_be_powered_on(operation) && !polled.has_power_state("on") {
@@ -89,15 +91,17 @@ async fn unconfirmed_reason(
             return Ok(Some("its boot id is the one from before the restart".to_owned()));
         }
     }
-    // Some BMCs report the same self-test step forever, so ignore a step that has not changed.
+    // Some BMCs report the same phase of the power-on self-test forever, so ignore the phase if it
+    // is the same as before the update.
     let is_as_before = polled.system.starting == operation.before.seen.system.starting;
     Ok(if is_as_before { polled.firmware.busy_reason() } else { polled.busy_reason() })
 }
 
-/// Fails if a restarted cluster node stays down for longer than `up_s`. The job holds the `nodes`
-/// lock during the restart, and `node_remove` needs that lock to remove a dead machine.
+/// Fails if a restarted cluster node stays down for longer than its boot timeout (`up_s`). The job
+/// must not wait longer, because it holds the `nodes` lock, which `node_remove` needs to remove a
+/// dead machine.
 fn check_node_downtime(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     downtime: PollTimer<'_>,
     why: &str,
 ) -> Result<(), JobError> {
@@ -112,7 +116,7 @@ fn check_node_downtime(
 }
 
 async fn poll_stable_version(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     may_power_on: bool,
 ) -> Result<VersionReading, JobError> {
     let wait = operation.start_poll_timer();
@@ -132,7 +136,8 @@ async fn poll_stable_version(
             .cloned()
             .or(own_task);
         let is_writing = tasks.iter().any(|task| task.phase == BmcTaskPhase::Running);
-        // Some BMCs keep the machine off while they write.
+        // Do not count the machine as left off while the BMC writes firmware, because some BMCs
+        // keep the power off during a write.
         if !polled.has_power_state("off") || is_writing {
             powered = operation.start_poll_timer();
         } else if may_power_on
@@ -161,8 +166,8 @@ async fn poll_stable_version(
             continue;
         };
         agreeing += 1;
-        let is_sure =
-            matches!(runs, RunningVersion::New(_)) || steady.has_lasted_polls(STALE_VERSION_POLLS);
+        let is_sure = matches!(runs, ObservedFirmwareVersion::New(_))
+            || steady.has_lasted_polls(STALE_VERSION_POLLS);
         if is_sure && agreeing >= AGREEING_POLLS && steady.has_lasted_s(operation.image.settle_s) {
             return Ok(Some((runs, own_task.map(|task| task.said))));
         }

@@ -19,7 +19,7 @@ use crate::devices::action::device_handle::{
 };
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
-use operation::FlashOperation;
+use operation::FirmwareFlashState;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, DeviceActionRequest};
@@ -63,7 +63,7 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
         if image.matches_version(&before.item.version) && !run.bool_param("same", false) {
             return Ok(FirmwareTargetOutcome::Already);
         }
-        let mut operation = FlashOperation::new(&machine, &image, before, ends_s);
+        let mut operation = FirmwareFlashState::new(&machine, &image, before, ends_s);
         let ended = match Box::pin(write_restart_and_confirm(&mut operation)).await {
             Ok(version) => Ok(version),
             Err(error) => Err(abort_flash(&operation, error).await?),
@@ -93,7 +93,9 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
     Err(JobError::Partly { outcome, text: error.to_string(), output })
 }
 
-async fn write_restart_and_confirm(operation: &mut FlashOperation<'_>) -> Result<String, JobError> {
+async fn write_restart_and_confirm(
+    operation: &mut FirmwareFlashState<'_>,
+) -> Result<String, JobError> {
     Box::pin(write_image::write_image(operation)).await?;
     Box::pin(restart::restart_if_needed(operation)).await?;
     let version = match Box::pin(confirm_version::confirm_version(operation)).await {
@@ -111,7 +113,7 @@ async fn write_restart_and_confirm(operation: &mut FlashOperation<'_>) -> Result
 /// Cleans up after a failed step. Returns the job's final error, which depends on whether the BMC
 /// may still write the image.
 async fn abort_flash(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     error: JobError,
 ) -> Result<JobError, JobError> {
     let machine = operation.machine;
@@ -143,7 +145,8 @@ async fn abort_flash(
             });
         }
         // The probe process sends the DELETE only if the BMC task is waiting for a restart. Any
-        // HTTP status therefore proves that the image is staged.
+        // HTTP status in the response therefore proves that the BMC holds the image and will write
+        // it at the next restart.
         let receipt = operation::parse_update_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }

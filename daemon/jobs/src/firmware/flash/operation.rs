@@ -9,25 +9,25 @@ use crate::devices::action::device_handle::{DeviceActionContext, DeviceRequestRe
 use crate::devices::action::{preconditions, quorum_guard};
 use crate::world_traits::{ChildJob, ChildJobOptions};
 use serde_json::json;
-use tiebeam_devices::action_request::UpdateResponse;
+use tiebeam_devices::action_request::BmcFirmwareUpdateResponse;
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{
-    RunningVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
+    ObservedFirmwareVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
 };
 use tiebeam_devices::firmware::image::{FirmwareComponentKind, FirmwareImageMetadata};
-use tiebeam_devices::probe_protocol::ProbeRequestKind;
+use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
-/// The key under which the job records the BMC's new pin.
+/// The key under which the job memoizes the hash (pin) of the BMC's new TLS public key.
 const REPIN_KEY: &str = "repin";
 /// Number of poll intervals between login attempts while a freshly updated BMC rejects logins.
 const DENIAL_PAUSE_POLLS: u64 = 2;
 
 /// The state of one firmware update. A rerun of the job function rebuilds the same state from
 /// memoized values.
-pub struct FlashOperation<'a> {
+pub struct FirmwareFlashState<'a> {
     /// The device that is being updated.
     pub machine: &'a DeviceActionContext<'a>,
     pub image: &'a FirmwareImageMetadata,
@@ -54,14 +54,14 @@ pub struct FlashOperation<'a> {
 }
 
 /// Parses the BMC's response to an update request.
-pub fn parse_update_response(answer: &DeviceRequestResult) -> UpdateResponse {
-    serde_json::from_str(&answer.output).unwrap_or_else(|_| UpdateResponse {
+pub fn parse_update_response(answer: &DeviceRequestResult) -> BmcFirmwareUpdateResponse {
+    serde_json::from_str(&answer.output).unwrap_or_else(|_| BmcFirmwareUpdateResponse {
         said: answer.message.clone(),
-        ..UpdateResponse::default()
+        ..BmcFirmwareUpdateResponse::default()
     })
 }
 
-impl<'a> FlashOperation<'a> {
+impl<'a> FirmwareFlashState<'a> {
     /// Creates the state of an update that must finish by `deadline_s`, in cluster time.
     pub fn new(
         machine: &'a DeviceActionContext<'a>,
@@ -72,7 +72,7 @@ impl<'a> FlashOperation<'a> {
         let may_write = false;
         let is_staged = false;
         let was_down = false;
-        FlashOperation {
+        FirmwareFlashState {
             machine,
             image,
             before,
@@ -120,8 +120,8 @@ impl<'a> FlashOperation<'a> {
     }
 
     /// Classifies the firmware version that this poll reports for the target being updated.
-    pub fn running_version(&self, polled: &FirmwareStatus) -> Option<RunningVersion> {
-        RunningVersion::from_polls(
+    pub fn running_version(&self, polled: &FirmwareStatus) -> Option<ObservedFirmwareVersion> {
+        ObservedFirmwareVersion::from_polls(
             self.image,
             &self.before.item.target,
             &self.before.seen.firmware,
@@ -219,7 +219,7 @@ impl<'a> FlashOperation<'a> {
         let mut unpinned = self.device_with_pin(None);
         unpinned.target.ssh = None;
         let found = DeviceActionContext::new(run, registry, call, &unpinned)
-            .probe_once(ProbeRequestKind::Trust, &[DeviceCheck::Bmc])
+            .probe_once(DeviceProbeKind::Trust, &[DeviceCheck::Bmc])
             .await?;
         let identity = &device.entry.is;
         let is_same = found

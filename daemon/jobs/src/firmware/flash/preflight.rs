@@ -16,7 +16,7 @@ use tiebeam_devices::firmware::image::{
 };
 use tiebeam_devices::firmware::image_selection::{FirmwareSelectionOptions, ImageSelector};
 use tiebeam_devices::machine_status::MachineStatus;
-use tiebeam_devices::probe_protocol::ProbeRequestKind;
+use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
 /// The machine's state before the update. It is persisted, so the fields must stay compatible.
 #[derive(Serialize, Deserialize)]
@@ -129,7 +129,7 @@ async fn check_restart_allowed(
     }
     quorum_guard::check_cluster_node_declared(
         machine,
-        &machine.probe_once(ProbeRequestKind::Machine, &[]).await?,
+        &machine.probe_once(DeviceProbeKind::Machine, &[]).await?,
     )?;
     machine.wait_briefly_until(|| quorum_guard::check_quorum_survives(machine, &[]).is_ok()).await;
     quorum_guard::check_quorum_survives(machine, &[])?;

@@ -3,7 +3,7 @@
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::preconditions;
-use super::operation::{FlashOperation, parse_update_response};
+use super::operation::{FirmwareFlashState, parse_update_response};
 use super::write_image;
 use crate::JobError;
 use crate::devices::action::device_handle::{
@@ -16,7 +16,7 @@ use tiebeam_devices::action_request::{
 use tiebeam_devices::escalation_step::RebootEscalationStep;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
-use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, RunningVersion};
+use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, ObservedFirmwareVersion};
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_proto::Outcome;
@@ -27,10 +27,11 @@ const TASK_FAILED: &str = "the BMC has given the image up";
 const TRIES: u32 = 3;
 
 /// Requests a restart if one is needed, and waits until the machine has gone down.
-pub async fn restart_if_needed(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
+pub async fn restart_if_needed(operation: &mut FirmwareFlashState<'_>) -> Result<(), JobError> {
     match Box::pin(perform_restart(operation)).await {
-        // If the image is staged, the caller removes it from the BMC. Otherwise the image stays
-        // there, and the error message mentions this.
+        // The restart was declined. If the image is staged (waiting in the BMC to be written at the
+        // next restart), the caller removes it from the BMC. Otherwise the image stays, and the
+        // error message warns that the next restart runs it.
         Err(error) if error.outcome() == Outcome::Declined && !operation.was_down => {
             let then = if operation.is_staged { "" } else { "; the next restart runs it" };
             Err(JobError::Failed(format!(
@@ -41,7 +42,7 @@ pub async fn restart_if_needed(operation: &mut FlashOperation<'_>) -> Result<(),
     }
 }
 
-async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
+async fn perform_restart(operation: &mut FirmwareFlashState<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     let kind = operation.image.required_restart();
     if kind == FirmwareRestartKind::None && operation.is_staged {
@@ -95,8 +96,9 @@ async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
     Ok(())
 }
 
-/// For a BMC that restarts the machine by itself, waits until its task is not staged any more.
-async fn await_auto_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
+/// Waits until no BMC task is staged (waiting for a restart) any more. Used for a BMC that restarts
+/// the machine by itself.
+async fn await_auto_restart(operation: &mut FirmwareFlashState<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     operation.may_go_down = true;
     let has_begun = async {
@@ -133,7 +135,7 @@ fn restart_refused_error(what: &str, message: &str) -> JobError {
 /// Waits until the machine is ready for its restart, and returns its status. Returns `None` if no
 /// restart is needed.
 async fn wait_until_restart_ready(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
 ) -> Result<Option<MachineStatus>, JobError> {
     let image = operation.image;
     let before = &operation.before.sight;
@@ -147,8 +149,9 @@ async fn wait_until_restart_ready(
         let is_starting = polled.system.starting.is_some()
             && polled.system.starting != operation.before.seen.system.starting
             && !wait.has_lasted_s(operation.machine.device.entry.boot_timeout_s());
-        let is_new = matches!(operation.running_version(&polled), Some(RunningVersion::New(_)))
-            && polled.firmware.busy_reason().is_none();
+        let is_new =
+            matches!(operation.running_version(&polled), Some(ObservedFirmwareVersion::New(_)))
+                && polled.firmware.busy_reason().is_none();
         let state = if polled.firmware.tasks.iter().any(|task| task.phase == BmcTaskPhase::Running)
         {
             "its BMC writes"
@@ -191,7 +194,7 @@ async fn wait_until_restart_ready(
 
 /// Fails if the BMC's task has failed while the job was waiting for the restart.
 fn check_task_failure(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     polled: &FirmwareStatus,
 ) -> Result<(), JobError> {
     let is_own = |task: &&BmcTask| match task.is_service_state {
@@ -200,7 +203,12 @@ fn check_task_failure(
     };
     let mut own = polled.firmware.tasks.iter().filter(is_own);
     match own.find(|task| task.phase == BmcTaskPhase::Failed) {
-        Some(_) if matches!(operation.running_version(polled), Some(RunningVersion::New(_))) => {
+        Some(_)
+            if matches!(
+                operation.running_version(polled),
+                Some(ObservedFirmwareVersion::New(_))
+            ) =>
+        {
             Ok(())
         }
         Some(task) if task.is_unclear => Err(write_image::unclear_task_error(task)),
@@ -221,7 +229,7 @@ async fn recheck_health(machine: &DeviceActionContext<'_>) -> Result<(), JobErro
 /// Sends a request to the device. A request that could not be sent is retried as soon as the BMC
 /// responds again.
 pub async fn send_with_retry(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     key: &str,
     step: DeviceActionRequest,
 ) -> Result<DeviceRequestResult, JobError> {
@@ -254,7 +262,7 @@ pub async fn send_with_retry(
 /// Shuts the machine down or restarts it. Returns true if the machine is left off, and false if the
 /// machine boots by itself.
 async fn shut_down_or_reboot(
-    operation: &mut FlashOperation<'_>,
+    operation: &mut FirmwareFlashState<'_>,
     status: &MachineStatus,
 ) -> Result<bool, JobError> {
     let machine = operation.machine;
@@ -288,8 +296,9 @@ async fn shut_down_or_reboot(
             let boot = status.boot.as_ref().filter(|_| step == DeviceActionRequest::Ssh);
             (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
             let mut is_down = machine.memoize("down", wait_until_down(operation, boot)).await?;
-            // A system that is still booting ignores the shutdown request. Without an ssh login,
-            // the job cannot tell whether the system was booting.
+            // A system that is still booting ignores the shutdown request, so the request may have
+            // to be sent again. Unless an ssh login worked beforehand, the job cannot rule out that
+            // the system was booting.
             let may_be_missed = !is_down
                 && !status.is_up()
                 && answer.sent == DeviceRequestDelivery::Complete
@@ -303,7 +312,8 @@ async fn shut_down_or_reboot(
                 false if boot.is_none() && has_client_error(&answer) => {
                     Err(restart_refused_error("the restart is refused", &answer.message))
                 }
-                // The request was sent, so the machine may still go down at any time.
+                // The outcome is indeterminate, because the restart request was sent and the
+                // machine may still go down at any time.
                 false => Err(JobError::Indeterminate(format!(
                     "the image is in the BMC, but the machine has not gone down yet ({})",
                     answer.message
@@ -313,9 +323,9 @@ async fn shut_down_or_reboot(
     }
 }
 
-/// Whether no BMC task is running. A machine that was off only between two polls may already be
-/// writing its flash.
-async fn is_bmc_idle(operation: &FlashOperation<'_>) -> Result<bool, JobError> {
+/// Whether no BMC task is running. A machine may have restarted unnoticed between two polls, in
+/// which case it may already be writing the firmware.
+async fn is_bmc_idle(operation: &FirmwareFlashState<'_>) -> Result<bool, JobError> {
     let polled = operation.poll_bmc().await?;
     Ok(polled.firmware.tasks.iter().all(|task| task.phase != BmcTaskPhase::Running))
 }
@@ -330,7 +340,7 @@ fn has_client_error(answer: &DeviceRequestResult) -> bool {
 /// Waits until the boot id differs from `boot` or, if that is `None`, until the power is off.
 /// Returns false on timeout.
 async fn wait_until_down(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     boot: Option<&String>,
 ) -> Result<bool, JobError> {
     let entry = &operation.machine.device.entry;
@@ -352,7 +362,7 @@ async fn wait_until_down(
 
 /// Shuts the machine down again if it was off before the update. If the machine was on and is a
 /// cluster node, waits until that node is back.
-pub async fn restore_power_state(operation: &FlashOperation<'_>) -> Result<(), JobError> {
+pub async fn restore_power_state(operation: &FirmwareFlashState<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     match operation.before.seen.has_power_state("off") {
         true if operation.was_down => {

@@ -4,28 +4,28 @@
 
 use super::super::image_replicas;
 use super::super::poll_timer::PollTimer;
-use super::operation::{FlashOperation, parse_update_response};
+use super::operation::{FirmwareFlashState, parse_update_response};
 use crate::JobError;
 use crate::devices::action::device_handle::{DEVICE_POLICY, DeviceRequestDelivery};
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tiebeam_devices::action_request::{
-    BmcFirmwareUpdateRequest, DeviceActionRequest, ImageUpload, UpdateResponse,
+    BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse, DeviceActionRequest, ImageUpload,
 };
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{
-    AGREEING_POLLS, FETCH_POLLS, FirmwareWriteOutcome, RunningVersion, StepAfterImageTransfer,
-    UNRESPONSIVE_POLLS, upload_transfer_state,
+    AGREEING_POLLS, FETCH_POLLS, FirmwareWriteOutcome, ObservedFirmwareVersion,
+    StepAfterImageTransfer, UNRESPONSIVE_POLLS, upload_transfer_state,
 };
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::firmware::image_store_protocol::{
-    FirmwareImageStoreRequest, ImageOffer, ImageServedExtent, ImageTransferId,
+    FirmwareDownloadUrlParts, FirmwareImageStoreRequest, ImageServedExtent, ImageTransferId,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
-/// Number of 503 responses that do not count as attempts. Retries are three polls apart, so these
-/// responses cover 18 minutes.
+/// The maximum number of HTTP 503 responses that do not count towards `ATTEMPTS_MAX`. Retries are
+/// three poll intervals apart, so by default a BMC may be unavailable for 18 minutes.
 const UNAVAILABLE_MAX: u32 = 12;
 /// The longest `Retry-After` that is waited for.
 const RETRY_AFTER_MAX_S: u64 = 600;
@@ -41,15 +41,15 @@ struct SentFirmwareWrite {
     attempt: ImageTransferId,
     /// The node and address from which the BMC downloads the image. `None` if the image is
     /// uploaded.
-    offer: Option<ImageOffer>,
-    response: UpdateResponse,
+    offer: Option<FirmwareDownloadUrlParts>,
+    response: BmcFirmwareUpdateResponse,
     /// The tasks that the BMC listed before the request was sent.
     earlier_tasks: Vec<BmcTask>,
 }
 
 /// Makes the BMC write the image. Returns when the BMC has finished all work that precedes the
 /// restart.
-pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
+pub async fn write_image(operation: &mut FirmwareFlashState<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     let mut known = operation.before.seen.firmware.tasks.clone();
     let mut unavailable = 0;
@@ -104,7 +104,10 @@ pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
 }
 
 /// Fails if the image needs an AC power cycle, which an ordinary restart does not provide.
-fn check_can_activate(operation: &FlashOperation<'_>, tasks: &[BmcTask]) -> Result<(), JobError> {
+fn check_can_activate(
+    operation: &FirmwareFlashState<'_>,
+    tasks: &[BmcTask],
+) -> Result<(), JobError> {
     let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
     match own.filter(|task| {
         task.needs_ac_cycle && operation.image.required_restart() != FirmwareRestartKind::Outlet
@@ -127,10 +130,10 @@ pub fn unclear_task_error(task: &BmcTask) -> JobError {
 /// Builds the update request of an attempt. If the BMC downloads the image, also returns the
 /// download location.
 async fn build_update_request(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     attempt: ImageTransferId,
     retry_after_s: u64,
-) -> Result<(BmcFirmwareUpdateRequest, Option<ImageOffer>), JobError> {
+) -> Result<(BmcFirmwareUpdateRequest, Option<FirmwareDownloadUrlParts>), JobError> {
     let at_once = operation.applies_immediately();
     let ready = prepare_attempt(operation, attempt, retry_after_s);
     let machine = operation.machine;
@@ -157,7 +160,7 @@ async fn build_update_request(
 /// Waits until the BMC is ready for another attempt and the file is replicated. Returns the nodes
 /// that can serve the file to BMCs.
 async fn prepare_attempt(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     attempt: ImageTransferId,
     retry_after_s: u64,
 ) -> Result<Vec<u32>, JobError> {
@@ -174,12 +177,13 @@ async fn prepare_attempt(
         .map_err(JobError::Declined)
 }
 
-/// Chooses the node that serves the file for an attempt. The choice rotates by job and by attempt.
+/// Chooses the node from which the BMC downloads the image in this attempt. The choice rotates with
+/// the job and the attempt number, so that different nodes take turns.
 async fn create_download_offer(
-    operation: &FlashOperation<'_>,
+    operation: &FirmwareFlashState<'_>,
     attempt: ImageTransferId,
     mut servers: Vec<u32>,
-) -> Result<ImageOffer, JobError> {
+) -> Result<FirmwareDownloadUrlParts, JobError> {
     let run = operation.machine.run;
     let device = operation.machine.device;
     let file = &operation.image.file;
@@ -206,7 +210,7 @@ async fn create_download_offer(
                     "{:.24}",
                     run.secrets().derive("image", &attempt.image_offer_key()).hash
                 );
-                return Ok(ImageOffer { node, address, code, file: file.clone() });
+                return Ok(FirmwareDownloadUrlParts { node, address, code, file: file.clone() });
             }
             Err(error) => why = format!("node {node} cannot serve it: {error}"),
         }
@@ -219,7 +223,7 @@ impl SentFirmwareWrite {
     /// nothing, revokes its download URL.
     async fn await_outcome(
         &self,
-        operation: &FlashOperation<'_>,
+        operation: &FirmwareFlashState<'_>,
     ) -> Result<(FirmwareWriteWithTasks, StepAfterImageTransfer), JobError> {
         let machine = operation.machine;
         let nth = self.attempt.nth;
@@ -243,8 +247,9 @@ impl SentFirmwareWrite {
         }
         let served =
             machine.memoize(&format!("given-{nth}"), self.close_transfer(operation)).await?;
-        // Some BMCs fetch and check the file during the request. A 4xx is final even then, but a
-        // 5xx is not.
+        // Some BMCs download and check the image before they respond to the request. Give up on a
+        // refusal with a 4xx status even if the BMC has downloaded the image. A 5xx status is not
+        // final, because the BMC may still write the image.
         if matches!(
             (&watched.0, self.response.status),
             (FirmwareWriteOutcome::Refused(_), Some(400..500))
@@ -270,9 +275,9 @@ impl SentFirmwareWrite {
     /// `None` if the serving node does not respond.
     async fn close_transfer(
         &self,
-        operation: &FlashOperation<'_>,
+        operation: &FirmwareFlashState<'_>,
     ) -> Result<Option<ImageServedExtent>, JobError> {
-        let Some(ImageOffer { node, .. }) = self.offer else {
+        let Some(FirmwareDownloadUrlParts { node, .. }) = self.offer else {
             return Ok(Some(upload_transfer_state(self.response.status)));
         };
         let run = operation.machine.run;
@@ -309,7 +314,7 @@ impl SentFirmwareWrite {
 
     async fn watch_bmc_write(
         &self,
-        operation: &FlashOperation<'_>,
+        operation: &FirmwareFlashState<'_>,
         is_open: bool,
     ) -> Result<FirmwareWriteWithTasks, JobError> {
         let wait = operation.start_poll_timer();
@@ -321,8 +326,8 @@ impl SentFirmwareWrite {
             if let Some(task) =
                 tasks.iter().find(|t| t.phase == BmcTaskPhase::Running && !t.is_unclear)
             {
-                // Treat the next state of this task as new, even if it showed the same state
-                // before.
+                // The task is running, so remove it from the tasks known before this attempt. Its
+                // next state then counts as new, even if that state equals the earlier one.
                 known.retain(|old| old.path != task.path);
                 let percent = task.percent.unwrap_or(0).min(100);
                 let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
@@ -333,16 +338,20 @@ impl SentFirmwareWrite {
             let own_task = self.find_bmc_task(tasks, &known);
             let runs = operation.running_version(&polled);
             if let Some(task) = own_task.filter(|task| task.phase == BmcTaskPhase::Failed)
-                && let Some(RunningVersion::Other(what)) = runs
+                && let Some(ObservedFirmwareVersion::Other(what)) = runs
             {
-                // The flash may be half written, and the machine might not survive a restart.
+                // The task failed, but a firmware version changed unexpectedly. Report an
+                // indeterminate outcome, because the flash memory may be half written and the
+                // machine might not survive a restart.
                 return Err(JobError::Indeterminate(format!(
                     "{what}; the BMC says: {}",
                     task.said
                 )));
             }
-            let unchanged =
-                [RunningVersion::Old, RunningVersion::New(operation.before.item.version.clone())];
+            let unchanged = [
+                ObservedFirmwareVersion::Old,
+                ObservedFirmwareVersion::New(operation.before.item.version.clone()),
+            ];
             let written = if runs.is_some_and(|runs| !unchanged.contains(&runs)) {
                 Some(FirmwareWriteOutcome::Yes)
             } else if let Some(task) = own_task.filter(|task| task.is_unclear) {
@@ -351,7 +360,9 @@ impl SentFirmwareWrite {
                 let served =
                     if is_open { self.query_download_progress(operation).await } else { None };
                 let written = self.decide_outcome(own_task, served, quiet);
-                // The update service reports a new failure with the same message as an old one.
+                // A failure in the update service's status may be old or new, because the message
+                // is the same for both. If the write otherwise looks successful and has no task of
+                // its own, report its outcome as unclear.
                 let failure =
                     tasks.iter().find(|t| t.is_service_state && t.phase == BmcTaskPhase::Failed);
                 if own_task.is_none()
@@ -362,26 +373,18 @@ impl SentFirmwareWrite {
                 }
                 written
             };
-            match written {
-                Some(written) => {
-                    return operation
-                        .machine
-                        .ensure_not_stopped()
-                        .map(|()| FirmwareWriteWithTasks(written, tasks.clone()));
-                }
-                None => {
-                    operation
-                        .sleep_until_next_poll(wait, 10, "its BMC shows no task at work")
-                        .await?
-                }
+            if let Some(written) = written {
+                operation.machine.ensure_not_stopped()?;
+                return Ok(FirmwareWriteWithTasks(written, tasks.clone()));
             }
+            operation.sleep_until_next_poll(wait, 10, "its BMC shows no task at work").await?;
         }
     }
 
     /// Asks the serving node how much of the file the BMC has downloaded so far.
     async fn query_download_progress(
         &self,
-        operation: &FlashOperation<'_>,
+        operation: &FirmwareFlashState<'_>,
     ) -> Option<ImageServedExtent> {
         let node = self.offer.as_ref()?.node;
         image_replicas::send_image_store_request(
@@ -417,7 +420,8 @@ impl SentFirmwareWrite {
             }
             _ if !quiet.has_lasted_polls(patience) => return None,
             (None, Some(ImageServedExtent::Whole) | None) => FirmwareWriteOutcome::Yes,
-            // Some BMCs download the image only during the restart.
+            // An unfinished task counts as written even without a complete download, because some
+            // BMCs download the image only during the restart.
             (Some(task), _) if task.is_unfinished() => FirmwareWriteOutcome::Yes,
             _ => FirmwareWriteOutcome::NotTaken(format!(
                 "{}{}",
@@ -429,7 +433,7 @@ impl SentFirmwareWrite {
 
     fn transfer_error_suffix(&self, served: Option<ImageServedExtent>) -> String {
         match (served, &self.offer) {
-            (Some(ImageServedExtent::Nothing), Some(ImageOffer { address, .. })) => {
+            (Some(ImageServedExtent::Nothing), Some(FirmwareDownloadUrlParts { address, .. })) => {
                 format!("; nothing was ever asked for at {address}")
             }
             (Some(ImageServedExtent::Part), _) => "; the fetch broke off".to_owned(),

@@ -222,7 +222,8 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     // Simulate a crash after the segment is renamed and before its index file is written.
     let files = folder.path().join("history");
     std::fs::remove_file(files.join("00000000000000000121.idx")).unwrap();
-    let (segments, _) = segment_writer::SegmentWriter::open(&files, (None, false), 60_000).unwrap();
+    let (segments, _) =
+        segment_writer::HistorySegmentWriter::open(&files, (None, false), 60_000).unwrap();
     let index = hot_indexer::open(&folder.path().join("index"), &segments).unwrap();
     assert_eq!(index.rebuild_reason, None);
     assert!(segments.segments_to_seal().is_empty());

@@ -13,15 +13,15 @@ impl HistoryWriter {
             return;
         }
         let is_next = |segment: &Arc<HistorySegment>| {
-            !self.tried.contains(&(HistorySegmentTask::Seal, segment.first))
+            !self.tried.contains(&(HistorySegmentTaskKind::Seal, segment.first))
         };
         let unsealed = self.segments.segments_to_seal().into_iter().find(is_next);
         let below = self.shared.reads.removable_below();
         let prunable = if unsealed.is_none() { self.next_prunable(below) } else { None };
         let work = if unsealed.is_some() {
-            HistorySegmentTask::Seal
+            HistorySegmentTaskKind::Seal
         } else {
-            HistorySegmentTask::Prune(below)
+            HistorySegmentTaskKind::Prune(below)
         };
         let Some(segment) = unsealed.or(prunable) else {
             return;
@@ -32,8 +32,8 @@ impl HistoryWriter {
         let thread = std::thread::Builder::new().name("history-seal".to_owned());
         let started = thread.spawn(move || {
             let result = match work {
-                HistorySegmentTask::Seal => hot_indexer::seal_cancellable(&segment, &stop),
-                HistorySegmentTask::Prune(_) => read_job_pruning::prune_segment(
+                HistorySegmentTaskKind::Seal => hot_indexer::seal_cancellable(&segment, &stop),
+                HistorySegmentTaskKind::Prune(_) => read_job_pruning::prune_segment(
                     &shared.segment_set,
                     &segment,
                     digests_from,
@@ -50,24 +50,24 @@ impl HistoryWriter {
 
     pub(super) fn finish_segment_task(
         &mut self,
-        ended: std::thread::Result<(HistorySegmentTask, Result<(), HistoryError>)>,
+        ended: std::thread::Result<(HistorySegmentTaskKind, Result<(), HistoryError>)>,
     ) {
         let metrics = &self.shared.metrics;
         if matches!(ended, Ok((_, Ok(())))) {
             self.tried.pop();
         }
         match ended {
-            Ok((HistorySegmentTask::Seal, Ok(()))) => {
+            Ok((HistorySegmentTaskKind::Seal, Ok(()))) => {
                 metrics.sealed.fetch_add(1, Relaxed);
                 self.prune_checked = (0, 0);
             }
-            Ok((HistorySegmentTask::Prune(_), Ok(()))) => {
+            Ok((HistorySegmentTaskKind::Prune(_), Ok(()))) => {
                 metrics.pruned.fetch_add(1, Relaxed);
             }
-            Ok((HistorySegmentTask::Seal, Err(error))) => {
+            Ok((HistorySegmentTaskKind::Seal, Err(error))) => {
                 tracing::error!(reason = %chain(&error), "a segment cannot be sealed");
             }
-            Ok((HistorySegmentTask::Prune(_), Err(error))) => {
+            Ok((HistorySegmentTaskKind::Prune(_), Err(error))) => {
                 tracing::warn!(reason = %chain(&error), "a segment keeps its reads for now");
             }
             Err(_) => tracing::error!("the thread that seals and prunes panicked"),
@@ -82,7 +82,7 @@ impl HistoryWriter {
             return None;
         }
         let is_next = |segment: &&Arc<HistorySegment>| {
-            let attempt = (HistorySegmentTask::Prune(below), segment.first);
+            let attempt = (HistorySegmentTaskKind::Prune(below), segment.first);
             !self.tried.contains(&attempt) && read_job_pruning::needs_pruning(segment, below)
         };
         let found = segments.iter().find(is_next).cloned();
@@ -92,7 +92,8 @@ impl HistoryWriter {
         found
     }
 
-    /// Removes segments below the floor, unless the sealing thread is running.
+    /// Removes the segments that end before record `drop_below`. Does nothing while the sealing
+    /// thread is running.
     pub(super) fn drop_segments(&mut self) -> Result<(), HistoryError> {
         if self.drop_below > 0 && self.sealing.is_none() {
             let dropped = self.segments.drop_below(self.drop_below)?;
