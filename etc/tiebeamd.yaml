@@ -5,8 +5,8 @@
 # this file. SIGHUP makes tiebeamd read this file again, and log the changes that need
 # a restart. Sizes are bytes or have a unit: 64KiB, 20GiB.
 
-# ADDRESS:PORT where clients and other nodes connect. All traffic uses TLS on this port.
-# 0.0.0.0 and [::] mean every address, and require `advertise` to be set.
+# ADDRESS:PORT where clients and other nodes connect. All traffic uses TLS on this
+# port. 0.0.0.0 and [::] mean every address, and require `advertise` to be set.
 # (needs a restart; TIEBEAMD_LISTEN)
 #listen: "127.0.0.1:20003"
 
@@ -15,8 +15,8 @@
 #advertise: null
 
 #rpc:
-  # How this node handles a call while it is not the master: `redirect` answers 302
-  # with the master's address, and `forward` passes the call on to the master.
+  # How this node handles a call while it is not the master: `redirect` answers 302 with
+  # the master's address, and `forward` passes the call on to the master.
   # (changes live; TIEBEAMD_RPC_ON_FOLLOWER)
 #  on_follower: "redirect"
 
@@ -30,7 +30,8 @@
 #  hosts: []
 
 #metrics:
-  # ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback only.
+  # ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback
+  # only.
   # (needs a restart; TIEBEAMD_METRICS_LISTEN)
 #  listen: null
 
@@ -84,7 +85,8 @@
 #  format: "text"
 
 #history:
-  # Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are deleted.
+  # Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are
+  # deleted.
   # (changes live; TIEBEAMD_HISTORY_BYTES_MAX)
 #  bytes_max: "20GiB"
 
@@ -98,8 +100,9 @@
   # (changes live; TIEBEAMD_DISK_FREE_PERCENT_MIN)
 #  free_percent_min: 5
 
-  # Size of the file `reserve` in the data directory, or 0 for none. When free space falls
-  # below half this size, the reserve is released to finish work and truncate the log.
+  # Size of the file `reserve` in the data directory, or 0 for none. When free space
+  # falls below half this size, the reserve is released to finish work and truncate the
+  # log.
   # (changes live; TIEBEAMD_DISK_RESERVE_BYTES)
 #  reserve_bytes: "64MiB"
 
@@ -119,11 +122,13 @@
 #  addresses: []
 
 #raft:
-  # Length of one tick of the replicated log in milliseconds. Must be the same on all nodes.
+  # Length of one tick of the replicated log in milliseconds. Must be the same on all
+  # nodes.
   # (needs a restart; TIEBEAMD_RAFT_TICK_MS)
 #  tick_ms: 50
 
-  # Ticks without hearing from the master before a node starts an election. At least 3 heartbeats.
+  # Ticks without hearing from the master before a node starts an election. At least 3
+  # heartbeats.
   # (needs a restart; TIEBEAMD_RAFT_ELECTION_TICKS)
 #  election_ticks: 20
 

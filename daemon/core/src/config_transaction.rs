@@ -1,5 +1,5 @@
 //! A job function's transaction on the configuration. It records reads and buffers writes, and
-//! yields a [`Plan`].
+//! yields a [`JobPlan`].
 
 use crate::config_path::ConfigPath;
 use crate::config_tree::{self, ConfigTree, TreeError};
@@ -94,7 +94,7 @@ impl ConfigDraft {
     }
 
     /// Sets the value at `path`. A `$sealed` key (an encrypted secret) in the value may only come
-    /// from [`tree::sealed_value`].
+    /// from `encode_sealed_secret`.
     pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), TreeError> {
         self.config = self.base.config_with_value_if_fits(&self.config, path, &value)?;
         self.writes.push(PlannedStateWrite::Set { path: path.as_str().to_owned(), value });

@@ -1,5 +1,5 @@
 //! Jobs that are deferred to a later start time, and jobs whose deadline starts only when they run.
-//! Both require the cluster feature level [`level::FIRMWARE`](crate::level::FIRMWARE).
+//! Both require the cluster feature level [`crate::feature_level::FIRMWARE`].
 
 use crate::live_job::Job;
 use crate::replicated_state::State;

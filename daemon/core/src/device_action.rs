@@ -1,5 +1,5 @@
 //! The replicated state of jobs that perform device actions. These fields require feature level
-//! [`level::ACTS`](crate::level::ACTS), and older log entries do not have them.
+//! [`crate::feature_level::ACTS`], and older log entries do not have them.
 
 use crate::live_job::{Job, JobNodeCommand};
 use crate::path_lock::JobPathLock;

@@ -1,5 +1,5 @@
 //! The position in the history up to which each notification feed has delivered records. Cursors
-//! require feature level [`level::FEEDS`](crate::level::FEEDS).
+//! require feature level [`crate::feature_level::FEEDS`].
 
 use crate::apply_effects::ApplyResult;
 use crate::replicated_state::State;

@@ -1,9 +1,9 @@
 //! Tiebeam's pure core: the replicated State and the logic that operates on it.
 //!
 //! [`State`] is what all nodes have in common; [`State::apply`] changes it, one raft entry
-//! ([`proposal::Proposal`]) at a time, and answers with an [`effect::ApplyResult`] for the proposer
-//! and [`effect::RaftApplyEffect`]s for the daemon. Here are also the configuration tree, locks and
-//! scheduler, rights, idempotency keys and snapshots.
+//! ([`raft_proposal::Proposal`]) at a time, and answers with an [`apply_effects::ApplyResult`] for
+//! the proposer and [`apply_effects::RaftApplyEffect`]s for the daemon. Here are also the
+//! configuration tree, locks and scheduler, rights, idempotency keys and snapshots.
 //!
 //! This crate deliberately has no clocks, randomness, files, threads, async, hash maps or job
 //! catalogue. Time, ids and random values arrive inside entries. The crate's `clippy.toml` enforces

@@ -42,7 +42,7 @@ pub struct RequestContext {
     pub caller: Option<Arc<AuthenticatedCaller>>,
     pub facts: Arc<RequestFacts>,
     pub source: RequestSource,
-    /// Cancelled when waiting calls must return. See [`Call::stop`].
+    /// Cancelled when waiting calls must return. See [`RpcCallContext::stop`].
     pub stop: CancellationToken,
     /// The guards that count this request's large responses against the user's memory limit.
     pub response_charges: Arc<Mutex<Vec<CallMemoryGuard>>>,

@@ -2,9 +2,9 @@
 //! directory.
 //!
 //! A job is a static [`Job`]. It consists of a declaration (the only source of help, schema,
-//! rights, locks and secrets) and one async function that receives only a [`run::Run`]. Job
-//! functions access files, clocks and the network only through the [`world::World`]. To add a job,
-//! write its file and list it in [`JOBS`]. The tests of this crate check everything else.
+//! rights, locks and secrets) and one async function that receives only a [`Run`]. Job
+//! functions access files, clocks and the network only through the [`world_traits::World`]. To add
+//! a job, write its file and list it in [`JOBS`]. The tests of this crate check everything else.
 //!
 //! Jobs of every group may use `node_selector` to choose nodes and `node_batches` to work on many
 //! nodes. `reserved_names` lists the names of future jobs. Groups are meant to be independent of

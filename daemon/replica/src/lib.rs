@@ -5,9 +5,10 @@
 //!
 //! # The parts
 //!
-//! * [`Node`] decides: it owns raft, takes [`RaftNodeInput`]s and gives [`RaftNodeOutput`]s. No I/O
-//! at all.
-//! * [`log::Log`] persists: one write and one sync per group, over a [`env::Disk`].
+//! * [`RaftNode`] decides: it owns raft, takes [`RaftNodeInput`]s and gives [`RaftNodeOutput`]s. No
+//! I/O at all.
+//! * [`raft_log::RaftLogWriter`] persists: one write and one sync per group, over a
+//! [`io_traits::Disk`].
 //! * [`snapshot`] and [`recovery`] turn files into what a node starts with.
 //! * `test_driver` runs all of it on one thread, for this crate's tests.
 //!
@@ -67,9 +68,9 @@
 //!
 //! Carry out the outputs in order, and persist batches in order.
 //!
-//! Send `Persisted` only after [`log::Log::append`] has returned. A single `Persisted` for the
-//! newest batch also confirms the older ones. After a failed append, send `PersistFailed` and stop.
-//! Never retry.
+//! Send `Persisted` only after [`raft_log::RaftLogWriter::append`] has returned. A single
+//! `Persisted` for the newest batch also confirms the older ones. After a failed append, send
+//! `PersistFailed` and stop. Never retry.
 //!
 //! Apply entries in order, and assert `entry.index == applied + 1`. For an entry of kind `Conf`,
 //! send `ConfApplied` before the `Applied` that covers it.

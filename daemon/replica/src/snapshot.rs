@@ -2,7 +2,7 @@
 //! retained.
 //!
 //! A file with its final name is always complete. It is written under a temporary name, synced and
-//! renamed, and then the directory is synced. The body is opaque. The shell writes snapshots with
+//! renamed, and then the directory is synced. The body is opaque. The daemon writes snapshots with
 //! [`SnapshotWriter`], and recovery calls [`load_newest_intact`]. The caller decides when a
 //! snapshot is due, and compacts the log after [`SnapshotWriter::finish`].
 //!

@@ -81,7 +81,7 @@ impl ClusterHandle {
     /// Sends a request to a peer, with a size limit for the response.
     ///
     /// # Errors
-    /// As [`Cluster::request_peer`].
+    /// As [`Self::request_peer`].
     pub async fn request_peer_limited(
         &self,
         member: u64,

@@ -1,5 +1,5 @@
-//! Adds audit data to the history from feature level [`level::RECORDED`] on: the second hash chain
-//! (over record digests), event records, and each job's log indexes and access rule.
+//! Adds audit data to the history from feature level [`feature_level::RECORDED`] on: the second
+//! hash chain (over record digests), event records, and each job's log indexes and access rule.
 
 use super::ApplyContext;
 use crate::apply_effects::{ClusterEventBody, RaftApplyEffect};

@@ -4,7 +4,8 @@ use super::{ConfigNode, sealed_digest};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-/// Serializes a node like [`Node::to_value`], without building the intermediate value.
+/// Serializes a node like [`ConfigNode::to_redacted_value`], without building the intermediate
+/// value.
 pub(crate) struct RedactedConfigNode<'a>(pub &'a ConfigNode);
 
 impl Serialize for RedactedConfigNode<'_> {

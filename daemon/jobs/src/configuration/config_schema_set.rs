@@ -112,7 +112,7 @@ pub(crate) fn plaintext_secret_paths(
 }
 
 /// Whether the schema marks a value as secret (`"secret": true` or `"writeOnly": true`) in a place
-/// where [`schema::collect_secret_paths`] does not look.
+/// where [`config_validation::collect_secret_paths`] does not look.
 fn has_ignored_secret_mark(wanted: &Value) -> bool {
     let Some(object) = wanted.as_object().filter(|_| !config_validation::is_secret(wanted)) else {
         return false;

@@ -78,9 +78,9 @@ pub enum RaftNodeInput {
         /// Raft id of the next leader.
         to: Option<u64>,
     },
-    /// Sends the commit index to a member that lacks it. See [`Node::peers_lacking_commit`].
+    /// Sends the commit index to a member that lacks it. See [`RaftNode::peers_lacking_commit`].
     ///
-    /// [`Node::peers_lacking_commit`]: crate::Node::peers_lacking_commit
+    /// [`RaftNode::peers_lacking_commit`]: crate::Node::peers_lacking_commit
     SendCommit {
         /// Raft id of the member that receives the commit index.
         to: u64,

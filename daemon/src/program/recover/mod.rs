@@ -354,7 +354,7 @@ fn build_recovered_incarnation(
 fn rewrite_history_tail(
     data: &Path,
     replayed: &ReplayedState,
-    make_params: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, ClusterRecoveryError>,
+    build: impl FnOnce(Option<(u64, Hash)>) -> Result<ClusterRecoveryParams, ClusterRecoveryError>,
 ) -> Result<State, ClusterRecoveryError> {
     let failed = ClusterRecoveryError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
@@ -367,7 +367,7 @@ fn rewrite_history_tail(
         let floor = retention_floor_after_gaps(&thread.history, thread.opened.missing, replayed)?;
         let mut state = replayed.state.clone();
         let records =
-            state.begin_incarnation(&make_params(floor)?).map_err(ClusterRecoveryError::Config)?;
+            state.begin_incarnation(&build(floor)?).map_err(ClusterRecoveryError::Config)?;
         for record in records {
             thread.handle.archive(record).map_err(failed)?;
         }

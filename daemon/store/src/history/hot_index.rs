@@ -9,11 +9,11 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `b`, first record of a block | the block's block summary |
-//! | `j`, node, sequence / 64 | of up to 64 jobs: the last 6 bits of the sequence, the record |
-//! | `a`, node, sequence, record | |
-//! | `r`, revision / 64 | likewise of up to 64 revisions |
-//! | `m`, name | a watermark of this node |
+//! | `b`, first record of a block | the block's summary |
+//! | `j`, node, sequence / 64 | for each of up to 64 jobs, the sequence's low 6 bits and the record
+//! | | `a`, node, sequence, record | empty; the key lists an addendum of that job | | `r`, revision
+//! / 64 | the same as `j`, for up to 64 revisions | | `m`, name | the record up to which the named
+//! task of this node has got |
 //!
 //! Jobs and revisions are packed into shared rows. A separate sled row would cost ten times as much
 //! time and memory as the 9 bytes that it holds.
