@@ -24,9 +24,11 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// Size of sled's cache. It is small to limit the memory use of an idle daemon.
 const CACHE_BYTES: u64 = 4 << 20;
+const LOCK_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum HotIndexError {
@@ -109,19 +111,35 @@ impl SledHotIndex {
     pub fn open(folder: &Path) -> Result<SledHotIndex, HotIndexError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         created.map_err(|error| HotIndexError::Sync(folder.to_owned(), error))?;
-        let db = catch_panic(|| {
-            sled::Config::default()
-                .path(folder)
-                .cache_capacity(CACHE_BYTES)
-                .mode(sled::Mode::LowSpace)
-                .flush_every_ms(None)
-                .open()
-        })?;
+        let db = catch_panic(|| open_when_unlocked(folder))?;
         let index = SledHotIndex { db, file: folder.join("db") };
         for path in [folder, folder.parent().unwrap_or(folder)] {
             sync_path(path)?;
         }
         Ok(index)
+    }
+}
+
+/// Opens sled, and waits up to [`LOCK_WAIT`] for its file lock.
+///
+/// The background threads of a dropped `sled::Db` can still hold the lock. A failed open would
+/// count as damage, and the rebuilt index would have no named watermarks.
+fn open_when_unlocked(folder: &Path) -> sled::Result<sled::Db> {
+    let deadline = Instant::now() + LOCK_WAIT;
+    loop {
+        let opened = sled::Config::default()
+            .path(folder)
+            .cache_capacity(CACHE_BYTES)
+            .mode(sled::Mode::LowSpace)
+            .flush_every_ms(None)
+            .open();
+        // sled has no error kind for a held lock, only this message.
+        let locked = matches!(&opened, Err(sled::Error::Io(error))
+            if error.to_string().starts_with("could not acquire lock"));
+        if !locked || Instant::now() >= deadline {
+            return opened;
+        }
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

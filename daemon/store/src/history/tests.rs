@@ -511,6 +511,19 @@ fn a_watermark_survives_a_restart() {
 }
 
 #[test]
+fn the_hot_index_waits_for_the_file_lock_of_its_predecessor() {
+    let folder = ScratchFolder::new();
+    let path = folder.path().join("index");
+    let predecessor = super::hot_index::SledHotIndex::open(&path).unwrap();
+    let closer = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        drop(predecessor);
+    });
+    assert!(super::hot_index::SledHotIndex::open(&path).is_ok());
+    closer.join().unwrap();
+}
+
+#[test]
 fn a_block_of_a_newer_format_is_not_truncated_as_a_torn_tail() {
     let (folder, _) = unsealed_history(1);
     let path = segment_files(&folder, "seg").remove(0);
