@@ -4,7 +4,8 @@
 use super::retention::incompressible_text;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use tiebeam_testkit::eventually;
+use std::time::Duration;
+use tiebeam_testkit::{eventually, eventually_within};
 use tiebeam_tests::{Options, TestNode, client_program, gauge, run};
 
 /// Number of distinct values to read, so that the records do not compress well.
@@ -112,12 +113,14 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     eventually("all reads of the segment are pruned", || {
         (gauge(&node, "tiebeam_history_reads_from") > last_index).then_some(())
     });
-    eventually("the bytes are gone", || {
+    // Pruning waits for the thread that writes job files. That thread runs at nice 10, so it gets
+    // little CPU time while other tests run.
+    eventually_within(Duration::from_secs(240), "the bytes are gone", || {
         // A slow snapshot delays the next one. Also, the job files' lines are written first, and
         // that work yields to jobs. So pause between bursts, long enough for a busy machine.
         run_many_reads(&node);
         (0..250).find_map(|_| {
-            std::thread::sleep(std::time::Duration::from_millis(100));
+            std::thread::sleep(Duration::from_millis(100));
             (gauge(&node, "tiebeam_history_bytes") < full / 4).then_some(())
         })
     });

@@ -71,6 +71,10 @@ class Seen:
         return self.params[1]
 
 
+class MissingPath(Exception):
+    """The configuration has no value at the path, so the job fails."""
+
+
 class Refused(Exception):
     """Becomes a JSON-RPC error."""
 
@@ -291,13 +295,17 @@ class Cluster:
         expected = params.get("expect_revision")
         if expected is not None and expected != self.job_config_log(params)[0]["revision"]:
             code = 6
-        output = None if code == 6 else getattr(self, f"job_{job}")(params)
+        description = "it went wrong"
+        try:
+            output = None if code == 6 else getattr(self, f"job_{job}")(params)
+        except MissingPath as missing:
+            code, output, description = 1, None, f"there is nothing at {missing}"
         if job == "slow":
             self.polls_left[job_id] = int(params.get("polls", 1))
         result: dict[str, Any] = {
             "result_code": code,
             "result_name": NAMES[code] if code < len(NAMES) else "INDETERMINATE",
-            "result_desc": "Success" if code == 0 else "it went wrong",
+            "result_desc": "Success" if code == 0 else description,
         }
         if output is not None:
             result["result_output"] = output
@@ -320,6 +328,8 @@ class Cluster:
     def _get(self, path: str | None, revision: int) -> Any:
         place: Any = self.revisions[revision]
         for step in path.split("/") if path else []:
+            if step not in place:
+                raise MissingPath(path)
             place = place[step]
         return place
 
