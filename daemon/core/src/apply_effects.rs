@@ -16,8 +16,8 @@ pub enum RaftApplyEffect {
     Revision(u64),
     /// Send the event to the subscribers.
     Event(Event),
-    /// Wake the job scheduler and the command agent, because [`crate::State::due`] may return new
-    /// work.
+    /// Wake the job scheduler and the command agent, because [`crate::State::due_jobs`] may return
+    /// new work.
     Due,
 }
 

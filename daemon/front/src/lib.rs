@@ -7,8 +7,8 @@
 //! checks `origin_check`, `request_credentials` and `request_body` in a fixed order. `rpc_body`
 //! selects the protocol: `jsonrpc`, `xmlrpc` or `confd_rest`. The other endpoints are in
 //! `websocket`, `api_v1` and `status_endpoints`. `rpc_dispatch` and `method_table` pass the call to
-//! [`service::Service`]. `request_metadata` collects the details for the call's record, and
-//! `http_response` builds the response. `graceful_shutdown` stops the server.
+//! [`service_trait::DaemonApiService`]. `request_metadata` collects the details for the call's
+//! record, and `http_response` builds the response. `graceful_shutdown` stops the server.
 //!
 //! Connections from other nodes go to the peer acceptor right after the ClientHello.
 //!
@@ -226,8 +226,8 @@ impl ApiServer {
     }
 
     /// Shuts down gracefully. Listeners and idle connections close, open requests are answered, and
-    /// [`service::Call::stop`] fires for waiting calls. Returns when the last connection has
-    /// closed.
+    /// [`service_trait::RpcCallContext::stop`] fires for waiting calls. Returns when the last
+    /// connection has closed.
     pub async fn shut_down_gracefully(&self) {
         self.shared.drain.shut_down_and_wait().await;
     }

@@ -1,9 +1,9 @@
 //! Extracts a request's credentials: `Authorization`, else the client certificate, else the
 //! socket's peer.
 //!
-//! Nothing is verified here; [`super::service::Service::login`] does that. A header that cannot be
-//! parsed counts as wrong credentials rather than missing ones. [`basic_challenge_response`] tells
-//! a refused client how to log in.
+//! Nothing is verified here; [`super::service_trait::DaemonApiService::login`] does that. A header
+//! that cannot be parsed counts as wrong credentials rather than missing ones.
+//! [`basic_challenge_response`] tells a refused client how to log in.
 
 use super::http_connection::HttpClientOrigin;
 use super::http_response::{self, HttpResponse};

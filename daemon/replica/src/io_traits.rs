@@ -4,7 +4,7 @@
 //! The replica does no I/O itself. The daemon implements these traits for the real machine, and
 //! simulations implement them in memory ([`memory_disk`]). This module must never contain an
 //! implementation that does I/O. The network needs no trait, because messages leave as
-//! [`crate::RaftNodeOutput::Send`] and arrive as [`crate::Input::Message`].
+//! [`crate::RaftNodeOutput::Send`] and arrive as [`crate::RaftNodeInput::Message`].
 
 pub mod memory_disk;
 

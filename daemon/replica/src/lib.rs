@@ -6,9 +6,9 @@
 //! # The parts
 //!
 //! * [`RaftNode`] decides: it owns raft, takes [`RaftNodeInput`]s and gives [`RaftNodeOutput`]s. No
-//! I/O at all.
+//!   I/O at all.
 //! * [`raft_log::RaftLogWriter`] persists: one write and one sync per group, over a
-//! [`io_traits::Disk`].
+//!   [`io_traits::Disk`].
 //! * [`snapshot`] and [`recovery`] turn files into what a node starts with.
 //! * `test_driver` runs all of it on one thread, for this crate's tests.
 //!
@@ -17,7 +17,7 @@
 //!
 //! ```
 //! use tiebeam_replica::raft_log::RaftLogSettings;
-//! use tiebeam_replica::recovery::{bootstrap, initial_snapshot_meta, recover};
+//! use tiebeam_replica::recovery::{bootstrap, initial_snapshot_meta, recover_data_folder};
 //! use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 //! use tiebeam_replica::{EntryKind, RaftNodeInput, RaftNode, RaftNodeSettings, RaftNodeOutput};
 //!
@@ -28,7 +28,7 @@
 //! let snapshot = initial_snapshot_meta(me);
 //! bootstrap(disk.clone(), RaftLogSettings::default(), rng(), snapshot, b"state")?;
 //! // Every start: the state is at `found.start.snapshot`, the node goes on from there.
-//! let found = recover(disk, RaftLogSettings::default(), rng())?;
+//! let found = recover_data_folder(disk, RaftLogSettings::default(), rng())?;
 //! let mut log = found.log;
 //! let mut node = RaftNode::new(RaftNodeSettings::new(me, 7), found.start)?;
 //!

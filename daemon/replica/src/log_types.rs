@@ -59,8 +59,8 @@ pub struct HardState {
 /// A batch that is persisted with one write, and one sync if [`RaftLogWriteBatch::must_sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RaftLogWriteBatch {
-    /// Sequence number that the node assigns to the batch. [`crate::Input::Persisted`] confirms the
-    /// batch by this number.
+    /// Sequence number that the node assigns to the batch. [`crate::RaftNodeInput::Persisted`]
+    /// confirms the batch by this number.
     pub number: u64,
     /// Set if a snapshot replaced the entire log. The entries then start after this position.
     pub reset: Option<LogPosition>,

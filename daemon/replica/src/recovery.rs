@@ -24,7 +24,7 @@ pub const FIRST_POSITION: LogPosition = LogPosition { index: 1, term: 1 };
 /// Number of entries per batch when a log is rewritten.
 const REWRITE_BATCH_LEN: usize = 256;
 
-/// The recovered input of [`crate::Node::new`].
+/// The recovered input of [`crate::RaftNode::new`].
 #[derive(Debug, Clone)]
 pub struct RaftNodeStartState {
     /// The snapshot that the state was restored from.

@@ -1,5 +1,5 @@
-//! The table of in-flight locks ([`tiebeam_executor::submit::ProposedJobLocks`]) that this node's
-//! calls share. A guard releases a call's locks however the call ends.
+//! The table of in-flight locks ([`tiebeam_executor::call_admission::ProposedJobLocks`]) that this
+//! node's calls share. A guard releases a call's locks however the call ends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;

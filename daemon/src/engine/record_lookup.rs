@@ -129,8 +129,8 @@ pub fn find_revision_record(
 }
 
 /// Returns the complete configuration at a revision, if the history stores a full copy for that
-/// revision. A copy is stored every [`TREE_EVERY`](tiebeam_core::apply::retention::TREE_EVERY)
-/// revisions.
+/// revision. A copy is stored every
+/// [`TREE_EVERY`](tiebeam_core::apply::history_truncation::TREE_EVERY) revisions.
 ///
 /// # Errors
 /// The history cannot be read.

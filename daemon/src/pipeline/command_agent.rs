@@ -1,6 +1,6 @@
 //! The command agent, which runs jobs' commands on this node. This module drives
-//! [`tiebeam_executor::agent`] with this node's process host, keys and channel to the master, and
-//! makes no decisions itself.
+//! [`tiebeam_executor::command_agent`] with this node's process host, keys and channel to the
+//! master, and makes no decisions itself.
 
 use crate::background::output_replication::replicate;
 use crate::engine::Engine;

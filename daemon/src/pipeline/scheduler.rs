@@ -1,5 +1,5 @@
-//! Drives [`tiebeam_executor::scheduler`] and [`tiebeam_executor::run_scheduler`] with the node's
-//! clocks, tasks and log. It decides nothing itself.
+//! Drives [`tiebeam_executor::scheduler`] with the node's clocks, tasks and log. It decides
+//! nothing itself.
 
 use super::job_function;
 use crate::engine::Engine;

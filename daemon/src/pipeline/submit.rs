@@ -3,8 +3,8 @@
 //! The checks run in this order: the job exists, kwargs and parameters are well formed, the caller
 //! is authorized, the call is not a duplicate, and no limit is exceeded. The job then runs at once
 //! and is logged as a single entry if possible, and is queued otherwise.
-//! [`tiebeam_executor::submit`] makes these decisions. After the checks, the work runs in its own
-//! task, so a client that disconnects does not interrupt it.
+//! [`tiebeam_executor::call_admission`] makes these decisions. After the checks, the work runs in
+//! its own task, so a client that disconnects does not interrupt it.
 
 use super::{admission_limits, job_function};
 use crate::engine::Engine;
@@ -85,7 +85,7 @@ pub async fn start_job(
         .await
 }
 
-/// Starts a child job (see [`tiebeam_jobs::world::ChildJob`]) as the parent job's user.
+/// Starts a child job (see [`tiebeam_jobs::world_traits::ChildJob`]) as the parent job's user.
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.

@@ -80,7 +80,7 @@ pub enum RaftNodeInput {
     },
     /// Sends the commit index to a member that lacks it. See [`RaftNode::peers_lacking_commit`].
     ///
-    /// [`RaftNode::peers_lacking_commit`]: crate::Node::peers_lacking_commit
+    /// [`RaftNode::peers_lacking_commit`]: crate::RaftNode::peers_lacking_commit
     SendCommit {
         /// Raft id of the member that receives the commit index.
         to: u64,

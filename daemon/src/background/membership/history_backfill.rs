@@ -143,7 +143,7 @@ pub async fn run_backfill(engine: Arc<Engine>) {
 }
 
 /// Fills gaps in the history until the node stops. `fetch` requests a batch from one member, in the
-/// format of [`History::batch`](tiebeamd_store::history::History::batch), and must apply its own
+/// format of [`tiebeamd_store::history::History::encode_backfill_batch`], and must apply its own
 /// timeout.
 pub async fn fill_gaps<F>(handle: HistoryWriterHandle, fetch: F, stop: CancellationToken)
 where

@@ -18,8 +18,8 @@
 //! **Gaps.** A segment is named after its first record, and each block stores the hash that
 //! precedes its records, so a history may have gaps. A node that installed a snapshot appends after
 //! State's head while older records are still missing. [`History::gaps`] lists the gaps.
-//! [`HistoryWriterHandle::fill`] backfills them from a peer, newest first, and verifies each batch
-//! against the hash that follows it. The backfilled records become ordinary segments.
+//! [`HistoryWriterHandle::backfill`] backfills them from a peer, newest first, and verifies each
+//! batch against the hash that follows it. The backfilled records become ordinary segments.
 //!
 //! **The floor** is set by State. As soon as a new floor is applied, readers see nothing below it.
 //! Entire segments are deleted later, once a snapshot with that floor is durable.
