@@ -136,7 +136,7 @@ fn power_off_is_declined_for_a_member_matched_by_id_name_or_address() {
         trust(&node, device);
         let result = set_power(&node, device, "off");
         assert_fields(&result, json!({"result_name": "DECLINED"}));
-        assert_mentions(&result["result_desc"], "member");
+        assert_mentions(&result["result_desc"], "it is a cluster node");
         assert!(bmc.state().resets.is_empty(), "{device}");
     }
 }
