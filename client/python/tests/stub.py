@@ -71,7 +71,7 @@ class Seen:
         return self.params[1]
 
 
-class MissingPath(Exception):
+class MissingPath(KeyError):
     """The configuration has no value at the path, so the job fails."""
 
 
@@ -299,7 +299,7 @@ class Cluster:
         try:
             output = None if code == 6 else getattr(self, f"job_{job}")(params)
         except MissingPath as missing:
-            code, output, description = 1, None, f"there is nothing at {missing}"
+            code, output, description = 1, None, f"there is nothing at {missing.args[0]}"
         if job == "slow":
             self.polls_left[job_id] = int(params.get("polls", 1))
         result: dict[str, Any] = {

@@ -125,10 +125,10 @@ fn restarted_master_does_not_resend_its_power_request() {
 fn power_off_is_declined_for_a_member_matched_by_id_name_or_address() {
     let Some(lab) = Lab::open(&[]) else { return };
     let node = lab.start_node();
-    for (machine, device, fields) in [
-        (1, "by-id", json!({"node": 11})),
-        (2, "n11", json!({})),
-        (3, "by-address", json!({"address": node.address.ip()})),
+    for (machine, device, fields, reason) in [
+        (1, "by-id", json!({"node": 11}), "it is a cluster node"),
+        (2, "n11", json!({}), "by its name it is a node"),
+        (3, "by-address", json!({"address": node.address.ip()}), "by its address it is a node"),
     ] {
         let bmc = MockRedfishBmc::start(&lab, machine);
         set_device(&node, device, device_fields(machine, "redfish"));
@@ -136,7 +136,7 @@ fn power_off_is_declined_for_a_member_matched_by_id_name_or_address() {
         trust(&node, device);
         let result = set_power(&node, device, "off");
         assert_fields(&result, json!({"result_name": "DECLINED"}));
-        assert_mentions(&result["result_desc"], "it is a cluster node");
+        assert_mentions(&result["result_desc"], reason);
         assert!(bmc.state().resets.is_empty(), "{device}");
     }
 }
