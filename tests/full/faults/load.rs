@@ -101,7 +101,12 @@ fn ledger_ignores_earlier_jobs_when_the_newest_record_is_a_login() {
         (record["kind"] == kind && record["index"].is_u64()).then_some(())
     };
     eventually("the job's record", || is_newest("modify"));
-    let _ = cluster.call(&cluster.admin(), "user_login", json!(["admin", "a wrong password"]));
+    // A wrong password gets HTTP 401, which the helpers for calls do not accept as an answer.
+    let login = json!({"jsonrpc": "2.0", "id": 1, "method": "user_login",
+                       "params": ["admin", "a wrong password"]});
+    let body = login.to_string();
+    let reply = node.connect().request("POST", "/", &node.admin(), &[], body.as_bytes());
+    assert_eq!(reply.expect("an answer").status, 401);
     eventually("the login's record", || is_newest("audit"));
     let load = Load::start(&cluster, 1);
     let read = json!(["config_get", {"params": {"path": "app/rounds"}, "volatile": true}]);
