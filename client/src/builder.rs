@@ -3,8 +3,8 @@
 use crate::async_client::Client;
 use crate::error::Error;
 use crate::http_transport::ClientHttpTransport;
+use crate::known_nodes::NodeAddresses;
 use crate::node_address::NodeAddress;
-use crate::node_discovery::NodeAddresses;
 use crate::rpc_caller::{CallTimeouts, ClientCredentials, RetryingRpcSender};
 use crate::secret::Secret;
 use crate::tls_config::{self, ClientCertificatePaths};

@@ -14,14 +14,14 @@ const NOISE_MS: i64 = 2_000;
 
 /// Offset of the cluster's clock from the local one.
 #[derive(Debug)]
-pub(crate) struct ServerClock {
+pub(crate) struct ClusterClockOffset {
     offset_ms: AtomicI64,
 }
 
-impl ServerClock {
+impl ClusterClockOffset {
     /// Creates a clock with an unknown offset.
-    pub(crate) const fn new() -> ServerClock {
-        ServerClock { offset_ms: AtomicI64::new(UNKNOWN) }
+    pub(crate) const fn new() -> ClusterClockOffset {
+        ClusterClockOffset { offset_ms: AtomicI64::new(UNKNOWN) }
     }
 
     /// Whether a `Date` header has been received.
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn distant_date_is_used_and_invalid_date_ignored() {
-        let clock = ServerClock::new();
+        let clock = ClusterClockOffset::new();
         clock.observe_date("yesterday");
         assert!(!clock.is_synced());
         clock.observe_date("Fri, 20 Nov 2099 04:05:06 GMT");

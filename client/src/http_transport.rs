@@ -55,10 +55,10 @@ pub(crate) struct ClientHttpRequest<'a> {
 /// The connections of a client.
 #[derive(Debug)]
 pub(crate) struct ClientHttpTransport {
-    https: Option<Pool>,
+    https: Option<PooledHttpsClient>,
 }
 
-type Pool = hyper_util::client::legacy::Client<ClientTlsConnector, Full<Bytes>>;
+type PooledHttpsClient = hyper_util::client::legacy::Client<ClientTlsConnector, Full<Bytes>>;
 
 impl ClientHttpTransport {
     /// `tls` is absent for a client that only knows a unix socket.

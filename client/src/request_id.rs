@@ -1,9 +1,9 @@
 //! Idempotency keys: UUIDv7 with the cluster's time.
 
-use crate::cluster_clock::ServerClock;
+use crate::cluster_clock::ClusterClockOffset;
 
 /// Generates a request id of 36 characters.
-pub(crate) fn generate(clock: &ServerClock) -> String {
+pub(crate) fn generate(clock: &ClusterClockOffset) -> String {
     let now_ms = clock.now_ms();
     let nanoseconds = u32::try_from(now_ms % 1000).unwrap_or(0) * 1_000_000;
     let time = uuid::Timestamp::from_unix(uuid::NoContext, now_ms / 1000, nanoseconds);
@@ -16,7 +16,7 @@ mod tests {
 
     #[test]
     fn ids_are_unique_and_use_the_server_clock() {
-        let clock = ServerClock::new();
+        let clock = ClusterClockOffset::new();
         clock.observe_date("Fri, 20 Nov 2099 04:05:06 GMT");
         let (one, two) = (generate(&clock), generate(&clock));
         assert_ne!(one, two);

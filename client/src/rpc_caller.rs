@@ -6,11 +6,11 @@
 //! that may have arrived is resent only if the call is *repeatable*: a read, or a job start with a
 //! `request_id`. Called by `client`; sends through `transport`.
 
-use crate::cluster_clock::ServerClock;
+use crate::cluster_clock::ClusterClockOffset;
 use crate::error::Error;
 use crate::http_transport::{ClientHttpRequest, ClientHttpTransport, HttpSendFailure, RawResponse};
+use crate::known_nodes::NodeAddresses;
 use crate::node_address::NodeAddress;
-use crate::node_discovery::NodeAddresses;
 use crate::secret::Secret;
 use base64::Engine;
 use http::header::HeaderValue;
@@ -46,7 +46,7 @@ pub(crate) enum ClientCredentials {
 }
 
 /// Callback that reports why a call is still waiting.
-pub(crate) type WaitCallback = fn(&Error);
+pub(crate) type StillWaitingCallback = fn(&Error);
 
 /// The client's timeouts.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ pub(crate) struct CallTimeouts {
     pub(crate) retry_for: Duration,
     pub(crate) response_timeout: Duration,
     /// Callback that runs if no node has answered after this delay.
-    pub(crate) on_waiting: Option<(Duration, WaitCallback)>,
+    pub(crate) on_waiting: Option<(Duration, StillWaitingCallback)>,
 }
 
 impl Default for CallTimeouts {
@@ -94,7 +94,7 @@ pub(crate) struct RetryingRpcSender {
     transport: ClientHttpTransport,
     credentials: RwLock<ClientCredentials>,
     timeouts: CallTimeouts,
-    pub(crate) clock: ServerClock,
+    pub(crate) clock: ClusterClockOffset,
 }
 
 /// The next step after a failed attempt.
@@ -120,7 +120,7 @@ impl RetryingRpcSender {
             transport,
             credentials: RwLock::new(credentials),
             timeouts,
-            clock: ServerClock::new(),
+            clock: ClusterClockOffset::new(),
         }
     }
 

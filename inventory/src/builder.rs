@@ -18,7 +18,7 @@ const MENTIONS_MAX: usize = 32 * hostlist::NAMES_MAX;
 const WARNINGS_MAX: usize = 20;
 
 /// The result of a parsing step. The error message includes the line number.
-pub type InventoryResult<T = ()> = Result<T, String>;
+pub type InventoryParseResult<T = ()> = Result<T, String>;
 
 pub struct InventoryBuilder {
     inventory: ParsedDeviceInventory,
@@ -55,7 +55,7 @@ impl InventoryBuilder {
     }
 
     /// Counts mentions of names and fields toward the per-file limit that bounds parsing time.
-    pub fn count_mentions(&mut self, mentions: usize) -> InventoryResult {
+    pub fn count_mentions(&mut self, mentions: usize) -> InventoryParseResult {
         self.mentions = self.mentions.saturating_add(mentions);
         if self.mentions > MENTIONS_MAX {
             return Err(
@@ -66,7 +66,7 @@ impl InventoryBuilder {
     }
 
     /// Expands a host list such as `n[1-9]` into host names.
-    pub fn expand_host_list(&mut self, list: &str) -> InventoryResult<Vec<String>> {
+    pub fn expand_host_list(&mut self, list: &str) -> InventoryParseResult<Vec<String>> {
         let names = hostlist::expand(list)
             .map_err(|why| self.error_at_line(format!("`{list:.63}`: {why}")))?;
         self.count_mentions(names.len())?;
@@ -75,7 +75,7 @@ impl InventoryBuilder {
 
     /// Fails if `bytes` exceeds the configuration's size limit. Call it before allocating the
     /// entries.
-    pub fn check_size(&self, bytes: usize) -> InventoryResult {
+    pub fn check_size(&self, bytes: usize) -> InventoryParseResult {
         if bytes > CONFIG_LIMITS.1 {
             return Err(self.error_at_line(
                 "the configuration has no room for so many entries; put the fields that devices \
@@ -85,13 +85,13 @@ impl InventoryBuilder {
         Ok(())
     }
 
-    fn count_bytes_against_limit(&mut self, bytes: usize) -> InventoryResult {
+    fn count_bytes_against_limit(&mut self, bytes: usize) -> InventoryParseResult {
         self.bytes += bytes;
         self.check_size(self.bytes)
     }
 
     /// The fields of a device, which is added if it is new.
-    pub fn get_or_add_device(&mut self, device: &str) -> InventoryResult<&mut Value> {
+    pub fn get_or_add_device(&mut self, device: &str) -> InventoryParseResult<&mut Value> {
         self.count_mentions(1)?;
         if !self.inventory.lines.0.contains_key(device) {
             name_validation::validate_name(device)
@@ -104,12 +104,16 @@ impl InventoryBuilder {
 
     /// Merges fields into a device. Returns the fields for which an earlier line gave a different
     /// value.
-    pub fn merge_fields(&mut self, device: &str, fields: &Value) -> InventoryResult<Vec<String>> {
+    pub fn merge_fields(
+        &mut self,
+        device: &str,
+        fields: &Value,
+    ) -> InventoryParseResult<Vec<String>> {
         Ok(merge_missing_fields(self.get_or_add_device(device)?, fields))
     }
 
     /// Like `merge_fields`, but conflicting values are an error.
-    pub fn set_fields(&mut self, device: &str, fields: &Value) -> InventoryResult {
+    pub fn set_fields(&mut self, device: &str, fields: &Value) -> InventoryParseResult {
         match self.merge_fields(device, fields)?.first() {
             Some(field) => {
                 Err(self.error_at_line(format!("an earlier line gives {device} another {field}")))
@@ -120,7 +124,7 @@ impl InventoryBuilder {
 
     /// Adds a device to a group. The group `all`, which many files have, is skipped because it is a
     /// built-in selector.
-    pub fn add_to_group(&mut self, device: &str, group: &str) -> InventoryResult {
+    pub fn add_to_group(&mut self, device: &str, group: &str) -> InventoryParseResult {
         if group.is_empty() || group == "all" {
             return Ok(());
         }
@@ -139,7 +143,7 @@ impl InventoryBuilder {
     }
 
     /// Sets a label on a device. An invalid or reserved label name is skipped with a warning.
-    pub fn set_label(&mut self, device: &str, label: &str, value: &str) -> InventoryResult {
+    pub fn set_label(&mut self, device: &str, label: &str, value: &str) -> InventoryParseResult {
         let refusal = if BMC_FACTS.contains(&label) {
             Err("device_trust reads it from the BMC")
         } else {
@@ -155,7 +159,7 @@ impl InventoryBuilder {
         self.set_fields(device, &json!({"labels": {label: value}}))
     }
 
-    pub fn finish(mut self) -> InventoryResult<ParsedDeviceInventory> {
+    pub fn finish(mut self) -> InventoryParseResult<ParsedDeviceInventory> {
         if self.inventory.devices.is_empty() {
             return Err("the file has no device".to_owned());
         }

@@ -1,7 +1,7 @@
 //! ClusterShell's groups: `compute: n[1-9]` in a flat file, or the same below the name of a source
 //! in YAML. A group may be made of others (`@compute`), with the operators `,`, `!`, `&` and `^`.
 
-use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use crate::{device_fields, name_validation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -11,14 +11,14 @@ use tiebeam_proto::yaml::{self, Content, Node};
 const DEPTH_MAX: usize = 32;
 
 /// A ClusterShell group's source and name. The source is empty for a flat file.
-type GroupKey = (String, String);
-type Members = Rc<BTreeSet<String>>;
+type ClusterShellGroupKey = (String, String);
+type ClusterShellGroupMembers = Rc<BTreeSet<String>>;
 
 #[derive(Default)]
 struct ClusterShellGroupResolver {
     /// The line and the expression of each group.
-    defined: BTreeMap<GroupKey, (usize, String)>,
-    resolved: BTreeMap<GroupKey, Members>,
+    defined: BTreeMap<ClusterShellGroupKey, (usize, String)>,
+    resolved: BTreeMap<ClusterShellGroupKey, ClusterShellGroupMembers>,
 }
 
 /// Parses a line of a flat groups file into the group's name and its node set expression.
@@ -57,7 +57,7 @@ fn node_set_expression(node: &Node) -> Option<String> {
     }
 }
 
-pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
     let mut groups = ClusterShellGroupResolver::default();
     let mut lines = text.lines().enumerate();
     let is_empty = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
@@ -85,7 +85,7 @@ pub fn parse_groups_file(text: &str, builder: &mut InventoryBuilder) -> Inventor
 }
 
 impl ClusterShellGroupResolver {
-    fn read_yaml(&mut self, text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+    fn read_yaml(&mut self, text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
         let form = "write a source, and below it each group with its nodes: compute: n[1-9]";
         let document = yaml::read(text).map_err(|error| error.to_string())?;
         let Some(Node { content: Content::Map(sources), .. }) = document else {
@@ -109,10 +109,10 @@ impl ClusterShellGroupResolver {
     /// The members of a group. Operators apply from left to right, as in ClusterShell.
     fn resolve(
         &mut self,
-        key: &GroupKey,
+        key: &ClusterShellGroupKey,
         depth: usize,
         builder: &mut InventoryBuilder,
-    ) -> InventoryResult<Members> {
+    ) -> InventoryParseResult<ClusterShellGroupMembers> {
         if let Some(members) = self.resolved.get(key) {
             return Ok(members.clone());
         }

@@ -1,6 +1,6 @@
 //! Maps common spellings of column headers and variable names to device fields.
 
-use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use serde_json::{Value, json};
 
 /// Headers of the device name column, in order of preference.
@@ -131,7 +131,7 @@ impl ColumnTargetDeviceField {
         device: &str,
         value: &str,
         builder: &mut InventoryBuilder,
-    ) -> InventoryResult {
+    ) -> InventoryParseResult {
         let words = || value.split([',', ';', ' ', '\n']).filter(|word| !word.is_empty());
         match self {
             ColumnTargetDeviceField::Text(path) => {

@@ -1,6 +1,6 @@
 //! CSV as spreadsheets save it. The header row decides the separator, and rows above it are titles.
 
-use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use crate::column_mapping::{self, ColumnTargetDeviceField};
 use csv::{ReaderBuilder, StringRecord};
 use std::net::IpAddr;
@@ -86,7 +86,7 @@ impl CsvHeader {
     fn column_fields(
         &self,
         builder: &InventoryBuilder,
-    ) -> InventoryResult<Vec<Option<ColumnTargetDeviceField>>> {
+    ) -> InventoryParseResult<Vec<Option<ColumnTargetDeviceField>>> {
         let mut fields: Vec<Option<ColumnTargetDeviceField>> = Vec::new();
         for (at, cell) in self.cells.iter().enumerate() {
             let has_header = cell.contains(char::is_alphanumeric) && at != self.name_column;
@@ -115,7 +115,7 @@ fn row_start_line(text: &str, record: &StringRecord) -> usize {
     position.line() as usize + rest.len() - rest.trim_start_matches('\n').len()
 }
 
-pub fn parse_csv_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_csv_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
     let form = "a table needs a header row with the column `name` or `hostname`, such as \
                 name,address,bmc,rack";
     let header = CsvHeader::find(text).ok_or_else(|| builder.error_at_line(form))?;
@@ -138,7 +138,7 @@ fn read_row(
     header: &CsvHeader,
     fields: &[Option<ColumnTargetDeviceField>],
     builder: &mut InventoryBuilder,
-) -> InventoryResult {
+) -> InventoryParseResult {
     if cells.iter().skip(fields.len()).any(|cell| !cell.is_empty()) {
         let why = "the row has more cells than the header; quote a cell that holds the separator";
         return Err(builder.error_at_line(why));

@@ -1,7 +1,7 @@
 //! Defines a device's fields and which of them are strings, merges sets of fields, and reads the
 //! `yaml` format, which lists the fields explicitly.
 
-use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use serde_json::{Value, json};
 use tiebeam_proto::yaml::{self, Content};
 
@@ -57,7 +57,10 @@ pub const STRING_FIELDS: [&str; 20] = [
     "/with/to",
 ];
 
-pub(crate) fn parse_yaml_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub(crate) fn parse_yaml_inventory(
+    text: &str,
+    builder: &mut InventoryBuilder,
+) -> InventoryParseResult {
     let Some(document) = yaml::read(text).map_err(|error| error.to_string())? else {
         return Ok(());
     };

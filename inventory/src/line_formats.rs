@@ -1,6 +1,6 @@
 //! The formats with one plain line for each host or range: genders, pdsh and `/etc/hosts`.
 
-use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -31,8 +31,8 @@ pub fn is_default_host_name(name: &str) -> bool {
 pub fn for_each_line(
     text: &str,
     builder: &mut InventoryBuilder,
-    mut read_line: impl FnMut(&[&str], &mut InventoryBuilder) -> InventoryResult,
-) -> InventoryResult {
+    mut read_line: impl FnMut(&[&str], &mut InventoryBuilder) -> InventoryParseResult,
+) -> InventoryParseResult {
     for (at, line) in text.lines().enumerate() {
         builder.line = at + 1;
         if line.starts_with("#include ") {
@@ -47,7 +47,7 @@ pub fn for_each_line(
     Ok(())
 }
 
-pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryParseResult {
     let (list, attributes) = match words {
         [list] => (list, ""),
         [list, attributes] => (list, *attributes),
@@ -80,7 +80,7 @@ pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> Inve
     Ok(())
 }
 
-pub fn read_pdsh_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn read_pdsh_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryParseResult {
     for name in builder.expand_host_list(&words.join(","))? {
         builder.get_or_add_device(&name)?;
     }
@@ -88,11 +88,11 @@ pub fn read_pdsh_line(words: &[&str], builder: &mut InventoryBuilder) -> Invento
 }
 
 /// Maps each name in a hosts file to its device and that device's address.
-type HostNameOwners = BTreeMap<String, (String, IpAddr)>;
+type DeviceByHostName = BTreeMap<String, (String, IpAddr)>;
 
 /// Reads a hosts file. If a name appears on several lines, the first line wins, as in the resolver.
-pub fn parse_hosts_file(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
-    let mut owners = HostNameOwners::new();
+pub fn parse_hosts_file(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
+    let mut owners = DeviceByHostName::new();
     for_each_line(text, builder, |words, builder| {
         if words[1..].iter().any(|name| is_default_host_name(name)) {
             return Ok(());
@@ -107,9 +107,9 @@ pub fn parse_hosts_file(text: &str, builder: &mut InventoryBuilder) -> Inventory
 fn add_host(
     (address, ip): (&str, IpAddr),
     names: &[&str],
-    owners: &mut HostNameOwners,
+    owners: &mut DeviceByHostName,
     builder: &mut InventoryBuilder,
-) -> InventoryResult {
+) -> InventoryParseResult {
     let owner_of = |name: &&str| owners.get(&name.to_ascii_lowercase());
     let at_same_address = || names.iter().filter_map(owner_of).find(|(_, known)| *known == ip);
     let owner = owner_of(&names[0]).or_else(at_same_address).cloned();

@@ -1,22 +1,22 @@
 //! `slurm.conf`: its nodes with their addresses. Features, node sets and partitions become groups.
 
-use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The `Key=value` pairs of a line, with keys in lower case, as Slurm ignores their case.
-type Pairs = BTreeMap<String, String>;
+type SlurmKeyValuePairs = BTreeMap<String, String>;
 
 #[derive(Default)]
 struct SlurmConfReader {
-    node_defaults: Pairs,
-    partition_defaults: Pairs,
+    node_defaults: SlurmKeyValuePairs,
+    partition_defaults: SlurmKeyValuePairs,
     nodes: Vec<String>,
     features: BTreeMap<String, Vec<String>>,
     /// The line, name and pairs of each node set and partition. These may be defined before their
     /// nodes.
-    sets: Vec<(usize, String, Pairs)>,
-    partitions: Vec<(usize, String, Pairs)>,
+    sets: Vec<(usize, String, SlurmKeyValuePairs)>,
+    partitions: Vec<(usize, String, SlurmKeyValuePairs)>,
 }
 
 /// Whether a line defines nodes, partitions or the cluster.
@@ -25,7 +25,7 @@ pub fn is_slurm_line(line: &str) -> bool {
     key.is_some_and(|key| ["nodename", "partitionname", "clustername"].contains(&key.trim_end()))
 }
 
-pub fn parse_slurm_conf(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_slurm_conf(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
     let mut reader = SlurmConfReader::default();
     let mut joined = String::new();
     for (at, line) in text.lines().enumerate() {
@@ -47,7 +47,7 @@ pub fn parse_slurm_conf(text: &str, builder: &mut InventoryBuilder) -> Inventory
 }
 
 impl SlurmConfReader {
-    fn read_line(&mut self, line: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+    fn read_line(&mut self, line: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
         let first = line.trim_start().split(['=', ' ', '\t']).next().unwrap_or_default();
         let first = first.to_ascii_lowercase();
         if first == "include" {
@@ -60,11 +60,13 @@ impl SlurmConfReader {
         let words = shlex::split(&line.replace('\'', ""));
         let words = words.ok_or_else(|| builder.error_at_line("a quote is not closed"))?;
         let pairs = words.iter().filter_map(|word| word.split_once('='));
-        let mut pairs: Pairs = pairs.map(|(k, v)| (k.to_ascii_lowercase(), v.to_owned())).collect();
+        let mut pairs: SlurmKeyValuePairs =
+            pairs.map(|(k, v)| (k.to_ascii_lowercase(), v.to_owned())).collect();
         let name = pairs.remove(&first).unwrap_or_default();
         let is_default = name.eq_ignore_ascii_case("default");
-        let with_defaults =
-            |defaults: &Pairs| defaults.clone().into_iter().chain(pairs.clone()).collect();
+        let with_defaults = |defaults: &SlurmKeyValuePairs| {
+            defaults.clone().into_iter().chain(pairs.clone()).collect()
+        };
         match first.as_str() {
             "nodename" if is_default => self.node_defaults = with_defaults(&self.node_defaults),
             "nodename" => self.add_nodes(&name, &with_defaults(&self.node_defaults), builder)?,
@@ -80,9 +82,9 @@ impl SlurmConfReader {
     fn add_nodes(
         &mut self,
         list: &str,
-        pairs: &Pairs,
+        pairs: &SlurmKeyValuePairs,
         builder: &mut InventoryBuilder,
-    ) -> InventoryResult {
+    ) -> InventoryParseResult {
         if pairs.get("state").is_some_and(|state| state.eq_ignore_ascii_case("future")) {
             builder.warn(format!("{list:.63} is left out: its State is FUTURE"));
             return Ok(());
@@ -110,7 +112,7 @@ impl SlurmConfReader {
         Ok(())
     }
 
-    fn add_groups(&self, builder: &mut InventoryBuilder) -> InventoryResult {
+    fn add_groups(&self, builder: &mut InventoryBuilder) -> InventoryParseResult {
         let known: std::collections::BTreeSet<&String> = self.nodes.iter().collect();
         let mut sets = BTreeMap::<&str, Vec<String>>::new();
         for (line, group, pairs) in self.sets.iter().chain(&self.partitions) {

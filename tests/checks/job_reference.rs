@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 use tiebeam::cli::args::{example_command_line, job_params};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param};
 use tiebeam_proto::Kind;
 
 const PAGE: &str = "../daemon/docs/job-reference.md";
@@ -44,7 +44,7 @@ fn parameter_row(param: &Param) -> String {
         notes.push("required".to_owned());
     }
     notes.extend(param.substitutes.iter().map(|other| format!("or `{other}`")));
-    if param.secrecy != Secrecy::Open {
+    if param.secrecy != JobParamRedaction::Open {
         notes.push("secret".to_owned());
     }
     let about = escape(param.about).replace('|', "\\|");

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use tiebeam_core::fixture;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{
-    Body, JobPlan, Proposal, RaftProposalHeader, SingleEntryJobProposal, Submission,
+    Body, JobPlan, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigTree, State, config_validation, job_call_validation};
-use tiebeam_jobs::world_traits::DerivedSecret;
-use tiebeam_jobs::world_traits::stub;
-use tiebeam_jobs::world_traits::{ClusterAccess, HistoryAccess, SecretsAccess};
+use tiebeam_jobs::environment_traits::DerivedSecret;
+use tiebeam_jobs::environment_traits::stub;
+use tiebeam_jobs::environment_traits::{ClusterAccess, HistoryAccess, SecretsAccess};
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
@@ -109,7 +109,7 @@ fn apply(
 ) -> bool {
     let declaration = &tiebeam_jobs::find_job(ask.job).expect("a job").declaration;
     let (params, plan) = planned;
-    let submission = Submission {
+    let submission = JobSubmission {
         start: None,
         name: declaration.name.into(),
         kind: declaration.kind,

@@ -18,7 +18,7 @@ use args::{global_options, normalise_argv};
 use clap::error::{ContextKind, ContextValue};
 use output::cli_error::CliError;
 use output::exit_status::CliExitStatus;
-use output::screen::{OutputSettings, print_stderr};
+use output::output_settings::{OutputSettings, print_stderr};
 use output::{list_formats, progress_bar};
 use session::CliSession;
 use std::process::ExitCode;

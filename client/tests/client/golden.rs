@@ -9,7 +9,7 @@ use tiebeam::cli::commands::{
     cancel, completion, config, devices, file, follow, help, history, jobs, login, result_printer,
     show, start, status, verify, wait, what_happened,
 };
-use tiebeam::cli::output::screen::OutputSettings;
+use tiebeam::cli::output::output_settings::OutputSettings;
 use tiebeam::cli::output::{config_diff, job_status};
 use tiebeam::{Cancelled, Error, ErrorCode, RpcError};
 

@@ -5,7 +5,7 @@
 //! configuration is full.
 
 use crate::config_path::ConfigPath;
-use crate::config_tree::{ConfigTree, TreeError};
+use crate::config_tree::{ConfigTree, ConfigTreeError};
 use crate::feature_level;
 use crate::replicated_state::State;
 use serde_json::Value;
@@ -38,7 +38,7 @@ impl State {
         config: &ConfigTree,
         path: &ConfigPath,
         value: &Value,
-    ) -> Result<ConfigTree, TreeError> {
+    ) -> Result<ConfigTree, ConfigTreeError> {
         let changed = config.set(path, value, self.revision + 1)?;
         let bytes = changed.size_bytes();
         if bytes <= CONFIG_LIMITS.1 || changed.hash() == config.hash() {
@@ -50,7 +50,7 @@ impl State {
         {
             return Ok(changed);
         }
-        Err(TreeError::TreeTooLarge(bytes))
+        Err(ConfigTreeError::TreeTooLarge(bytes))
     }
 }
 

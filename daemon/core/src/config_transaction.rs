@@ -2,7 +2,7 @@
 //! yields a [`JobPlan`].
 
 use crate::config_path::ConfigPath;
-use crate::config_tree::{self, ConfigTree, TreeError};
+use crate::config_tree::{self, ConfigTree, ConfigTreeError};
 use crate::config_validation::ConfigViolation;
 use crate::membership::MemberChange;
 use crate::raft_proposal::{ConfigPathRead, DerivedSecretRef, JobPlan, PlannedStateWrite};
@@ -95,14 +95,14 @@ impl ConfigDraft {
 
     /// Sets the value at `path`. A `$sealed` key (an encrypted secret) in the value may only come
     /// from `encode_sealed_secret`.
-    pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), TreeError> {
+    pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), ConfigTreeError> {
         self.config = self.base.config_with_value_if_fits(&self.config, path, &value)?;
         self.writes.push(PlannedStateWrite::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }
 
     /// Removes `path` from the configuration.
-    pub fn remove(&mut self, path: &ConfigPath) -> Result<(), TreeError> {
+    pub fn remove(&mut self, path: &ConfigPath) -> Result<(), ConfigTreeError> {
         self.config = self.config.without_path(path, self.base.revision + 1)?;
         self.writes.push(PlannedStateWrite::Remove { path: path.as_str().to_owned() });
         Ok(())

@@ -15,7 +15,7 @@ mod redacted;
 mod stored_form;
 
 use crate::config_path::{ConfigPath, can_round_trip_json};
-pub use error::TreeError;
+pub use error::ConfigTreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 pub(crate) use redacted::RedactedConfigNode;
@@ -37,12 +37,12 @@ pub const SEALED: &str = "$sealed";
 pub type Hash = [u8; 32];
 
 /// The key of a child in a map node.
-pub type Name = Arc<str>;
+pub type ConfigMapKey = Arc<str>;
 
 /// A node of the configuration tree. Nodes are equal if their hashes and revisions are equal.
 #[derive(Clone, Debug)]
 pub enum ConfigNode {
-    Map(MapNode),
+    Map(ConfigMapNode),
     /// Any value other than a map.
     Leaf(ConfigLeaf),
 }
@@ -60,8 +60,8 @@ pub struct ConfigLeaf {
 
 /// An inner node of the configuration tree.
 #[derive(Clone, Debug, PartialEq)]
-pub struct MapNode {
-    children: MapChildren,
+pub struct ConfigMapNode {
+    children: ConfigMapChildren,
     /// The revision of the last change at or below this map.
     pub revision: u64,
     hash: Hash,
@@ -69,14 +69,14 @@ pub struct MapNode {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum MapChildren {
-    Narrow(OrdMap<Name, Arc<ConfigNode>>),
+enum ConfigMapChildren {
+    Narrow(OrdMap<ConfigMapKey, Arc<ConfigNode>>),
     Wide { buckets: OrdMap<u8, ConfigChildBucket>, count: usize },
 }
 
 #[derive(Clone, Debug, Default)]
 struct ConfigChildBucket {
-    children: OrdMap<Name, Arc<ConfigNode>>,
+    children: OrdMap<ConfigMapKey, Arc<ConfigNode>>,
     hash: Hash,
 }
 
@@ -93,7 +93,7 @@ impl PartialEq for ConfigNode {
 }
 
 /// A child that differs between two maps: its name, its old node and its new node.
-pub type ChildDiff = (Name, Option<Arc<ConfigNode>>, Option<Arc<ConfigNode>>);
+pub type ConfigChildDiff = (ConfigMapKey, Option<Arc<ConfigNode>>, Option<Arc<ConfigNode>>);
 
 impl ConfigNode {
     /// The hash of the content.
@@ -154,7 +154,7 @@ impl ConfigNode {
         self.leaf_child_value(name)?.as_str()
     }
 
-    pub fn as_map(&self) -> Option<&MapNode> {
+    pub fn as_map(&self) -> Option<&ConfigMapNode> {
         match self {
             ConfigNode::Map(map) => Some(map),
             ConfigNode::Leaf(_) => None,
@@ -179,12 +179,12 @@ pub fn encode_sealed_secret(text: &str, digest: &str) -> Value {
     json!({ SEALED: [text, digest] })
 }
 
-impl MapNode {
+impl ConfigMapNode {
     /// The children in the order of their names.
-    pub fn iter(&self) -> Box<dyn Iterator<Item = (&Name, &Arc<ConfigNode>)> + '_> {
+    pub fn iter(&self) -> Box<dyn Iterator<Item = (&ConfigMapKey, &Arc<ConfigNode>)> + '_> {
         match &self.children {
-            MapChildren::Narrow(children) => Box::new(children.iter()),
-            MapChildren::Wide { buckets, .. } => {
+            ConfigMapChildren::Narrow(children) => Box::new(children.iter()),
+            ConfigMapChildren::Wide { buckets, .. } => {
                 let mut all: Vec<_> = buckets.values().flat_map(|b| b.children.iter()).collect();
                 all.sort_by(|a, b| a.0.cmp(b.0));
                 Box::new(all.into_iter())
@@ -193,13 +193,16 @@ impl MapNode {
     }
 
     /// The children that differ in `other`, sorted by name. Shared subtrees are skipped.
-    pub fn changed_children(&self, other: &MapNode) -> Vec<ChildDiff> {
+    pub fn changed_children(&self, other: &ConfigMapNode) -> Vec<ConfigChildDiff> {
         let mut found = Vec::new();
         match (&self.children, &other.children) {
-            (MapChildren::Narrow(old), MapChildren::Narrow(new)) => {
+            (ConfigMapChildren::Narrow(old), ConfigMapChildren::Narrow(new)) => {
                 diff_children(old, new, &mut found)
             }
-            (MapChildren::Wide { buckets: old, .. }, MapChildren::Wide { buckets: new, .. }) => {
+            (
+                ConfigMapChildren::Wide { buckets: old, .. },
+                ConfigMapChildren::Wide { buckets: new, .. },
+            ) => {
                 let empty = OrdMap::new();
                 for item in old.diff(new) {
                     match item {
@@ -214,7 +217,8 @@ impl MapNode {
                 }
             }
             _ => {
-                let all = |map: &MapNode| map.iter().map(|(n, c)| (n.clone(), c.clone())).collect();
+                let all =
+                    |map: &ConfigMapNode| map.iter().map(|(n, c)| (n.clone(), c.clone())).collect();
                 diff_children(&all(self), &all(other), &mut found);
             }
         }
@@ -225,8 +229,8 @@ impl MapNode {
     /// The child of this name.
     pub fn get(&self, name: &str) -> Option<&Arc<ConfigNode>> {
         match &self.children {
-            MapChildren::Narrow(children) => children.get(name),
-            MapChildren::Wide { buckets, .. } => {
+            ConfigMapChildren::Narrow(children) => children.get(name),
+            ConfigMapChildren::Wide { buckets, .. } => {
                 buckets.get(&bucket_index(name))?.children.get(name)
             }
         }
@@ -235,8 +239,8 @@ impl MapNode {
     /// The number of children.
     pub fn len(&self) -> usize {
         match &self.children {
-            MapChildren::Narrow(children) => children.len(),
-            MapChildren::Wide { count, .. } => *count,
+            ConfigMapChildren::Narrow(children) => children.len(),
+            ConfigMapChildren::Wide { count, .. } => *count,
         }
     }
 
@@ -245,39 +249,47 @@ impl MapNode {
         self.len() == 0
     }
 
-    fn from_children(children: OrdMap<Name, Arc<ConfigNode>>, revision: u64) -> MapNode {
+    fn from_children(
+        children: OrdMap<ConfigMapKey, Arc<ConfigNode>>,
+        revision: u64,
+    ) -> ConfigMapNode {
         let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.size_bytes()).sum::<usize>();
         let children = if children.len() > NARROW_MAX {
             split_into_buckets(children)
         } else {
-            MapChildren::Narrow(children)
+            ConfigMapChildren::Narrow(children)
         };
         let hash = children.hash();
-        MapNode { children, revision, hash, bytes }
+        ConfigMapNode { children, revision, hash, bytes }
     }
 
     /// This map with `name` set to `child` or removed.
-    fn with_child(&self, name: &str, child: Option<Arc<ConfigNode>>, revision: u64) -> MapNode {
+    fn with_child(
+        &self,
+        name: &str,
+        child: Option<Arc<ConfigNode>>,
+        revision: u64,
+    ) -> ConfigMapNode {
         let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
         let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.size_bytes());
         let children = self.children.with_child(name, child);
         let hash = children.hash();
-        MapNode { children, revision, hash, bytes: self.bytes - old + new }
+        ConfigMapNode { children, revision, hash, bytes: self.bytes - old + new }
     }
 }
 
-impl MapChildren {
-    fn with_child(&self, name: &str, child: Option<Arc<ConfigNode>>) -> MapChildren {
+impl ConfigMapChildren {
+    fn with_child(&self, name: &str, child: Option<Arc<ConfigNode>>) -> ConfigMapChildren {
         match self {
-            MapChildren::Narrow(children) => {
+            ConfigMapChildren::Narrow(children) => {
                 let children = set_child(children, name, child);
                 if children.len() > NARROW_MAX {
                     split_into_buckets(children)
                 } else {
-                    MapChildren::Narrow(children)
+                    ConfigMapChildren::Narrow(children)
                 }
             }
-            MapChildren::Wide { buckets, count } => {
+            ConfigMapChildren::Wide { buckets, count } => {
                 let key = bucket_index(name);
                 let before = buckets.get(&key).map_or(0, |bucket| bucket.children.len());
                 let children = set_child(
@@ -298,7 +310,7 @@ impl MapChildren {
                 if count <= NARROW_MAX {
                     merge_buckets(&buckets)
                 } else {
-                    MapChildren::Wide { buckets, count }
+                    ConfigMapChildren::Wide { buckets, count }
                 }
             }
         }
@@ -306,8 +318,8 @@ impl MapChildren {
 
     fn hash(&self) -> Hash {
         match self {
-            MapChildren::Narrow(children) => hash_children(b"map\0", children),
-            MapChildren::Wide { buckets, .. } => {
+            ConfigMapChildren::Narrow(children) => hash_children(b"map\0", children),
+            ConfigMapChildren::Wide { buckets, .. } => {
                 let mut hasher = Sha256::new_with_prefix(b"wide\0");
                 for (key, bucket) in buckets {
                     hasher.update([*key]);
@@ -320,9 +332,9 @@ impl MapChildren {
 }
 
 fn diff_children(
-    old: &OrdMap<Name, Arc<ConfigNode>>,
-    new: &OrdMap<Name, Arc<ConfigNode>>,
-    found: &mut Vec<ChildDiff>,
+    old: &OrdMap<ConfigMapKey, Arc<ConfigNode>>,
+    new: &OrdMap<ConfigMapKey, Arc<ConfigNode>>,
+    found: &mut Vec<ConfigChildDiff>,
 ) {
     found.extend(old.diff(new).map(|item| match item {
         DiffItem::Add(name, new) => (name.clone(), None, Some(new.clone())),
@@ -334,10 +346,10 @@ fn diff_children(
 }
 
 fn set_child(
-    children: &OrdMap<Name, Arc<ConfigNode>>,
+    children: &OrdMap<ConfigMapKey, Arc<ConfigNode>>,
     name: &str,
     child: Option<Arc<ConfigNode>>,
-) -> OrdMap<Name, Arc<ConfigNode>> {
+) -> OrdMap<ConfigMapKey, Arc<ConfigNode>> {
     let mut children = children.clone();
     match child {
         Some(node) => match children.get_mut(name) {
@@ -351,9 +363,9 @@ fn set_child(
     children
 }
 
-fn split_into_buckets(children: OrdMap<Name, Arc<ConfigNode>>) -> MapChildren {
+fn split_into_buckets(children: OrdMap<ConfigMapKey, Arc<ConfigNode>>) -> ConfigMapChildren {
     let count = children.len();
-    let mut parts: std::collections::BTreeMap<u8, OrdMap<Name, Arc<ConfigNode>>> =
+    let mut parts: std::collections::BTreeMap<u8, OrdMap<ConfigMapKey, Arc<ConfigNode>>> =
         Default::default();
     for (name, node) in children {
         parts.entry(bucket_index(&name)).or_default().insert(name, node);
@@ -364,11 +376,11 @@ fn split_into_buckets(children: OrdMap<Name, Arc<ConfigNode>>) -> MapChildren {
             (key, ConfigChildBucket { hash: hash_children(b"bucket\0", &children), children })
         })
         .collect();
-    MapChildren::Wide { buckets, count }
+    ConfigMapChildren::Wide { buckets, count }
 }
 
-fn merge_buckets(buckets: &OrdMap<u8, ConfigChildBucket>) -> MapChildren {
-    MapChildren::Narrow(
+fn merge_buckets(buckets: &OrdMap<u8, ConfigChildBucket>) -> ConfigMapChildren {
+    ConfigMapChildren::Narrow(
         buckets
             .values()
             .flat_map(|bucket| bucket.children.iter().map(|(n, c)| (n.clone(), c.clone())))
@@ -387,7 +399,7 @@ fn bucket_index(name: &str) -> u8 {
     (folded ^ (folded >> 8)) as u8
 }
 
-fn hash_children(prefix: &[u8], children: &OrdMap<Name, Arc<ConfigNode>>) -> Hash {
+fn hash_children(prefix: &[u8], children: &OrdMap<ConfigMapKey, Arc<ConfigNode>>) -> Hash {
     let mut hasher = Sha256::new_with_prefix(prefix);
     for (name, node) in children {
         hasher.update((name.len() as u64).to_le_bytes());
@@ -418,7 +430,9 @@ impl Default for ConfigTree {
 impl ConfigTree {
     /// The empty tree.
     pub fn new() -> ConfigTree {
-        ConfigTree { root: Arc::new(ConfigNode::Map(MapNode::from_children(OrdMap::new(), 0))) }
+        ConfigTree {
+            root: Arc::new(ConfigNode::Map(ConfigMapNode::from_children(OrdMap::new(), 0))),
+        }
     }
 
     /// The root's hash, which identifies the configuration's content.
@@ -462,7 +476,7 @@ impl ConfigTree {
         path: &ConfigPath,
         value: &Value,
         revision: u64,
-    ) -> Result<ConfigTree, TreeError> {
+    ) -> Result<ConfigTree, ConfigTreeError> {
         let names: Vec<_> = path.segments().collect();
         let old = self.get(path);
         let node = build_node(path, names.len(), value, old, revision)?;
@@ -470,7 +484,7 @@ impl ConfigTree {
             return Ok(self.clone());
         }
         if names.is_empty() && node.as_map().is_none() {
-            return Err(TreeError::Root);
+            return Err(ConfigTreeError::Root);
         }
         Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
     }
@@ -481,20 +495,24 @@ impl ConfigTree {
         &self,
         path: &ConfigPath,
         revision: u64,
-    ) -> Result<ConfigTree, TreeError> {
+    ) -> Result<ConfigTree, ConfigTreeError> {
         let Some(map) = self.get(path).and_then(|node| node.as_map()) else {
             return Ok(self.clone());
         };
-        let node = Arc::new(ConfigNode::Map(MapNode { revision, ..map.clone() }));
+        let node = Arc::new(ConfigNode::Map(ConfigMapNode { revision, ..map.clone() }));
         let names: Vec<_> = path.segments().collect();
         Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
     }
 
     /// Returns the tree without `path`, or the same tree if the path does not exist.
-    pub fn without_path(&self, path: &ConfigPath, revision: u64) -> Result<ConfigTree, TreeError> {
+    pub fn without_path(
+        &self,
+        path: &ConfigPath,
+        revision: u64,
+    ) -> Result<ConfigTree, ConfigTreeError> {
         let names: Vec<_> = path.segments().collect();
         if names.is_empty() {
-            return Err(TreeError::Root);
+            return Err(ConfigTreeError::Root);
         }
         if self.get(path).is_none() {
             return Ok(self.clone());
@@ -510,27 +528,27 @@ fn build_node(
     value: &Value,
     old: Option<&Arc<ConfigNode>>,
     revision: u64,
-) -> Result<Arc<ConfigNode>, TreeError> {
+) -> Result<Arc<ConfigNode>, ConfigTreeError> {
     // Nesting inside a list counts too, because a snapshot that is too deep cannot be read back.
     let in_list = |levels| value.is_array() && !can_round_trip_json(value, levels);
     if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
-        return Err(TreeError::TooDeep(at.clone()));
+        return Err(ConfigTreeError::TooDeep(at.clone()));
     }
     let object = value.as_object().filter(|_| sealed_digest(value).is_none());
     let Some(object) = object else {
         let leaf = new_leaf(value.clone(), revision);
         if leaf.bytes > CONFIG_LIMITS.0 {
-            return Err(TreeError::ValueTooLarge(at.clone(), leaf.bytes));
+            return Err(ConfigTreeError::ValueTooLarge(at.clone(), leaf.bytes));
         }
         return Ok(reuse_if_equal(ConfigNode::Leaf(leaf), old));
     };
     let mut children = OrdMap::new();
     for (name, value) in object {
         if name.is_empty() || name.chars().any(char::is_control) {
-            return Err(TreeError::BadName(at.clone()));
+            return Err(ConfigTreeError::BadName(at.clone()));
         }
         if name == SEALED {
-            return Err(TreeError::Reserved(at.clone()));
+            return Err(ConfigTreeError::Reserved(at.clone()));
         }
         let old = old.and_then(|old| old.as_map()?.get(name));
         children.insert(
@@ -538,7 +556,7 @@ fn build_node(
             build_node(&at.child(name), depth + 1, value, old, revision)?,
         );
     }
-    Ok(reuse_if_equal(ConfigNode::Map(MapNode::from_children(children, revision)), old))
+    Ok(reuse_if_equal(ConfigNode::Map(ConfigMapNode::from_children(children, revision)), old))
 }
 
 fn reuse_if_equal(node: ConfigNode, old: Option<&Arc<ConfigNode>>) -> Arc<ConfigNode> {
@@ -554,18 +572,19 @@ fn replace_subtree(
     depth: usize,
     child: Option<Arc<ConfigNode>>,
     revision: u64,
-) -> Result<Arc<ConfigNode>, TreeError> {
+) -> Result<Arc<ConfigNode>, ConfigTreeError> {
     let Some((first, rest)) = names[depth..].split_first() else {
         return Ok(child.expect("only a set replaces the root"));
     };
     let ConfigNode::Map(map) = &**node else {
         let at = names[..depth].iter().fold(ConfigPath::root(), |at, name| at.child(name));
-        return Err(TreeError::NotAMap(at));
+        return Err(ConfigTreeError::NotAMap(at));
     };
     let below = if rest.is_empty() {
         child
     } else {
-        let empty = || Arc::new(ConfigNode::Map(MapNode::from_children(OrdMap::new(), revision)));
+        let empty =
+            || Arc::new(ConfigNode::Map(ConfigMapNode::from_children(OrdMap::new(), revision)));
         let next = map.get(first).cloned().unwrap_or_else(empty);
         Some(replace_subtree(&next, names, depth + 1, child, revision)?)
     };
@@ -648,18 +667,21 @@ mod tests {
     #[test]
     fn each_limit_has_its_own_error() {
         let tree = ConfigTree::new().set(&p("app/a"), &json!(1), 1).unwrap();
-        assert_eq!(tree.set(&p("app/a/b"), &json!(1), 2), Err(TreeError::NotAMap(p("app/a"))));
-        assert_eq!(tree.set(&ConfigPath::root(), &json!(1), 2), Err(TreeError::Root));
+        assert_eq!(
+            tree.set(&p("app/a/b"), &json!(1), 2),
+            Err(ConfigTreeError::NotAMap(p("app/a")))
+        );
+        assert_eq!(tree.set(&ConfigPath::root(), &json!(1), 2), Err(ConfigTreeError::Root));
         let long = json!("x".repeat(70_000));
-        assert!(matches!(tree.set(&p("app/b"), &long, 2), Err(TreeError::ValueTooLarge(..))));
+        assert!(matches!(tree.set(&p("app/b"), &long, 2), Err(ConfigTreeError::ValueTooLarge(..))));
         let deep = "a/".repeat(40) + "b";
-        assert!(matches!(tree.set(&p(&deep), &json!(1), 2), Err(TreeError::TooDeep(_))));
+        assert!(matches!(tree.set(&p(&deep), &json!(1), 2), Err(ConfigTreeError::TooDeep(_))));
         let lists = |below: usize| (0..below).fold(json!([]), |inner, _| json!([inner]));
         assert!(tree.set(&p("app/c"), &lists(30), 2).is_ok());
-        assert!(matches!(tree.set(&p("app/c"), &lists(31), 2), Err(TreeError::TooDeep(_))));
+        assert!(matches!(tree.set(&p("app/c"), &lists(31), 2), Err(ConfigTreeError::TooDeep(_))));
         assert!(matches!(
             tree.set(&p("app/c"), &json!({"$sealed": 1}), 2),
-            Err(TreeError::Reserved(_))
+            Err(ConfigTreeError::Reserved(_))
         ));
     }
 

@@ -7,7 +7,7 @@
 use crate::config_path::{ConfigPath, path};
 use crate::config_sections;
 use crate::config_tree::{ConfigNode, ConfigTree};
-use crate::replicated_state::Credential;
+use crate::replicated_state::UserPasswordCredential;
 use imbl::OrdMap;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ pub fn is_account_name(text: &str) -> bool {
 pub fn validate_config(
     new: &ConfigTree,
     changes: &[Change],
-    credentials: &OrdMap<Arc<str>, Credential>,
+    credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
     level: u32,
 ) -> Result<(), ConfigViolation> {
     let touched: BTreeSet<String> =
@@ -164,7 +164,7 @@ fn check_user(
 /// does not give an operator a way to log in.
 pub fn administrators(
     tree: &ConfigTree,
-    credentials: &OrdMap<Arc<str>, Credential>,
+    credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
 ) -> Vec<String> {
     let in_exaadm = |user: &ConfigNode| {
         let more = user.leaf_child_value("additional_groups").and_then(Value::as_array);
@@ -185,7 +185,7 @@ pub fn administrators(
 
 fn check_administrators(
     tree: &ConfigTree,
-    credentials: &OrdMap<Arc<str>, Credential>,
+    credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
 ) -> Result<(), ConfigViolation> {
     let root = path(&["users", "root"]);
     let root_enabled = tree.redacted_value(&root.child("login_enabled")) == Some(Value::Bool(true));

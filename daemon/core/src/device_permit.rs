@@ -1,12 +1,12 @@
 //! Permits, which authorize specific actions on specific devices.
 //!
 //! When a call is admitted, the permits that authorize it are stored in the call's
-//! [`JobDeviceAuthorization`]. The actions and devices of a permit never change. When the log entry
-//! is applied, the state machine checks that one of those permits is still valid and counts one use
-//! of it, so two masters cannot both spend the same remaining use.
+//! [`JobPermitsAndDeviceAction`]. The actions and devices of a permit never change. When the log
+//! entry is applied, the state machine checks that one of those permits is still valid and counts
+//! one use of it, so two masters cannot both spend the same remaining use.
 
 use crate::credential_expiry::ClusterAndWallTime;
-use crate::device_action::JobDeviceAuthorization;
+use crate::device_action::JobPermitsAndDeviceAction;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -106,7 +106,7 @@ impl State {
     pub(crate) fn find_covering_permit(
         &self,
         user: &str,
-        scope: &JobDeviceAuthorization,
+        scope: &JobPermitsAndDeviceAction,
     ) -> Option<u64> {
         let covering = self.valid_user_permits(user, self.last_entry_time());
         let covering = covering.filter(|(id, _)| scope.permits.contains(id));

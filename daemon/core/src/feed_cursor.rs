@@ -10,7 +10,7 @@ pub const SECTION: &str = "feeds";
 
 /// The master's report that a feed's receiver has accepted records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FeedCursorMoved {
+pub struct AdvanceFeedCursorProposal {
     /// The feed's name.
     pub feed: String,
     /// The feed has delivered every record up to this number.
@@ -31,7 +31,7 @@ impl State {
 
     pub(crate) fn apply_feed_cursor(
         &mut self,
-        FeedCursorMoved { feed, cursor }: &FeedCursorMoved,
+        AdvanceFeedCursorProposal { feed, cursor }: &AdvanceFeedCursorProposal,
     ) -> ApplyResult {
         let all = self.fed.update(feed.clone(), self.feed_cursor(feed).max(*cursor)).into_iter();
         self.fed = all

@@ -3,9 +3,10 @@
 //! production code calls this module.
 
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
-use crate::initial_state::Genesis;
+use crate::initial_state::InitialClusterParams;
 use crate::raft_proposal::{
-    Body, CommandEnded, CommandRunIntent, Proposal, RaftProposalHeader, RequiredRights, Submission,
+    Body, CommandEnded, CommandRunIntent, JobSubmission, Proposal, RaftProposalHeader,
+    RequiredRights,
 };
 use crate::replicated_state::State;
 use std::sync::Arc;
@@ -14,8 +15,8 @@ use tiebeam_proto::record::{Archived, CommandRecord, Mode};
 use tiebeam_proto::time::Time;
 
 /// The initial values of a cluster with node 11.
-pub fn sample_genesis() -> Genesis {
-    Genesis {
+pub fn sample_genesis() -> InitialClusterParams {
+    InitialClusterParams {
         cluster_id: "c".into(),
         cluster_name: "c".into(),
         node: (11, "n11".into(), "127.0.0.11:20003".into()),
@@ -38,8 +39,8 @@ pub fn single_node_state() -> State {
 ///
 /// # Panics
 /// If the user `admin` does not exist.
-pub fn config_set_submission(state: &State) -> Submission {
-    Submission {
+pub fn config_set_submission(state: &State) -> JobSubmission {
+    JobSubmission {
         start: None,
         name: "config_set".into(),
         kind: Kind::Modify,
@@ -75,7 +76,7 @@ pub fn command_ended_entry(result: &str) -> Body {
 /// The intent entry of job 1 for the command `run-n<node>` on this node.
 pub fn command_intent_entry(node: u32) -> Body {
     Body::Intent(CommandRunIntent {
-        terms: crate::device_action::DeviceRequestPolicy::default(),
+        terms: crate::device_action::DeviceCommandFlags::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,

@@ -16,7 +16,7 @@ pub enum ClusterSettingType {
 
 /// The definition of a cluster-wide setting.
 #[derive(Clone, Copy, Debug)]
-pub struct Setting {
+pub struct ClusterSettingDeclaration {
     pub section: &'static str,
     /// The setting's name within its section.
     pub key: &'static str,
@@ -27,57 +27,57 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 8] = [
-    Setting {
+pub const SETTINGS: [ClusterSettingDeclaration; 8] = [
+    ClusterSettingDeclaration {
         section: "history",
         key: "bytes_max",
         kind: ClusterSettingType::Int(0, 1 << 50),
         default: "0",
         about: "Bytes of the history; a node's own bound holds if it is less; 0: only that one",
     },
-    Setting {
+    ClusterSettingDeclaration {
         section: "history",
         key: "reads_keep_count",
         kind: ClusterSettingType::Int(100, 1_000_000_000),
         default: "100000",
         about: "How many records of reads are kept, the newest ones; older ones are pruned",
     },
-    Setting {
+    ClusterSettingDeclaration {
         section: "history",
         key: "reads_keep_days",
         kind: ClusterSettingType::Int(1, 365),
         default: "7",
         about: "After how many days, by cluster time, records of reads are pruned, however few",
     },
-    Setting {
+    ClusterSettingDeclaration {
         section: "jobs",
         key: "commit_wait_ms",
         kind: ClusterSettingType::Int(0, 60_000),
         default: "1000",
         about: "How long, in milliseconds, a change waits for members that have not applied it",
     },
-    Setting {
+    ClusterSettingDeclaration {
         section: "jobs",
         key: "deadline_s",
         kind: ClusterSettingType::Int(1, 86_400),
         default: "60",
         about: "Deadline, in seconds, of configuration and read jobs that name none",
     },
-    Setting {
+    ClusterSettingDeclaration {
         section: "login",
         key: "password_chars_min",
         kind: ClusterSettingType::Int(1, 128),
         default: "1",
         about: "Characters that a new password must have; one with fewer than 12 gets a warning",
     },
-    Setting {
+    ClusterSettingDeclaration {
         section: "login",
         key: "token_ttl_s",
         kind: ClusterSettingType::Int(60, 86_400),
         default: "28800",
         about: "How long, in seconds, a token of user_login is good when the caller does not say",
     },
-    Setting {
+    ClusterSettingDeclaration {
         section: "ssl",
         key: "cert_verify",
         kind: ClusterSettingType::Word(&["none", "optional", "required"]),
@@ -96,9 +96,12 @@ pub enum ClusterSettingError {
     Value(String, String),
 }
 
-impl Setting {
+impl ClusterSettingDeclaration {
     /// The setting of this name.
-    pub fn find(section: &str, key: &str) -> Result<&'static Setting, ClusterSettingError> {
+    pub fn find(
+        section: &str,
+        key: &str,
+    ) -> Result<&'static ClusterSettingDeclaration, ClusterSettingError> {
         SETTINGS
             .iter()
             .find(|setting| setting.section == section && setting.key == key)
@@ -166,14 +169,16 @@ impl Setting {
 
 /// An integer setting's value, in a configuration that was validated.
 pub fn integer_setting(config: &ConfigTree, section: &str, key: &str) -> u64 {
-    let setting = Setting::find(section, key).expect("the program asks for its own settings");
+    let setting = ClusterSettingDeclaration::find(section, key)
+        .expect("the program asks for its own settings");
     let value = setting.value_in(config).as_u64();
     value.or_else(|| setting.default_value().as_u64()).unwrap_or(0)
 }
 
 /// The value of a setting of type `ClusterSettingType::Word`.
 pub fn string_setting(config: &ConfigTree, section: &str, key: &str) -> String {
-    let setting = Setting::find(section, key).expect("the program asks for its own settings");
+    let setting = ClusterSettingDeclaration::find(section, key)
+        .expect("the program asks for its own settings");
     setting.value_in(config).as_str().unwrap_or_default().to_owned()
 }
 
@@ -187,6 +192,6 @@ mod tests {
             setting.validate_value(&setting.default_value()).unwrap();
             assert_eq!(setting.value_in(&ConfigTree::new()), setting.default_value());
         }
-        assert!(Setting::find("jobs", "nonsense").is_err());
+        assert!(ClusterSettingDeclaration::find("jobs", "nonsense").is_err());
     }
 }

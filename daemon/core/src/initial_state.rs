@@ -1,9 +1,11 @@
 //! The initial State of a cluster, which `tiebeamd init` creates.
 
 use crate::config_path::path;
-use crate::config_tree::{ConfigTree, TreeError};
+use crate::config_tree::{ConfigTree, ConfigTreeError};
 use crate::config_validation::BUILT_IN_GROUPS;
-use crate::replicated_state::{ClusterIdentity, Credential, FEATURE_LEVEL, FORMAT, Member, State};
+use crate::replicated_state::{
+    ClusterIdentity, FEATURE_LEVEL, FORMAT, Member, State, UserPasswordCredential,
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::time::Time;
@@ -12,7 +14,7 @@ use tiebeam_proto::time::Time;
 pub const GENESIS: (u64, u64) = (1, 1);
 
 #[derive(Clone, Debug)]
-pub struct Genesis {
+pub struct InitialClusterParams {
     /// The cluster's id, made at random.
     pub cluster_id: String,
     /// The cluster's name.
@@ -42,7 +44,7 @@ pub fn user_config_entry(id: i64, group: &str, additional: &[String]) -> Value {
 
 impl State {
     /// The State at index 1: one member, the built-in groups, users `root` and `admin`.
-    pub fn from_genesis(genesis: &Genesis) -> Result<State, TreeError> {
+    pub fn from_genesis(genesis: &InitialClusterParams) -> Result<State, ConfigTreeError> {
         let g = genesis;
         let (node, name, address) = (&g.node.0, &g.node.1, &g.node.2);
         let groups: serde_json::Map<String, Value> = BUILT_IN_GROUPS
@@ -78,7 +80,10 @@ impl State {
             joining: false,
             since: 0,
         };
-        let admin = Credential { hash: Some(g.admin_hash.clone()), ..Credential::default() };
+        let admin = UserPasswordCredential {
+            hash: Some(g.admin_hash.clone()),
+            ..UserPasswordCredential::default()
+        };
         Ok(State {
             format: FORMAT,
             feature_level: FEATURE_LEVEL,

@@ -3,7 +3,7 @@
 //! A declaration is static, and apply never reads it. Values that depend on it are computed at
 //! submission and stored in the log entry.
 
-use crate::device_action::JobDeviceAuthorization;
+use crate::device_action::JobPermitsAndDeviceAction;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use serde_json::{Map, Value, json};
@@ -93,7 +93,7 @@ impl ParamType {
 
 /// The extent to which a record hides a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Secrecy {
+pub enum JobParamRedaction {
     /// The record shows the value.
     Open,
     /// The record shows `{"secret": "withheld"}`.
@@ -109,7 +109,7 @@ pub struct Param {
     pub kind: ParamType,
     /// Whether the caller must give this parameter.
     pub mandatory: bool,
-    pub secrecy: Secrecy,
+    pub secrecy: JobParamRedaction,
     /// Parameters that may be given instead of this one.
     pub substitutes: &'static [&'static str],
     /// The help text.
@@ -132,7 +132,7 @@ impl Param {
             } else {
                 &[]
             };
-        let secrecy = Secrecy::Open;
+        let secrecy = JobParamRedaction::Open;
         Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings }
     }
 
@@ -145,7 +145,7 @@ impl Param {
 
     /// Sets how records hide the parameter's value.
     #[must_use]
-    pub const fn with_secrecy(self, secrecy: Secrecy) -> Param {
+    pub const fn with_secrecy(self, secrecy: JobParamRedaction) -> Param {
         Param { secrecy, ..self }
     }
 
@@ -166,7 +166,7 @@ pub enum ExecutionMode {
 
 /// The calling user and the time of the call.
 #[derive(Clone, Copy, Debug)]
-pub struct Principal<'a> {
+pub struct CallingUserAndTime<'a> {
     pub user: &'a str,
     /// The current time, for checking permit expiry. State's own clocks do not advance while the
     /// cluster is idle.
@@ -211,10 +211,10 @@ pub struct JobDeclaration {
     pub precheck: fn(&Params) -> Result<(), RpcError>,
     /// Validation against State, such as for an unknown name. It runs after authorization, and not
     /// for a repeated `request_id`. State may change before the job runs.
-    pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
+    pub state_check: fn(&State, CallingUserAndTime<'_>, &Params) -> Result<(), RpcError>,
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
-    pub scope: Option<fn(&State, Principal<'_>, &Params) -> JobDeviceAuthorization>,
+    pub scope: Option<fn(&State, CallingUserAndTime<'_>, &Params) -> JobPermitsAndDeviceAction>,
     /// Whether a job of kind `act` supports `dry_run`. Without this support, a dry run would really
     /// execute the job.
     pub supports_dry_run: bool,
@@ -371,7 +371,7 @@ impl JobDeclaration {
         for param in self.params {
             let mut schema = param.kind.json_schema();
             schema["description"] = json!(param.about);
-            if param.secrecy != Secrecy::Open {
+            if param.secrecy != JobParamRedaction::Open {
                 schema["writeOnly"] = json!(true);
             }
             if !param.strings.is_empty() {

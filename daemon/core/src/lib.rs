@@ -9,10 +9,10 @@
 //! catalogue. Time, ids and random values arrive inside entries. The crate's `clippy.toml` enforces
 //! this. Apply panics on a broken invariant, so that the node stops rather than diverges.
 
-pub mod account_identity;
 pub mod apply;
 pub mod apply_effects;
 pub mod change_propagation;
+pub mod clock_and_edit_notices;
 pub mod config_path;
 pub mod config_sections;
 pub mod config_size_limit;
@@ -35,13 +35,13 @@ pub mod job_declaration;
 pub mod job_scheduling;
 pub mod live_job;
 pub mod membership;
-pub mod node_notice;
 pub mod node_observation;
 pub mod path_lock;
 pub mod raft_proposal;
 pub mod replicated_state;
 pub mod state_snapshot;
 pub mod tree_diff;
+pub mod user_name_reuse;
 
 pub use apply_effects::{ApplyResult, RaftApplyEffect};
 pub use config_path::ConfigPath;

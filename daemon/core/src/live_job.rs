@@ -1,8 +1,8 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
-use crate::device_action::DeviceRequestPolicy;
+use crate::device_action::DeviceCommandFlags;
 use crate::path_lock::JobPathLock;
-use crate::raft_proposal::{RequiredRights, Submission};
+use crate::raft_proposal::{JobSubmission, RequiredRights};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -69,8 +69,8 @@ pub struct JobNodeCommand {
     /// Whether the command's node was removed before the result was known.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    #[serde(default, skip_serializing_if = "DeviceRequestPolicy::is_default")]
-    pub terms: DeviceRequestPolicy,
+    #[serde(default, skip_serializing_if = "DeviceCommandFlags::is_default")]
+    pub terms: DeviceCommandFlags,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub fn parse_job_id(id: &str) -> Option<(u32, u64)> {
 
 impl Job {
     /// Creates a job in the stage `submitted`.
-    pub fn from_submission(submission: &Submission, sequence: u64, clock_us: u64) -> Job {
+    pub fn from_submission(submission: &JobSubmission, sequence: u64, clock_us: u64) -> Job {
         let s = submission.clone();
         let record = JobRecord {
             format: record::FORMAT,

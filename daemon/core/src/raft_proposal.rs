@@ -9,11 +9,11 @@
 //! Bodies are encoded as JSON, because the values are already JSON, fields can be added with
 //! defaults, and entries stay readable.
 
+use crate::clock_and_edit_notices::NodeClockOrConfigEditNotice;
 use crate::config_tree::Hash;
-use crate::device_action::{DeviceRequestPolicy, JobDeviceAuthorization};
+use crate::device_action::{DeviceCommandFlags, JobPermitsAndDeviceAction};
 use crate::device_permit::Permit;
 use crate::membership::{AutomaticMemberStatusChange, JoinToken, MemberChange};
-use crate::node_notice::NodeSelfReport;
 use crate::node_observation::AuditObservationBatch;
 use crate::path_lock::JobPathLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -64,7 +64,7 @@ pub struct RequiredRights {
     pub everyone: bool,
     /// For a job on devices: the requested device action and the permits that cover it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Box<JobDeviceAuthorization>>,
+    pub scope: Option<Box<JobPermitsAndDeviceAction>>,
 }
 
 /// An idempotency key and the digest of the call that used it.
@@ -78,7 +78,7 @@ pub struct IdempotencyKeyAndDigest {
 
 /// A request to run a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Submission {
+pub struct JobSubmission {
     /// The job's name.
     pub name: Arc<str>,
     pub kind: Kind,
@@ -267,7 +267,7 @@ impl JobPlan {
 /// A job whose submission and result are stored in a single log entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SingleEntryJobProposal {
-    pub submission: Submission,
+    pub submission: JobSubmission,
     pub plan: JobPlan,
     /// When each stage was reached.
     pub times: Stages,
@@ -290,8 +290,8 @@ pub struct CommandRunIntent {
     pub deadline_us: u64,
     /// The time at which the master proposed to run the command.
     pub time: Time,
-    #[serde(default, skip_serializing_if = "DeviceRequestPolicy::is_default")]
-    pub terms: DeviceRequestPolicy,
+    #[serde(default, skip_serializing_if = "DeviceCommandFlags::is_default")]
+    pub terms: DeviceCommandFlags,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -361,7 +361,7 @@ macro_rules! bodies {
 
 bodies! {
     /// Adds a job to the queue.
-    Submit(Box<Submission>) = 1,
+    Submit(Box<JobSubmission>) = 1,
     /// A job whose submission and result are both in this log entry.
     RunOnce(Box<SingleEntryJobProposal>) = 2,
     /// The scheduler either acquires a waiting job's locks or declines the job.
@@ -385,7 +385,7 @@ bodies! {
     /// Truncates the history below an index.
     Cut(TruncateHistoryProposal) = 12,
     /// Records a nondeterministic input of a job function.
-    Recorded(RecordedJobInput) = 13,
+    Recorded(MemoizedJobValueProposal) = 13,
     /// A change of a member's status.
     Member(AutomaticMemberStatusChange) = 14,
     /// Replaces an entry that could not be applied. An operator skipped it on all members.
@@ -395,17 +395,17 @@ bodies! {
     /// A step of the rotation of the cluster key.
     Key(ClusterKeyRotationStep) = 17,
     /// A node reports a suspect wall clock or a manual edit of `config/cluster.yaml`.
-    Notice(NodeSelfReport) = 18,
+    Notice(NodeClockOrConfigEditNotice) = 18,
     /// A batch of logins and events that a node observed.
     Told(AuditObservationBatch) = 19,
     /// A request to a device has expired.
     Expire(ExpireDeviceRequestProposal) = 20,
     /// A running job acquires an additional lock, if the lock is free.
-    Acquire(LateJobLockProposal) = 21,
+    Acquire(MidJobLockProposal) = 21,
     /// A deferred job is due.
     Enqueue(crate::deferred_jobs::EnqueueDeferredJob) = 22,
     /// Advances the delivery cursor of a notification feed.
-    Fed(crate::feed_cursor::FeedCursorMoved) = 23,
+    Fed(crate::feed_cursor::AdvanceFeedCursorProposal) = 23,
 }
 
 /// Expires a device request whose result was never reported.
@@ -419,7 +419,7 @@ pub struct ExpireDeviceRequestProposal {
 
 /// A lock that a job needs only for its last steps.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LateJobLockProposal {
+pub struct MidJobLockProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The lock, which the job holds until it ends.
@@ -535,7 +535,7 @@ pub enum ClusterKeyRotationStep {
 /// A nondeterministic input of a job function, stored in the log so that a replay sees the same
 /// value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RecordedJobInput {
+pub struct MemoizedJobValueProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The key of the recorded value.

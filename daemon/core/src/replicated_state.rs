@@ -79,7 +79,7 @@ impl ClusterKeyStatus {
 
 /// A user's password hash and one-time secret. Never part of the configuration tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Credential {
+pub struct UserPasswordCredential {
     /// A PHC string, or a migrated `$5$`/`$6$` hash.
     pub hash: Option<String>,
     /// The hash of a one-time secret, and its expiry time in cluster time.
@@ -89,7 +89,7 @@ pub struct Credential {
     pub one_time_until: Option<Time>,
 }
 
-impl Credential {
+impl UserPasswordCredential {
     /// The hash of the one-time secret, unless that has expired.
     pub fn one_time_hash(&self, now: ClusterAndWallTime) -> Option<&str> {
         let (hash, expires_us) = self.one_time.as_ref()?;
@@ -203,7 +203,7 @@ pub struct State {
     pub shared_key: ClusterKeyStatus,
     /// Suspect and accepted wall clocks, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub clocks: OrdMap<u32, crate::node_notice::SuspectClockOffsets>,
+    pub clocks: OrdMap<u32, crate::clock_and_edit_notices::SuspectClockOffsets>,
     /// For each node, the position of the last applied observation (login or event) from that node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub told: OrdMap<u32, crate::node_observation::ObservationCursor>,
@@ -218,7 +218,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub acts: OrdMap<Arc<str>, Vec<crate::device_action::PastDeviceAction>>,
     /// Password hashes by user.
-    pub credentials: OrdMap<Arc<str>, Credential>,
+    pub credentials: OrdMap<Arc<str>, UserPasswordCredential>,
     /// For each account, the lowest sequence number that its jobs can have. Only accounts that were
     /// created at feature level 9 or later are listed.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]

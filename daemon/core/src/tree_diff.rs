@@ -5,7 +5,7 @@
 //! a separate change.
 
 use crate::config_path::ConfigPath;
-use crate::config_tree::{ConfigNode, ConfigTree, TreeError};
+use crate::config_tree::{ConfigNode, ConfigTree, ConfigTreeError};
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
@@ -50,7 +50,7 @@ pub fn revert_changes(
     tree: &ConfigTree,
     changes: &[Change],
     revision: u64,
-) -> Result<ConfigTree, TreeError> {
+) -> Result<ConfigTree, ConfigTreeError> {
     let mut tree = tree.clone();
     for change in changes.iter().rev() {
         let path = ConfigPath::from_unchecked(&change.path);

@@ -7,7 +7,7 @@ use serde_json::Value;
 const TEXT_CHARS_MAX: usize = 500;
 
 /// The result of a check: a value, null if the check does not apply, or a failure.
-pub type Cell = Result<Value, DeviceCheckFailure>;
+pub type DeviceCheckResult = Result<Value, DeviceCheckFailure>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -85,7 +85,7 @@ pub fn printable_chars(text: &str) -> impl Iterator<Item = char> {
 }
 
 /// The result of a successful check that has no value to report.
-pub fn ok_check_result() -> Cell {
+pub fn ok_check_result() -> DeviceCheckResult {
     Ok("ok".into())
 }
 

@@ -28,7 +28,7 @@ pub struct DeviceEntry {
     pub groups: Vec<String>,
     pub held: Option<DeviceHold>,
     pub host: Option<String>,
-    pub is: MachineIdentity,
+    pub is: HardwareIdentity,
     pub labels: BTreeMap<String, String>,
     pub ladder: Option<Vec<RebootEscalationStep>>,
     look_s: Option<f64>,
@@ -132,7 +132,7 @@ pub struct DeviceTrustPins {
 /// The machine that a BMC claims to manage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MachineIdentity {
+pub struct HardwareIdentity {
     /// The manufacturer.
     pub maker: Option<String>,
     /// The model.
@@ -143,10 +143,10 @@ pub struct MachineIdentity {
     pub uuid: Option<String>,
 }
 
-impl MachineIdentity {
+impl HardwareIdentity {
     /// The identifying fields, as pairs of name and value.
     pub fn identity_fields(&self) -> [(&'static str, Option<&str>); 4] {
-        let MachineIdentity { maker, model, serial, uuid } = self;
+        let HardwareIdentity { maker, model, serial, uuid } = self;
         [("serial", serial), ("uuid", uuid), ("model", model), ("maker", maker)]
             .map(|(name, fact)| (name, fact.as_deref()))
     }
@@ -154,7 +154,7 @@ impl MachineIdentity {
     /// Describes the mismatch if `observed` identifies a different machine. Fields that either side
     /// lacks are ignored. New firmware may change the spelling of maker and model, so those fields
     /// are ignored if the serial number or UUID matches.
-    pub fn describe_mismatch(&self, observed: &MachineIdentity) -> Option<String> {
+    pub fn describe_mismatch(&self, observed: &HardwareIdentity) -> Option<String> {
         let mut is_identified = false;
         for ((name, noted), (_, seen)) in
             self.identity_fields().into_iter().zip(observed.identity_fields())
@@ -229,7 +229,7 @@ pub struct ProbeTarget {
     /// The keys that are trusted.
     pub pins: DeviceTrustPins,
     /// The expected identity of the machine.
-    pub is: MachineIdentity,
+    pub is: HardwareIdentity,
     /// The device's labels, for `{label:...}` placeholders.
     pub labels: BTreeMap<String, String>,
     /// The ports of the device's own `port:` checks.
@@ -439,10 +439,10 @@ mod tests {
 
     #[test]
     fn a_serial_number_or_uuid_decides_which_machine_it_is() {
-        let identity = |facts: &str| -> MachineIdentity {
+        let identity = |facts: &str| -> HardwareIdentity {
             let mut facts = facts.split(',').map(|fact| (!fact.is_empty()).then_some(fact));
             let mut next = || facts.next().flatten().map(str::to_owned);
-            MachineIdentity { maker: next(), model: next(), serial: next(), uuid: next() }
+            HardwareIdentity { maker: next(), model: next(), serial: next(), uuid: next() }
         };
         for (noted, observed, is_same) in [
             ("Acme,X1,S1", "Acme Inc.,X-1,s1", true),

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use tiebeam_core::{ConfigTree, account_identity};
+use tiebeam_core::{ConfigTree, user_name_reuse};
 
 /// A hold (reservation) on a device, as stored in the device's `held` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl DeviceHold {
         // A newer account with the holder's name must not inherit the hold.
         let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
         if let Some(DeviceHold { by, .. }) = personal
-            && account_identity::account_creation_revision(config, by) > Some(node.revision())
+            && user_name_reuse::account_creation_revision(config, by) > Some(node.revision())
         {
             by.push_str(" (deleted)");
         }

@@ -1,7 +1,7 @@
 //! Selects devices by names, ranges, groups, labels and makers. `!` excludes.
 
 use crate::hostlist;
-use crate::registry::RegistrySection;
+use crate::registry::DeviceRegistrySection;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::RpcError;
@@ -13,7 +13,7 @@ const SELECTORS_MAX: usize = 256;
 
 /// Resolves selectors to device names.
 pub struct DeviceSelectorResolver<'a> {
-    devices: &'a RegistrySection,
+    devices: &'a DeviceRegistrySection,
     /// Maps each lower-case name and alias to the device's canonical name.
     names: BTreeMap<String, &'a str>,
     /// The name of the job parameter that error messages refer to.
@@ -49,7 +49,7 @@ pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
 
 impl<'a> DeviceSelectorResolver<'a> {
     /// A selector for the parameter `devices`.
-    pub fn new(devices: &'a RegistrySection) -> DeviceSelectorResolver<'a> {
+    pub fn new(devices: &'a DeviceRegistrySection) -> DeviceSelectorResolver<'a> {
         let names = devices.iter().flat_map(|(name, entry)| {
             let all = json_array_strings(&entry["also"]).chain([name.as_str()]);
             all.map(move |alias| (alias.to_ascii_lowercase(), name.as_str()))
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn selectors_add_up_and_one_unknown_name_refuses_all() {
-        let devices: RegistrySection = serde_json::from_value(json!({
+        let devices: DeviceRegistrySection = serde_json::from_value(json!({
             "n1": {"groups": ["gpu"], "also": ["worker-1"], "is": {"maker": "GIGABYTE"}},
             "n2": {"groups": ["gpu"], "labels": {"rack": "r1"}},
             "n3": {"labels": {"rack": "r12"}},

@@ -1,7 +1,7 @@
 //! Derives a device's state from its checks. A device that does not respond is never reported as
 //! off.
 
-use crate::check_result::{Cell, DeviceCheckFailureKind};
+use crate::check_result::{DeviceCheckFailureKind, DeviceCheckResult};
 use serde::{Deserialize, Serialize};
 
 /// A device's overall state, ordered from worst to best.
@@ -22,8 +22,8 @@ pub enum DeviceState {
 
 /// Derives the state of a device that is not up. `signs` are the results of the ping, port and SSH
 /// checks. Returns `None` if the probe request timed out before the state could be determined.
-pub fn derive_state(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
-    let fault = |cell: &Cell| cell.as_ref().err().map(|failure| failure.fault);
+pub fn derive_state(signs: &[DeviceCheckResult], power: &DeviceCheckResult) -> Option<DeviceState> {
+    let fault = |cell: &DeviceCheckResult| cell.as_ref().err().map(|failure| failure.fault);
     let any = |wanted: DeviceCheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
     let answers = signs.iter().flatten().any(|value| !value.is_null());
     Some(match power.as_ref().ok().and_then(|word| word.as_str()) {

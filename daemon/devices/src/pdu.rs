@@ -25,12 +25,12 @@ pub struct PduConfig {
     /// The OID to which the value `off` is written, if it differs from `oid`.
     off_oid: Option<String>,
     /// The SNMP object that reports the outlet's status, if it differs from `oid`.
-    status: Option<PduStatusObject>,
+    status: Option<PduOutletStatusOidConfig>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a map such as {oid: 1.3.6.1.4.1.9, on: 7, off: 8}")]
-struct PduStatusObject {
+struct PduOutletStatusOidConfig {
     oid: String,
     on: i64,
     off: i64,

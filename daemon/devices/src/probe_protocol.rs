@@ -4,8 +4,8 @@
 //! be newer than the daemon. Fields may therefore only be added, each with a default.
 
 use crate::check_kind::DeviceCheck;
-use crate::check_result::{Cell, DeviceCheckFailure};
-use crate::device_config::{DeviceTrustPins, MachineIdentity, ProbeTarget};
+use crate::check_result::{DeviceCheckFailure, DeviceCheckResult};
+use crate::device_config::{DeviceTrustPins, HardwareIdentity, ProbeTarget};
 use crate::device_state::DeviceState;
 use crate::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use crate::site_program::SiteProgram;
@@ -110,7 +110,7 @@ pub struct SiteProgramGrant {
 }
 
 /// A request to the probe, sent as one line. The response is one line with `number` and a
-/// [`SurveyResult`].
+/// [`DevicePollResult`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DevicePollProbeMessage {
@@ -123,13 +123,13 @@ pub struct DevicePollProbeMessage {
 }
 
 /// The reports by device name, or the failure of the entire probe request.
-pub type SurveyResult = Result<BTreeMap<String, DeviceCheckReport>, DeviceCheckFailure>;
+pub type DevicePollResult = Result<BTreeMap<String, DeviceCheckReport>, DeviceCheckFailure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceCheckReport {
     /// The result of each check.
-    pub cells: BTreeMap<DeviceCheck, Cell>,
+    pub cells: BTreeMap<DeviceCheck, DeviceCheckResult>,
     /// Additional keys for the device's row in the table.
     pub details: Map<String, Value>,
     /// The state, if the check `state` was asked for.
@@ -181,7 +181,7 @@ pub struct BmcSystem {
     /// The system's Redfish id. `None` for the enclosure of a controller that has no systems.
     pub system: Option<String>,
     #[serde(flatten)]
-    pub is: MachineIdentity,
+    pub is: HardwareIdentity,
     /// `on`, `off`, or any other power state as the BMC reports it.
     pub power: Option<String>,
     /// Redfish's health rollup.
@@ -205,7 +205,7 @@ pub struct BmcSystem {
     pub system_id: Option<String>,
     /// Alternative names of maker and model, as used in image metadata.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub alias: Option<MachineIdentity>,
+    pub alias: Option<HardwareIdentity>,
     /// Whether the vendor uses the same software id for different firmware in different machine
     /// models.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

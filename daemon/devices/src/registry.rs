@@ -19,7 +19,7 @@ use tiebeam_proto::RpcError;
 pub use tiebeam_inventory::device_fields::STRING_FIELDS;
 
 /// Entries by name, as they are stored.
-pub type RegistrySection = BTreeMap<String, Value>;
+pub type DeviceRegistrySection = BTreeMap<String, Value>;
 
 /// The base profile, which applies to every device.
 const DEFAULT_PROFILE: &str = "default";
@@ -28,13 +28,13 @@ const DEFAULT_PROFILE: &str = "default";
 #[derive(Clone, Debug, Default)]
 pub struct DeviceRegistry {
     /// Each device's own fields.
-    pub devices: RegistrySection,
+    pub devices: DeviceRegistrySection,
     /// Fields that devices share.
-    pub profiles: RegistrySection,
+    pub profiles: DeviceRegistrySection,
     /// The site-defined programs, which run as checks or device actions.
-    pub programs: RegistrySection,
+    pub programs: DeviceRegistrySection,
     /// The advice rules, which suggest an action for a device's status.
-    pub advice: RegistrySection,
+    pub advice: DeviceRegistrySection,
     /// The credentials, with their secrets still sealed.
     pub credentials: DeviceCredentials,
     /// The vCenters that a device's `host` field may refer to.

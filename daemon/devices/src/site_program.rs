@@ -1,6 +1,6 @@
 //! Site-defined programs that run as checks or actions, and the parsing of their output.
 
-use crate::check_result::{self, Cell, DeviceCheckFailureKind};
+use crate::check_result::{self, DeviceCheckFailureKind, DeviceCheckResult};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 use tiebeam_proto::RpcError;
@@ -56,7 +56,7 @@ pub enum SiteProgramOutputFormat {
 }
 
 /// A program's result, and additional values by name.
-pub type ProgramResult = (Cell, Map<String, Value>);
+pub type SiteProgramCheckResult = (DeviceCheckResult, Map<String, Value>);
 
 impl SiteProgram {
     /// The timeout in seconds. Checks default to 10, which Nagios plug-ins expect.
@@ -90,7 +90,12 @@ impl SiteProgram {
 impl SiteProgramOutputFormat {
     /// Parses a program's exit status and output. `status` is `None` if a signal killed the
     /// program.
-    pub fn parse_output(self, status: Option<i32>, output: &str, errors: &str) -> ProgramResult {
+    pub fn parse_output(
+        self,
+        status: Option<i32>,
+        output: &str,
+        errors: &str,
+    ) -> SiteProgramCheckResult {
         let first = output.lines().next().unwrap_or_default();
         let message = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
         let unreadable =

@@ -1,7 +1,7 @@
 //! A vCenter, and the devices that are its hosts.
 
 use crate::device_config::{
-    BmcConnectionSettings, Device, DeviceEntry, DeviceTrustPins, MachineIdentity, ProbeTarget,
+    BmcConnectionSettings, Device, DeviceEntry, DeviceTrustPins, HardwareIdentity, ProbeTarget,
 };
 use crate::network_address::ValidatedNetworkAddress;
 use crate::registry::{DeviceRegistry, find_entry};
@@ -28,7 +28,7 @@ pub struct VcenterHost {
     /// The host's name in vCenter.
     pub name: String,
     /// UUID and serial number.
-    pub is: MachineIdentity,
+    pub is: HardwareIdentity,
     /// Whether vCenter reaches the host.
     pub is_connected: bool,
     /// Whether the host is in maintenance mode.

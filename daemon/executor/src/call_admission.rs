@@ -12,10 +12,10 @@ use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::deferred_jobs::{self, JobStartWindow};
 use tiebeam_core::idempotency_keys::RequestIdLookup;
 use tiebeam_core::job_call_validation::{self, JobCallOptions};
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Params, Secrecy};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, JobParamRedaction, Params};
 use tiebeam_core::path_lock::{HeldJobLockTable, JobPathLock};
 use tiebeam_core::raft_proposal::{
-    IdempotencyKeyAndDigest, JobPlan, RequiredRights, SingleEntryJobProposal, Submission,
+    IdempotencyKeyAndDigest, JobPlan, JobSubmission, RequiredRights, SingleEntryJobProposal,
 };
 use tiebeam_core::{State, general_settings};
 use tiebeam_proto::limits::REPLANS_MAX;
@@ -163,10 +163,10 @@ impl<F: FaultInjector> AdmittedCall<F> {
         let mut redacted = RedactedParams::default();
         for (name, value) in &self.params {
             let param = self.declaration.find_param(name);
-            let value = match param.map_or(Secrecy::Open, |param| param.secrecy) {
-                Secrecy::Open if !concealed.contains(&name.as_str()) => value.clone(),
-                Secrecy::Password => json!({"secret": "withheld"}),
-                Secrecy::Open | Secrecy::Secret => {
+            let value = match param.map_or(JobParamRedaction::Open, |param| param.secrecy) {
+                JobParamRedaction::Open if !concealed.contains(&name.as_str()) => value.clone(),
+                JobParamRedaction::Password => json!({"secret": "withheld"}),
+                JobParamRedaction::Open | JobParamRedaction::Secret => {
                     redacted.has_commitment = true;
                     json!({"secret": commit(name, &canonical::to_vec(value))?})
                 }
@@ -184,7 +184,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
         (master, term): (u32, u64),
         redacted: RedactedParams,
         inputs: Option<String>,
-    ) -> Submission {
+    ) -> JobSubmission {
         let declaration = self.declaration;
         let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
         let deadline_s =
@@ -192,7 +192,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
         // Without the nonce, a short pruned record could be recovered from its hash by brute force.
         let stores_nonce =
             redacted.has_commitment || state.feature_level >= tiebeam_core::feature_level::RECORDED;
-        Submission {
+        JobSubmission {
             name: Arc::from(declaration.name),
             kind: declaration.kind,
             user: Arc::from(self.user.as_str()),
@@ -233,7 +233,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     /// `finished` are the wall-clock times at which the job function started and returned.
     pub fn build_single_entry_job(
         &self,
-        submission: Submission,
+        submission: JobSubmission,
         mut plan: JobPlan,
         (scheduled, finished): (Time, Time),
     ) -> SingleEntryJobProposal {

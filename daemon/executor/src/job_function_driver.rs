@@ -361,8 +361,8 @@ mod tests {
     use super::*;
     use tiebeam_core::fixture;
     use tiebeam_core::raft_proposal::{
-        Body, CancelJobProposal, ConfigPathRead, PlannedStateWrite, ScheduleJobProposal,
-        SingleEntryJobProposal, Submission,
+        Body, CancelJobProposal, ConfigPathRead, JobSubmission, PlannedStateWrite,
+        ScheduleJobProposal, SingleEntryJobProposal,
     };
 
     const LEADERSHIP: Leadership = Leadership { is_leader: true, term: 1 };
@@ -372,7 +372,7 @@ mod tests {
     fn acting_state() -> State {
         let mut state = fixture::single_node_state();
         let call = fixture::config_set_submission(&state);
-        let call = Submission { kind: Kind::Act, inputs: Some("sealed".into()), ..call };
+        let call = JobSubmission { kind: Kind::Act, inputs: Some("sealed".into()), ..call };
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         fixture::apply_next_entry(
             &mut state,

@@ -192,7 +192,7 @@ mod tests {
         single_node_state,
     };
     use tiebeam_core::raft_proposal::{
-        Body, CommandRunIntent, RecordedJobInput, ScheduleJobProposal,
+        Body, CommandRunIntent, MemoizedJobValueProposal, ScheduleJobProposal,
     };
 
     /// A State in which job 1 runs and has no commands.
@@ -308,7 +308,10 @@ mod tests {
             panic!("it was waited for long enough")
         };
         let value = Value::Null;
-        apply_next_entry(&mut state, Body::Recorded(RecordedJobInput { job: 1, key, value }));
+        apply_next_entry(
+            &mut state,
+            Body::Recorded(MemoizedJobValueProposal { job: 1, key, value }),
+        );
         for node in [
             CommandNodeLiveness::Online,
             CommandNodeLiveness::Offline,

@@ -33,14 +33,14 @@ pub struct ApiConnectionLimiter {
     connections: Arc<Semaphore>,
     peer_reserve: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
-    sources: Mutex<HashMap<IpAddr, SourceHandshakes>>,
+    sources: Mutex<HashMap<IpAddr, PerIpHandshakeSemaphore>>,
     bodies_bytes: AtomicUsize,
     /// The memory that large calls and responses use, by user.
     pub open_calls: Arc<crate::call_memory_limit::UserCallMemoryTracker>,
 }
 
 #[derive(Debug)]
-struct SourceHandshakes {
+struct PerIpHandshakeSemaphore {
     permits: Arc<Semaphore>,
     users: usize,
 }
@@ -50,16 +50,16 @@ struct SourceHandshakes {
 pub struct HandshakePermit {
     _all: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
-    _entry: HandshakeSourceGuard,
+    _entry: PerIpHandshakeGuard,
 }
 
 #[derive(Debug)]
-struct HandshakeSourceGuard {
+struct PerIpHandshakeGuard {
     admission: Arc<ApiConnectionLimiter>,
     source: IpAddr,
 }
 
-impl Drop for HandshakeSourceGuard {
+impl Drop for PerIpHandshakeGuard {
     fn drop(&mut self) {
         let mut sources = self.admission.sources.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = sources.get_mut(&self.source) {
@@ -129,39 +129,36 @@ impl ApiConnectionLimiter {
         Some(HandshakePermit { _all: all, _own: own, _entry: entry })
     }
 
-    fn register_source(
-        self: &Arc<Self>,
-        address: IpAddr,
-    ) -> (Arc<Semaphore>, HandshakeSourceGuard) {
+    fn register_source(self: &Arc<Self>, address: IpAddr) -> (Arc<Semaphore>, PerIpHandshakeGuard) {
         let source = rate_limit_key(address);
         let turns = {
             let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-            let entry = sources.entry(source).or_insert_with(|| SourceHandshakes {
+            let entry = sources.entry(source).or_insert_with(|| PerIpHandshakeSemaphore {
                 permits: Arc::new(Semaphore::new(HANDSHAKES_PER_SOURCE_MAX)),
                 users: 0,
             });
             entry.users += 1;
             Arc::clone(&entry.permits)
         };
-        (turns, HandshakeSourceGuard { admission: Arc::clone(self), source })
+        (turns, PerIpHandshakeGuard { admission: Arc::clone(self), source })
     }
 
     /// Creates the guard that counts a request body's bytes against the memory limit. The count
     /// starts at zero.
-    pub fn new_body_permit(self: &Arc<Self>) -> BodyPermit {
-        BodyPermit { admission: Arc::clone(self), bytes: 0 }
+    pub fn new_body_permit(self: &Arc<Self>) -> RequestBodyMemoryPermit {
+        RequestBodyMemoryPermit { admission: Arc::clone(self), bytes: 0 }
     }
 }
 
 /// Counts the bytes of one body in memory, and releases them on drop. Only received bytes count, so
 /// a client that announces a large body and sends nothing cannot block others.
 #[derive(Debug)]
-pub struct BodyPermit {
+pub struct RequestBodyMemoryPermit {
     admission: Arc<ApiConnectionLimiter>,
     bytes: usize,
 }
 
-impl BodyPermit {
+impl RequestBodyMemoryPermit {
     /// Adds `more` bytes. Returns false and adds nothing if that would exceed the limit for all
     /// bodies.
     pub fn try_add(&mut self, more: usize) -> bool {
@@ -175,7 +172,7 @@ impl BodyPermit {
     }
 }
 
-impl Drop for BodyPermit {
+impl Drop for RequestBodyMemoryPermit {
     fn drop(&mut self) {
         self.admission.bodies_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }

@@ -26,7 +26,7 @@ const H2_STREAMS_MAX: u32 = 100;
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
-pub enum HttpClientOrigin {
+pub enum HttpRemoteEndpoint {
     /// A TCP client.
     Tcp {
         address: SocketAddr,
@@ -44,36 +44,36 @@ pub enum HttpClientOrigin {
     },
 }
 
-impl HttpClientOrigin {
+impl HttpRemoteEndpoint {
     /// The peer as it appears in records: `address:port`, or `unix:<node>:<uid>:<pid>`.
     pub fn address_for_audit_record(&self, node_id: u32) -> String {
         match self {
-            HttpClientOrigin::Tcp { address, .. } => address.to_string(),
-            HttpClientOrigin::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
+            HttpRemoteEndpoint::Tcp { address, .. } => address.to_string(),
+            HttpRemoteEndpoint::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
         }
     }
 
     /// The TLS session.
     pub fn tls(&self) -> Option<&TlsFacts> {
         match self {
-            HttpClientOrigin::Tcp { tls, .. } => tls.as_ref(),
-            HttpClientOrigin::Unix { .. } => None,
+            HttpRemoteEndpoint::Tcp { tls, .. } => tls.as_ref(),
+            HttpRemoteEndpoint::Unix { .. } => None,
         }
     }
 
     /// The source under which this peer's failed logins are counted.
     pub fn login_source(&self) -> RequestSource {
         match self {
-            HttpClientOrigin::Tcp { address, .. } => {
+            HttpRemoteEndpoint::Tcp { address, .. } => {
                 RequestSource::Address(address.ip().to_canonical())
             }
-            HttpClientOrigin::Unix { .. } => RequestSource::Unix,
+            HttpRemoteEndpoint::Unix { .. } => RequestSource::Unix,
         }
     }
 
     /// Whether this is the unix socket.
     pub fn is_unix(&self) -> bool {
-        matches!(self, HttpClientOrigin::Unix { .. })
+        matches!(self, HttpRemoteEndpoint::Unix { .. })
     }
 }
 
@@ -118,7 +118,7 @@ pub struct HttpConnection {
     /// The state that all connections share.
     pub shared: Arc<ApiServerSharedState>,
     /// The client at the other end of the connection.
-    pub peer: HttpClientOrigin,
+    pub peer: HttpRemoteEndpoint,
     pub role: HttpEndpointScope,
     /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
     /// loop has ended.

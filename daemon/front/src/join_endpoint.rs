@@ -9,7 +9,7 @@ use super::http_response::{self, HttpResponse};
 use super::request_body;
 use super::request_metadata::request_facts;
 use super::request_router::{body_error_response, drain_and_respond};
-use super::service_trait::{CallDestination, JoinCall};
+use super::service_trait::{JoinCall, MasterLocation};
 use http::request::Parts;
 use hyper::body::Incoming;
 use std::sync::Arc;
@@ -26,11 +26,11 @@ pub async fn handle_join(
 ) -> HttpResponse {
     let shared = &connection.shared;
     match shared.service.routing() {
-        CallDestination::Here => {}
-        CallDestination::NoMaster => {
+        MasterLocation::Here => {}
+        MasterLocation::NoMaster => {
             return drain_and_respond(&parts, body, http_response::no_master()).await;
         }
-        CallDestination::Master { address } => {
+        MasterLocation::Master { address } => {
             let redirect = http_response::redirect(&format!("https://{address}/join"));
             return drain_and_respond(&parts, body, redirect).await;
         }

@@ -9,7 +9,7 @@
 //! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
 use super::rpc_dispatch::{BUILTIN_METHODS, RequestContext, unknown_method_error};
-use super::service_trait::{AuthenticatedCaller, Events, WebSocketLoginValidity};
+use super::service_trait::{AuthenticatedCaller, SubscriberEventStream, WebSocketLoginValidity};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
 use jsonrpsee::core::id_providers::RandomIntegerIdProvider;
@@ -211,7 +211,7 @@ pub fn login_ended_error() -> RpcError {
 
 async fn forward_events(
     pending: PendingSubscriptionSink,
-    mut events: Events,
+    mut events: SubscriberEventStream,
     context: &RequestContext,
     caller: &AuthenticatedCaller,
 ) -> Close {

@@ -15,21 +15,23 @@ use http::request::Parts;
 use http::uri::Authority;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OriginError {
+pub enum OriginOrHostHeaderError {
     /// The request comes from a page whose origin is not in `rpc.origins`.
     Origin,
     /// The request names a host that does not belong to this cluster.
     Host,
 }
 
-impl OriginError {
+impl OriginOrHostHeaderError {
     /// The human-readable error message.
     pub const fn message(self) -> &'static str {
         match self {
-            OriginError::Origin => {
+            OriginOrHostHeaderError::Origin => {
                 "requests of web pages are refused; rpc.origins lists those allowed"
             }
-            OriginError::Host => "this host name is not a node's; rpc.hosts lists those allowed",
+            OriginOrHostHeaderError::Host => {
+                "this host name is not a node's; rpc.hosts lists those allowed"
+            }
         }
     }
 }
@@ -45,7 +47,7 @@ pub fn check_origin(
     parts: &Parts,
     service: &dyn DaemonApiService,
     check_host: bool,
-) -> Result<(), OriginError> {
+) -> Result<(), OriginOrHostHeaderError> {
     let header = |name: &str| parts.headers.get(name).map(|value| value.to_str().unwrap_or(""));
     let origin = header("origin");
     let site = header("sec-fetch-site");
@@ -61,7 +63,7 @@ pub fn check_origin(
     if (origin.is_some() || foreign_site)
         && !origin.is_some_and(|text| service.origin_allowed(text) || is_own(text))
     {
-        return Err(OriginError::Origin);
+        return Err(OriginOrHostHeaderError::Origin);
     }
     match named {
         // Accept a request without a host. Load balancers send such HTTP/1.0 probes, and browsers
@@ -70,7 +72,7 @@ pub fn check_origin(
         Some(_) if !check_host => Ok(()),
         Some(named) => match named.parse::<Authority>() {
             Ok(authority) if service.host_allowed(&normalized_host(&authority)) => Ok(()),
-            _ => Err(OriginError::Host),
+            _ => Err(OriginOrHostHeaderError::Host),
         },
     }
 }

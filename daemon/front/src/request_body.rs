@@ -4,7 +4,7 @@
 //! all bodies in memory is limited too. If the response does not need the body, the body is still
 //! drained within limits, because some HTTP/2 clients fail if the response arrives first.
 
-use super::connection_limits::{ApiConnectionLimiter, BodyPermit};
+use super::connection_limits::{ApiConnectionLimiter, RequestBodyMemoryPermit};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
 use http::{HeaderMap, Version};
@@ -26,7 +26,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct BufferedBody {
     pub bytes: Vec<u8>,
-    _permit: BodyPermit,
+    _permit: RequestBodyMemoryPermit,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -5,7 +5,7 @@
 //! that cannot be parsed counts as wrong credentials rather than missing ones.
 //! [`basic_challenge_response`] tells a refused client how to log in.
 
-use super::http_connection::HttpClientOrigin;
+use super::http_connection::HttpRemoteEndpoint;
 use super::http_response::{self, HttpResponse};
 use super::origin_check;
 use super::service_trait::RequestCredentials;
@@ -27,8 +27,11 @@ pub enum UnverifiedCredentials {
 }
 
 /// Extracts the unverified credentials of a request.
-pub fn extract_credentials(headers: &HeaderMap, peer: &HttpClientOrigin) -> UnverifiedCredentials {
-    if let HttpClientOrigin::Unix { uid, pid } = peer {
+pub fn extract_credentials(
+    headers: &HeaderMap,
+    peer: &HttpRemoteEndpoint,
+) -> UnverifiedCredentials {
+    if let HttpRemoteEndpoint::Unix { uid, pid } = peer {
         // The kernel identifies a unix peer. Ignore the header, which could only impersonate
         // another user.
         return UnverifiedCredentials::Login(RequestCredentials::Unix { uid: *uid, pid: *pid });
@@ -38,7 +41,7 @@ pub fn extract_credentials(headers: &HeaderMap, peer: &HttpClientOrigin) -> Unve
             .map_or(UnverifiedCredentials::Malformed, UnverifiedCredentials::Login);
     }
     match peer {
-        HttpClientOrigin::Tcp { certificate: Some(certificate), .. } => {
+        HttpRemoteEndpoint::Tcp { certificate: Some(certificate), .. } => {
             UnverifiedCredentials::Login(RequestCredentials::Certificate(Arc::clone(certificate)))
         }
         _ => UnverifiedCredentials::None,

@@ -21,7 +21,7 @@ use super::request_metadata::request_facts;
 use super::rpc_body::AnyProtocolRpcRequest;
 use super::rpc_dispatch::RequestContext;
 use super::service_trait::{
-    AuthenticatedCaller, CallDestination, ClientCertificate, LoginError, RequestCredentials,
+    AuthenticatedCaller, ClientCertificate, LoginError, MasterLocation, RequestCredentials,
     RpcMethodPlacement,
 };
 use super::status_endpoints;
@@ -246,18 +246,16 @@ pub(super) fn redirect_to_master(
     }
     let service = &connection.shared.service;
     match service.routing() {
-        CallDestination::Here => None,
-        CallDestination::NoMaster if !service.waits_for_master() => {
-            Some(http_response::no_master())
-        }
+        MasterLocation::Here => None,
+        MasterLocation::NoMaster if !service.waits_for_master() => Some(http_response::no_master()),
         _ if connection.peer.is_unix()
             || service.forwards_to_master()
             || parts.uri.path() == web_console::RPC =>
         {
             None
         }
-        CallDestination::NoMaster => Some(http_response::no_master()),
-        CallDestination::Master { address } => {
+        MasterLocation::NoMaster => Some(http_response::no_master()),
+        MasterLocation::Master { address } => {
             let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
             Some(http_response::redirect(&format!("{scheme}://{address}{path}")))
         }

@@ -15,7 +15,7 @@ pub enum AnyProtocolRpcRequest {
     /// JSON-RPC.
     Json(jsonrpc::JsonRpcRequestBody),
     /// XML-RPC.
-    Xml(xmlrpc::Message),
+    Xml(xmlrpc::ParsedXmlRpcCall),
     /// A request in one of the two formats of `/rest`.
     Rest(confd_rest::ParsedRestRequest),
 }

@@ -137,7 +137,7 @@ pub enum LoginError {
 
 /// The node that answers calls on replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallDestination {
+pub enum MasterLocation {
     /// This node.
     Here,
     /// Another node, which is the master.
@@ -210,7 +210,7 @@ pub struct MasterHostAndName {
 /// subscriber costs no memory here. A stream that has fallen behind the retained window yields
 /// `{"gap": {"from", "to"}}` and continues. It ends when the subscriber has no right to any further
 /// event.
-pub type Events = BoxStream<'static, Value>;
+pub type SubscriberEventStream = BoxStream<'static, Value>;
 
 /// The daemon's interface to the front.
 ///
@@ -221,7 +221,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
     /// This node's id. History records use it in the peer address `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The node that answers calls on replicated state. Called once per request; must not block.
-    fn routing(&self) -> CallDestination;
+    fn routing(&self) -> MasterLocation;
     /// Whether [`DaemonApiService::call`] forwards calls of class [`RpcMethodPlacement::Master`] to
     /// the master (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if
     /// this returns false.
@@ -289,7 +289,7 @@ pub trait DaemonApiService: Send + Sync + 'static {
         &self,
         caller: Arc<AuthenticatedCaller>,
         filter: Value,
-    ) -> BoxFuture<'static, Result<Events, RpcError>>;
+    ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>>;
 
     /// Handles a node's join request, and returns the HTTP status and JSON body. Called on the
     /// master only.

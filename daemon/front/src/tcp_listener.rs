@@ -6,7 +6,7 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpClientOrigin, HttpConnection, HttpEndpointScope, HttpVersion, serve_connection,
+    HttpConnection, HttpEndpointScope, HttpRemoteEndpoint, HttpVersion, serve_connection,
 };
 use super::tls_config::ClientListenerTlsConfig;
 use super::tls_handshake::{
@@ -98,7 +98,7 @@ fn admit_tcp_connection(
         match (kind, slot) {
             (ListenerKind::Tls(tls), slot) => serve_tls(stream, address, &tls, shared, slot).await,
             (ListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
-                let peer = HttpClientOrigin::Tcp { address, tls: None, certificate: None };
+                let peer = HttpRemoteEndpoint::Tcp { address, tls: None, certificate: None };
                 let connection =
                     HttpConnection { shared, peer, role: HttpEndpointScope::Metrics, permit };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;

@@ -5,7 +5,7 @@
 //! peer acceptor before it takes a permit and before any cryptography. Called by `listen`.
 
 use super::ApiServerSharedState;
-use super::http_connection::{HttpClientOrigin, HttpEndpointScope, HttpVersion};
+use super::http_connection::{HttpEndpointScope, HttpRemoteEndpoint, HttpVersion};
 use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, ClientListenerTlsConfig};
 use rustls::ProtocolVersion;
 use rustls::server::Acceptor;
@@ -70,7 +70,7 @@ pub struct TlsConnection {
     pub version: HttpVersion,
     pub role: HttpEndpointScope,
     /// The client at the other end of the connection.
-    pub peer: HttpClientOrigin,
+    pub peer: HttpRemoteEndpoint,
 }
 
 #[derive(Debug)]
@@ -176,7 +176,7 @@ async fn complete_handshake(
             .unwrap_or_default(),
         client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
     };
-    let peer = HttpClientOrigin::Tcp { address, tls: Some(facts), certificate };
+    let peer = HttpRemoteEndpoint::Tcp { address, tls: Some(facts), certificate };
     Ok(TlsConnection { stream, version, role, peer })
 }
 

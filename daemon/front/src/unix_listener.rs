@@ -5,7 +5,7 @@
 
 use super::ApiServerSharedState;
 use super::http_connection::{
-    HttpClientOrigin, HttpConnection, HttpEndpointScope, HttpVersion, serve_connection,
+    HttpConnection, HttpEndpointScope, HttpRemoteEndpoint, HttpVersion, serve_connection,
 };
 use super::tcp_listener::ACCEPT_PAUSE;
 use nix::unistd::{Group, chown};
@@ -105,7 +105,7 @@ fn admit_unix_connection(stream: UnixStream, shared: &Arc<ApiServerSharedState>)
         return;
     };
     let peer = match stream.peer_cred() {
-        Ok(credentials) => HttpClientOrigin::Unix {
+        Ok(credentials) => HttpRemoteEndpoint::Unix {
             uid: credentials.uid(),
             pid: credentials.pid().unwrap_or_default(),
         },

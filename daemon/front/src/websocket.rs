@@ -17,7 +17,7 @@ use super::request_metadata::request_facts;
 use super::request_router::{authenticate, redirect_to_master};
 use super::rpc_dispatch::{self, RequestContext};
 use super::service_trait::{
-    AuthenticatedCaller, CallDestination, RpcMethodPlacement, WebSocketLoginValidity,
+    AuthenticatedCaller, MasterLocation, RpcMethodPlacement, WebSocketLoginValidity,
 };
 use http::request::Parts;
 use http::{Request, StatusCode};
@@ -53,7 +53,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout for sending a response to a client that does not read.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-type Io = Compat<BufWriter<TokioIo<Upgraded>>>;
+type WebSocketByteStream = Compat<BufWriter<TokioIo<Upgraded>>>;
 
 /// Handles the upgrade request and spawns the session's task.
 pub async fn handle_upgrade(connection: &Arc<HttpConnection>, parts: Parts) -> HttpResponse {
@@ -281,11 +281,11 @@ impl WebSocketSession {
             return Ok(());
         }
         match service.routing() {
-            CallDestination::Here => Ok(()),
-            CallDestination::NoMaster => {
+            MasterLocation::Here => Ok(()),
+            MasterLocation::NoMaster => {
                 Err(RpcError::new(ErrorCode::NoMaster, "there is no master now"))
             }
-            CallDestination::Master { address } => {
+            MasterLocation::Master { address } => {
                 let error = RpcError::new(ErrorCode::NoMaster, "this node is not the master");
                 Err(error.hint(format!("the master is at wss://{address}/ws")))
             }
@@ -305,7 +305,7 @@ impl WebSocketSession {
 
 /// Reads messages one at a time. The next one is read only after the previous one was queued.
 async fn read_loop(
-    mut receiver: soketto::Receiver<Io>,
+    mut receiver: soketto::Receiver<WebSocketByteStream>,
     frames: mpsc::Sender<IncomingWebSocketFrame>,
 ) {
     loop {
@@ -334,7 +334,7 @@ async fn read_loop(
 /// Writes queued messages and pings until the session has finished, then closes the WebSocket.
 /// Returns early on a socket error.
 async fn write_loop(
-    mut sender: soketto::Sender<Io>,
+    mut sender: soketto::Sender<WebSocketByteStream>,
     mut outbox: mpsc::Receiver<Box<RawValue>>,
     finished: CancellationToken,
 ) {
@@ -363,14 +363,16 @@ async fn write_loop(
 }
 
 async fn send_text_message(
-    sender: &mut soketto::Sender<Io>,
+    sender: &mut soketto::Sender<WebSocketByteStream>,
     message: Box<RawValue>,
 ) -> Result<(), soketto::connection::Error> {
     sender.send_text_owned(String::from(Box::<str>::from(message))).await?;
     sender.flush().await
 }
 
-async fn send_ping(sender: &mut soketto::Sender<Io>) -> Result<(), soketto::connection::Error> {
+async fn send_ping(
+    sender: &mut soketto::Sender<WebSocketByteStream>,
+) -> Result<(), soketto::connection::Error> {
     let nothing: &[u8] = &[];
     let Ok(payload) = ByteSlice125::try_from(nothing) else {
         return Ok(());

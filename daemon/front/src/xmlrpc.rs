@@ -8,10 +8,10 @@ use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
 
 /// A parsed XML-RPC call, or its parse error.
-pub type Message = Result<(String, Params), RpcError>;
+pub type ParsedXmlRpcCall = Result<(String, Params), RpcError>;
 
 /// Parses an XML-RPC call, enforcing the codec's limits.
-pub fn parse(body: &[u8]) -> Message {
+pub fn parse(body: &[u8]) -> ParsedXmlRpcCall {
     match xml::parse_call(body) {
         Ok(call) => Ok((call.method, Params::Positional(call.params))),
         Err(error) => Err(RpcError::new(error.code(), error.to_string())),
@@ -20,7 +20,10 @@ pub fn parse(body: &[u8]) -> Message {
 
 /// Runs the call. Faults are sent with HTTP 200. Returns the response and the call's error code, if
 /// any.
-pub async fn run(message: Message, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
+pub async fn run(
+    message: ParsedXmlRpcCall,
+    context: &RequestContext,
+) -> (HttpResponse, Option<ErrorCode>) {
     let outcome = match message {
         Ok((method, params)) => context.dispatch_rpc_call(&method, params).await,
         Err(error) => Err(error),

@@ -6,7 +6,7 @@
 //! [`tiebeam_executor::journal`] defines their meaning and the allowed transitions. This module
 //! neither starts nor signals processes.
 
-use super::{CommandHostError, process_identity::ProcessIdentity};
+use super::{CommandRunnerError, procfs::ProcessIdentity};
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
@@ -33,14 +33,14 @@ impl CommandDir {
     /// The folder of (`job`, `key`) under `journal`.
     ///
     /// # Errors
-    /// [`CommandHostError::BadName`] unless the id is `<number>.<number>` and the key has 1 to 64
+    /// [`CommandRunnerError::BadName`] unless the id is `<number>.<number>` and the key has 1 to 64
     /// characters of `a-z 0-9 . _ -`, not all of them dots.
-    pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, CommandHostError> {
+    pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, CommandRunnerError> {
         if !is_job_id(job) {
-            return Err(CommandHostError::BadName { what: "job id", text: truncate_name(job) });
+            return Err(CommandRunnerError::BadName { what: "job id", text: truncate_name(job) });
         }
         if !is_command_key(key) {
-            return Err(CommandHostError::BadName {
+            return Err(CommandRunnerError::BadName {
                 what: "command key",
                 text: truncate_name(key),
             });
@@ -49,11 +49,11 @@ impl CommandDir {
     }
 
     /// Creates the directory durably, if it does not exist.
-    pub fn create(&self) -> Result<(), CommandHostError> {
+    pub fn create(&self) -> Result<(), CommandRunnerError> {
         let job = self.folder.parent().unwrap_or(&self.folder);
         for folder in [job, self.folder.as_path()] {
             create_private_dir(folder)
-                .map_err(CommandHostError::wrap_file_error("create the directory", folder))?;
+                .map_err(CommandRunnerError::wrap_file_error("create the directory", folder))?;
         }
         Ok(())
     }
@@ -97,14 +97,14 @@ impl CommandDir {
 
     /// Reads the summary without locking, so the result may already be stale. Make decisions only
     /// under [`LockedCommandJournal::lock`].
-    pub fn read_summary(&self) -> Result<JournalSummary, CommandHostError> {
+    pub fn read_summary(&self) -> Result<JournalSummary, CommandRunnerError> {
         let path = self.journal_path();
         match File::open(&path) {
             Ok(mut file) => read_summary(&mut file)
                 .map(|read| read.0)
-                .map_err(CommandHostError::wrap_file_error("read", &path)),
+                .map_err(CommandRunnerError::wrap_file_error("read", &path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(JournalSummary::default()),
-            Err(error) => Err(CommandHostError::wrap_file_error("read", &path)(error)),
+            Err(error) => Err(CommandRunnerError::wrap_file_error("read", &path)(error)),
         }
     }
 }
@@ -122,7 +122,7 @@ pub struct LockedCommandJournal {
 impl LockedCommandJournal {
     /// Locks and reads a command's journal. Its directory must exist. Blocks while the daemon or
     /// the shim holds the lock.
-    pub fn lock(dir: &CommandDir) -> Result<LockedCommandJournal, CommandHostError> {
+    pub fn lock(dir: &CommandDir) -> Result<LockedCommandJournal, CommandRunnerError> {
         let path = dir.journal_path();
         let mut file = OpenOptions::new()
             .read(true)
@@ -130,17 +130,17 @@ impl LockedCommandJournal {
             .create(true)
             .mode(0o600)
             .open(&path)
-            .map_err(CommandHostError::wrap_file_error("open", &path))?;
-        file.lock().map_err(CommandHostError::wrap_file_error("lock", &path))?;
+            .map_err(CommandRunnerError::wrap_file_error("open", &path))?;
+        file.lock().map_err(CommandRunnerError::wrap_file_error("lock", &path))?;
         let (summary, valid_len) =
-            read_summary(&mut file).map_err(CommandHostError::wrap_file_error("read", &path))?;
+            read_summary(&mut file).map_err(CommandRunnerError::wrap_file_error("read", &path))?;
         Ok(LockedCommandJournal { file, path, valid_len, summary })
     }
 
     /// Appends a line and syncs it, so that it survives a power cut. On error the file is left
     /// unchanged.
-    pub fn append(&mut self, line: JournalLine) -> Result<(), CommandHostError> {
-        self.write(&line).map_err(CommandHostError::wrap_file_error("append to", &self.path))?;
+    pub fn append(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
+        self.write(&line).map_err(CommandRunnerError::wrap_file_error("append to", &self.path))?;
         if let Err(error) = self.sync() {
             // Remove the unsynced line, so that a later reader does not mistake it for a durable
             // one.
@@ -151,19 +151,19 @@ impl LockedCommandJournal {
     }
 
     /// Syncs the file. For the first line it also syncs the directory entry.
-    fn sync(&self) -> Result<(), CommandHostError> {
-        self.file.sync_data().map_err(CommandHostError::wrap_file_error("sync", &self.path))?;
+    fn sync(&self) -> Result<(), CommandRunnerError> {
+        self.file.sync_data().map_err(CommandRunnerError::wrap_file_error("sync", &self.path))?;
         match self.path.parent().filter(|_| self.valid_len == 0) {
             Some(folder) => {
-                sync_folder_io(folder).map_err(CommandHostError::wrap_file_error("sync", folder))
+                sync_folder_io(folder).map_err(CommandRunnerError::wrap_file_error("sync", folder))
             }
             None => Ok(()),
         }
     }
 
     /// Appends a line without syncing. The line survives a process crash, but not a power cut.
-    pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), CommandHostError> {
-        self.write(&line).map_err(CommandHostError::wrap_file_error("append to", &self.path))?;
+    pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
+        self.write(&line).map_err(CommandRunnerError::wrap_file_error("append to", &self.path))?;
         self.apply_appended_line(line)
     }
 
@@ -180,11 +180,11 @@ impl LockedCommandJournal {
         Ok(())
     }
 
-    fn apply_appended_line(&mut self, line: JournalLine) -> Result<(), CommandHostError> {
+    fn apply_appended_line(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
         let length = self
             .file
             .metadata()
-            .map_err(CommandHostError::wrap_file_error("read", &self.path))?
+            .map_err(CommandRunnerError::wrap_file_error("read", &self.path))?
             .len();
         self.valid_len = length;
         self.summary.add_line(line);

@@ -9,7 +9,7 @@
 //! environment and secrets reach the shim only in that frame, never in a command line, an
 //! environment or a file.
 
-use super::CommandHostError;
+use super::CommandRunnerError;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -79,8 +79,8 @@ impl CommandSpec {
     }
 
     /// Checks that the arguments, environment, working directory and input are valid for a process.
-    pub(crate) fn validate(&self) -> Result<(), CommandHostError> {
-        let bad = |reason: &str| Err(CommandHostError::BadSpec { reason: reason.to_owned() });
+    pub(crate) fn validate(&self) -> Result<(), CommandRunnerError> {
+        let bad = |reason: &str| Err(CommandRunnerError::BadSpec { reason: reason.to_owned() });
         if self.argv.first().is_none_or(String::is_empty) {
             return bad("argv is empty");
         }
@@ -91,7 +91,7 @@ impl CommandSpec {
             name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')
         };
         if let Some((name, _)) = self.env.iter().find(|(name, value)| is_invalid(name, value)) {
-            return Err(CommandHostError::BadSpec {
+            return Err(CommandRunnerError::BadSpec {
                 reason: format!("env {name:?} is no name and value of an environment"),
             });
         }

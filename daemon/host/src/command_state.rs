@@ -5,12 +5,13 @@
 //! it for every status query. It starts no process.
 
 use super::{
-    CommandHostError, CommandHostInner, CommandOutcomeKind, CommandResultAndOutput, CommandState,
+    CommandOutcomeKind, CommandResultAndOutput, CommandRunnerError, CommandState,
+    LocalCommandRunnerInner,
     command_journal::{CommandDir, JournalLine, JournalSummary, LockedCommandJournal},
     command_spec::JournalEndLine,
     output_capture::read_excerpt,
-    process_identity::ProcessIdentity,
     process_tree::ProcessTree,
+    procfs::ProcessIdentity,
     shim_supervisor::wall_clock_us,
 };
 use std::{
@@ -23,9 +24,9 @@ use tiebeamd_store::durable_file::sync_folder_io;
 
 /// The command's state. Appends `lost` to the journal if its shim vanished.
 pub(super) fn resolve_command_state(
-    inner: &CommandHostInner,
+    inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
-) -> Result<CommandState, CommandHostError> {
+) -> Result<CommandState, CommandRunnerError> {
     let summary = dir.read_summary()?;
     if let Some(state) = recorded_state(inner, dir, &summary)? {
         return Ok(state);
@@ -42,10 +43,10 @@ pub(super) fn resolve_command_state(
 
 /// The command's state; `None` if its shim vanished and the journal does not say so yet.
 fn recorded_state(
-    inner: &CommandHostInner,
+    inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     summary: &JournalSummary,
-) -> Result<Option<CommandState>, CommandHostError> {
+) -> Result<Option<CommandState>, CommandRunnerError> {
     Ok(Some(match summary.status(ProcessIdentity::is_running) {
         CommandJournalStatus::Vanished => return Ok(None),
         CommandJournalStatus::NotStarted => CommandState::NotStarted,
@@ -92,11 +93,11 @@ fn kill_leftover_processes(summary: &JournalSummary) -> String {
 pub(super) fn build_indeterminate_result(
     dir: &CommandDir,
     evidence: String,
-) -> Result<CommandResultAndOutput, CommandHostError> {
+) -> Result<CommandResultAndOutput, CommandRunnerError> {
     let (path, summary) = (dir.output_path(), dir.read_summary()?);
     let bytes = fs::metadata(&path).map_or(0, |found| found.len());
     let (output, truncated) = read_excerpt(&path, &dir.output_tail_path(), bytes, bytes)
-        .map_err(CommandHostError::wrap_file_error("read", &path))?;
+        .map_err(CommandRunnerError::wrap_file_error("read", &path))?;
     Ok(CommandResultAndOutput {
         started_us: summary.running.map_or(0, |(_, _, at_us)| at_us),
         output,
@@ -108,7 +109,7 @@ pub(super) fn build_indeterminate_result(
 
 /// Marks a start attempt as void in the journal if no shim (the command's supervisor process) has
 /// claimed the attempt. Call this only for attempts that were made before this daemon started.
-pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandHostError> {
+pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandRunnerError> {
     if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
     }
@@ -124,15 +125,15 @@ pub(super) fn void_orphaned_attempt(dir: &CommandDir) -> Result<(), CommandHostE
 
 /// Builds the command's result with an excerpt of its output. A long output becomes a blob.
 fn build_command_result(
-    inner: &CommandHostInner,
+    inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     summary: &JournalSummary,
     end: &JournalEndLine,
-) -> Result<CommandResultAndOutput, CommandHostError> {
+) -> Result<CommandResultAndOutput, CommandRunnerError> {
     remove_stale_cgroup(summary);
     let excerpt_of = |path: &Path| {
         read_excerpt(path, &dir.output_tail_path(), end.kept_bytes, end.output_bytes)
-            .map_err(CommandHostError::wrap_file_error("read", path))
+            .map_err(CommandRunnerError::wrap_file_error("read", path))
     };
     let own = dir.output_path();
     let (mut output, mut truncated) = excerpt_of(&own)?;
@@ -176,10 +177,10 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
 /// Moves an output that does not fit in the record to the blob store. Returns its path and whether
 /// it is a blob. The shim has already synced the file. Idempotent.
 fn move_output_to_blobs(
-    inner: &CommandHostInner,
+    inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     end: &JournalEndLine,
-) -> Result<(PathBuf, bool), CommandHostError> {
+) -> Result<(PathBuf, bool), CommandRunnerError> {
     let own = dir.output_path();
     let Some(digest) = &end.output_sha256 else { return Ok((own, false)) };
     let blob = inner.blobs.folder().join(digest);
@@ -193,11 +194,11 @@ fn move_output_to_blobs(
             tracing::warn!(digest, why, "a long output stays with its command");
             return Ok((own, false));
         }
-        Err(error) => return Err(CommandHostError::Blob(error)),
+        Err(error) => return Err(CommandRunnerError::Blob(error)),
     };
     if needs_move {
         sync_folder_io(&dir.folder)
-            .map_err(CommandHostError::wrap_file_error("sync", &dir.folder))?;
+            .map_err(CommandRunnerError::wrap_file_error("sync", &dir.folder))?;
     }
     Ok((blob, is_blob))
 }
@@ -205,7 +206,7 @@ fn move_output_to_blobs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CommandHost, NodeCommandPolicy};
+    use crate::{LocalCommandRunner, NodeCommandPolicy};
     use sha2::{Digest, Sha256};
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
@@ -213,7 +214,8 @@ mod tests {
     fn incomplete_excerpt_makes_the_output_a_blob() {
         let data = ScratchFolder::new();
         let (host, _) =
-            CommandHost::open(data.path(), "/none".into(), NodeCommandPolicy::default()).unwrap();
+            LocalCommandRunner::open(data.path(), "/none".into(), NodeCommandPolicy::default())
+                .unwrap();
         let end_flags = |key: &str, kept: &[u8], output_bytes: usize| {
             let dir = CommandDir::new(&data.path().join("journal"), "11.1", key).unwrap();
             dir.create().unwrap();

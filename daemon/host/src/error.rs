@@ -8,7 +8,7 @@ use tiebeam_proto::report;
 use tiebeamd_store::blobs::BlobError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum CommandHostError {
+pub enum CommandRunnerError {
     /// A job id or key that is not safe as a directory name.
     #[error("{text:?} is not a {what} that the command journal takes")]
     BadName {
@@ -116,14 +116,14 @@ pub enum CommandHostError {
     Stopping,
 }
 
-impl CommandHostError {
-    /// Returns a closure that wraps an I/O error in [`CommandHostError::File`].
+impl CommandRunnerError {
+    /// Returns a closure that wraps an I/O error in [`CommandRunnerError::File`].
     pub(crate) fn wrap_file_error(
         operation: &'static str,
         path: &Path,
-    ) -> impl FnOnce(io::Error) -> CommandHostError + use<> {
+    ) -> impl FnOnce(io::Error) -> CommandRunnerError + use<> {
         let path = path.to_path_buf();
-        move |source| CommandHostError::File { operation, path, source }
+        move |source| CommandRunnerError::File { operation, path, source }
     }
 
     /// Formats the error and its sources on one line, for a command's result and for the shim's

@@ -5,7 +5,7 @@
 //! starts no process.
 
 use super::{
-    CommandHostError,
+    CommandRunnerError,
     command_spec::{CommandProgramOrigin, CommandSpec, LaunchSpec, OsAccount},
     open_file_limit,
 };
@@ -86,13 +86,13 @@ impl NodeCommandPolicy {
     /// Checks that command execution is enabled on this node.
     ///
     /// # Errors
-    /// [`CommandHostError::NotAllowed`].
-    pub fn check_enabled(&self) -> Result<(), CommandHostError> {
+    /// [`CommandRunnerError::NotAllowed`].
+    pub fn check_enabled(&self) -> Result<(), CommandRunnerError> {
         if self.enabled {
             return Ok(());
         }
         let reason = "this node runs no commands".to_owned();
-        Err(CommandHostError::NotAllowed { setting: "exec.enabled", reason })
+        Err(CommandRunnerError::NotAllowed { setting: "exec.enabled", reason })
     }
 
     /// Authorizes the program of a custom device health check, under the same rules as a user's
@@ -103,7 +103,7 @@ impl NodeCommandPolicy {
     pub fn authorize_check_program(
         &self,
         argv: &[String],
-    ) -> Result<(PathBuf, Option<(u32, u32)>), CommandHostError> {
+    ) -> Result<(PathBuf, Option<(u32, u32)>), CommandRunnerError> {
         let LaunchSpec { program, account, .. } =
             self.authorize_command(&CommandSpec::new(argv), CommandProgramOrigin::Caller)?;
         Ok((program, account.change.then_some((account.uid, account.gid))))
@@ -112,13 +112,13 @@ impl NodeCommandPolicy {
     /// Checks a command against the policy, and resolves its program and user.
     ///
     /// # Errors
-    /// [`CommandHostError::NotAllowed`] with the setting that forbids it;
-    /// [`CommandHostError::BadSpec`] if there is no such program or user.
+    /// [`CommandRunnerError::NotAllowed`] with the setting that forbids it;
+    /// [`CommandRunnerError::BadSpec`] if there is no such program or user.
     pub(crate) fn authorize_command(
         &self,
         spec: &CommandSpec,
         origin: CommandProgramOrigin,
-    ) -> Result<LaunchSpec, CommandHostError> {
+    ) -> Result<LaunchSpec, CommandRunnerError> {
         if origin != CommandProgramOrigin::BuiltIn {
             self.check_enabled()?;
         }
@@ -145,7 +145,7 @@ impl NodeCommandPolicy {
         &self,
         spec: &CommandSpec,
         origin: CommandProgramOrigin,
-    ) -> Result<PathBuf, CommandHostError> {
+    ) -> Result<PathBuf, CommandRunnerError> {
         let named = spec.argv.first().map(String::as_str).unwrap_or_default();
         let found = self.find_program(named)?;
         if origin != CommandProgramOrigin::Caller {
@@ -156,18 +156,18 @@ impl NodeCommandPolicy {
             return Ok(found);
         }
         let reason = format!("this node does not allow the program {}", found.display());
-        Err(CommandHostError::NotAllowed { setting: "exec.allow", reason })
+        Err(CommandRunnerError::NotAllowed { setting: "exec.allow", reason })
     }
 
     /// Resolves a program's name or absolute path to its file.
-    fn find_program(&self, named: &str) -> Result<PathBuf, CommandHostError> {
+    fn find_program(&self, named: &str) -> Result<PathBuf, CommandRunnerError> {
         let absent =
-            || CommandHostError::BadSpec { reason: format!("there is no program {named:?}") };
+            || CommandRunnerError::BadSpec { reason: format!("there is no program {named:?}") };
         if named.contains('/') {
             let path = Path::new(named);
             if !path.is_absolute() {
                 let reason = format!("the program {named:?} is neither a name nor absolute");
-                return Err(CommandHostError::BadSpec { reason });
+                return Err(CommandRunnerError::BadSpec { reason });
             }
             return canonicalize_parent(path).filter(|path| path.is_file()).ok_or_else(absent);
         }
@@ -183,7 +183,7 @@ impl NodeCommandPolicy {
         &self,
         spec: &CommandSpec,
         origin: CommandProgramOrigin,
-    ) -> Result<OsAccount, CommandHostError> {
+    ) -> Result<OsAccount, CommandRunnerError> {
         let own = Uid::effective();
         let name = match (&spec.user, origin) {
             (Some(name), _) => Some(name.as_str()),
@@ -192,10 +192,10 @@ impl NodeCommandPolicy {
         };
         let Some(user) = lookup_user(name, own)? else {
             let reason = format!("this node has no user {:?}", name.unwrap_or_default());
-            return Err(CommandHostError::BadSpec { reason });
+            return Err(CommandRunnerError::BadSpec { reason });
         };
         let refused =
-            |reason: String| CommandHostError::NotAllowed { setting: "exec.users", reason };
+            |reason: String| CommandRunnerError::NotAllowed { setting: "exec.users", reason };
         if origin == CommandProgramOrigin::Caller {
             // Also check the uid, because an alias of uid 0 is still root.
             let is_listed = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
@@ -219,12 +219,12 @@ impl NodeCommandPolicy {
     }
 }
 
-fn lookup_user(name: Option<&str>, own: Uid) -> Result<Option<User>, CommandHostError> {
+fn lookup_user(name: Option<&str>, own: Uid) -> Result<Option<User>, CommandRunnerError> {
     let found = match name {
         Some(name) => User::from_name(name),
         None => User::from_uid(own),
     };
-    found.map_err(|error| CommandHostError::BadSpec {
+    found.map_err(|error| CommandRunnerError::BadSpec {
         reason: format!("the user database: {error}"),
     })
 }
@@ -240,13 +240,13 @@ fn canonicalize_parent(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
-fn reject_unsafe_env(spec: &CommandSpec) -> Result<(), CommandHostError> {
+fn reject_unsafe_env(spec: &CommandSpec) -> Result<(), CommandRunnerError> {
     let refused = |name: &str| {
         ENV_REFUSED.contains(&name)
             || ENV_REFUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     };
     match spec.env.keys().find(|name| refused(name)) {
-        Some(name) => Err(CommandHostError::NotAllowed {
+        Some(name) => Err(CommandRunnerError::NotAllowed {
             setting: "exec.allow",
             reason: format!("the variable {name} could make an allowed program run another"),
         }),
@@ -262,9 +262,9 @@ mod tests {
         NodeCommandPolicy { allow: vec!["/bin/ls".into()], ..NodeCommandPolicy::default() }
     }
 
-    fn setting(result: Result<LaunchSpec, CommandHostError>) -> &'static str {
+    fn setting(result: Result<LaunchSpec, CommandRunnerError>) -> &'static str {
         match result {
-            Err(CommandHostError::NotAllowed { setting, .. }) => setting,
+            Err(CommandRunnerError::NotAllowed { setting, .. }) => setting,
             Err(other) => panic!("{other}"),
             Ok(_) => "",
         }
@@ -282,8 +282,8 @@ mod tests {
         assert_eq!(setting(ask("/bin/../bin/ls")), "");
         assert_eq!(setting(ask("/bin/sh")), "exec.allow");
         assert_eq!(setting(ask("sh")), "exec.allow");
-        assert!(matches!(ask("bin/ls"), Err(CommandHostError::BadSpec { .. })));
-        assert!(matches!(ask("no-such-program"), Err(CommandHostError::BadSpec { .. })));
+        assert!(matches!(ask("bin/ls"), Err(CommandRunnerError::BadSpec { .. })));
+        assert!(matches!(ask("no-such-program"), Err(CommandRunnerError::BadSpec { .. })));
         let declared =
             policy.authorize_command(&CommandSpec::new(["sh"]), CommandProgramOrigin::Declared);
         assert_eq!(setting(declared), "");
@@ -324,12 +324,12 @@ mod tests {
         };
         assert_eq!(setting(ask(&["nobody"], Some("root"))), "exec.users");
         assert!(
-            matches!(ask(&[], None), Err(CommandHostError::NotAllowed { .. }))
+            matches!(ask(&[], None), Err(CommandRunnerError::NotAllowed { .. }))
                 || !Uid::effective().is_root()
         );
         assert!(matches!(
             ask(&["nobody"], Some("no-such-user")),
-            Err(CommandHostError::BadSpec { .. })
+            Err(CommandRunnerError::BadSpec { .. })
         ));
         if Uid::effective().is_root() {
             assert_eq!(ask(&["root"], None).ok().unwrap().account.uid, 0);

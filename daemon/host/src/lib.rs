@@ -28,8 +28,8 @@ mod exec_policy;
 mod exec_program;
 pub mod open_file_limit;
 mod output_capture;
-mod process_identity;
 mod process_tree;
+mod procfs;
 mod shim_supervisor;
 mod start_command;
 mod stdin_writer;
@@ -41,7 +41,7 @@ pub use command_spec::{
     CommandSpec, CommandStartRequest, CommandState, OUTPUT_BYTES_MAX, STDIN_BYTES_MAX,
     STOP_GRACE_US,
 };
-pub use error::CommandHostError;
+pub use error::CommandRunnerError;
 pub use exec_policy::NodeCommandPolicy;
 pub use output_capture::EXCERPT_BYTES;
 pub use shim_supervisor::{SHIM_ARGUMENT, shim_main};
@@ -67,7 +67,7 @@ use tiebeamd_store::durable_file::sync_folder_io;
 pub const COMMANDS_MAX: usize = 256;
 /// Retention time of an archived job's journals, in microseconds.
 pub const JOURNAL_RETENTION_US: i64 = 7 * 24 * 3600 * 1_000_000;
-/// Maximum number of bytes that one [`CommandHost::read_output_from`] returns.
+/// Maximum number of bytes that one [`LocalCommandRunner::read_output_from`] returns.
 pub const TAIL_BYTES: usize = 64 << 10;
 /// Interval for polling a command while its supervising shim process has not started the program
 /// yet.
@@ -91,12 +91,12 @@ pub struct RecoveredCommand {
 }
 
 /// A command's state when the daemon started. The output of an ended command is read on demand
-/// ([`CommandHost::wait`]), because the journal may hold a week of commands.
+/// ([`LocalCommandRunner::wait`]), because the journal may hold a week of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveredCommandState {
     /// The command has not run and may be started.
     NotStarted,
-    /// The shim is still running. [`CommandHost::wait`] attaches to it.
+    /// The shim is still running. [`LocalCommandRunner::wait`] attaches to it.
     Running,
     /// The command has ended.
     Ended,
@@ -120,11 +120,11 @@ pub struct OutputChunk {
 
 /// Runs and tracks this node's commands. Clones share the same state.
 #[derive(Clone)]
-pub struct CommandHost {
-    inner: Arc<CommandHostInner>,
+pub struct LocalCommandRunner {
+    inner: Arc<LocalCommandRunnerInner>,
 }
 
-struct CommandHostInner {
+struct LocalCommandRunnerInner {
     journal: PathBuf,
     blobs: BlobStore,
     shim: PathBuf,
@@ -136,7 +136,7 @@ struct CommandHostInner {
     orphans: Mutex<BTreeSet<PathBuf>>,
 }
 
-impl CommandHost {
+impl LocalCommandRunner {
     /// Opens the journal in `data` and recovers the state of every command in it. Start attempts of
     /// an earlier daemon that no shim has taken over are voided.
     ///
@@ -150,11 +150,11 @@ impl CommandHost {
         data: &Path,
         shim: PathBuf,
         policy: NodeCommandPolicy,
-    ) -> Result<(CommandHost, Vec<RecoveredCommand>), CommandHostError> {
+    ) -> Result<(LocalCommandRunner, Vec<RecoveredCommand>), CommandRunnerError> {
         // Use an absolute path, because the shim has a different working directory.
         let data = &std::path::absolute(data)
-            .map_err(CommandHostError::wrap_file_error("resolve", data))?;
-        let inner = CommandHostInner {
+            .map_err(CommandRunnerError::wrap_file_error("resolve", data))?;
+        let inner = LocalCommandRunnerInner {
             journal: data.join("journal"),
             blobs: BlobStore::new(data),
             shim,
@@ -164,11 +164,11 @@ impl CommandHost {
         };
         for folder in [inner.journal.as_path(), inner.blobs.folder()] {
             create_private_dir(folder)
-                .map_err(CommandHostError::wrap_file_error("create the directory", folder))?;
+                .map_err(CommandRunnerError::wrap_file_error("create the directory", folder))?;
         }
-        inner.blobs.remove_temp_files().map_err(CommandHostError::Blob)?;
+        inner.blobs.remove_temp_files().map_err(CommandRunnerError::Blob)?;
         let found = inner.recover_all_commands()?;
-        Ok((CommandHost { inner: Arc::new(inner) }, found))
+        Ok((LocalCommandRunner { inner: Arc::new(inner) }, found))
     }
 
     /// The store of full outputs that do not fit in records.
@@ -198,8 +198,8 @@ impl CommandHost {
     /// The start completes even if the returned future is dropped.
     ///
     /// # Errors
-    /// Every error except [`CommandHostError::Unknown`] guarantees that the command did not run.
-    pub async fn start(&self, command: CommandStartRequest) -> Result<(), CommandHostError> {
+    /// Every error except [`CommandRunnerError::Unknown`] guarantees that the command did not run.
+    pub async fn start(&self, command: CommandStartRequest) -> Result<(), CommandRunnerError> {
         self.run_blocking(move |inner| start_command::start_command(inner, &command)).await
     }
 
@@ -207,12 +207,12 @@ impl CommandHost {
     /// whose result is unknown, counts as ended with that result.
     ///
     /// # Errors
-    /// [`CommandHostError::NotStarted`], or a journal that cannot be read.
+    /// [`CommandRunnerError::NotStarted`], or a journal that cannot be read.
     pub async fn wait(
         &self,
         job: &str,
         key: &str,
-    ) -> Result<CommandResultAndOutput, CommandHostError> {
+    ) -> Result<CommandResultAndOutput, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         loop {
             match self.read_command_state(dir.clone()).await? {
@@ -231,7 +231,10 @@ impl CommandHost {
                         .await;
                 }
                 CommandState::NotStarted => {
-                    return Err(CommandHostError::NotStarted { job: job.into(), key: key.into() });
+                    return Err(CommandRunnerError::NotStarted {
+                        job: job.into(),
+                        key: key.into(),
+                    });
                 }
                 CommandState::Starting => tokio::time::sleep(POLL_INTERVAL).await,
                 CommandState::Running => self.wait_for_shim_exit(&dir).await?,
@@ -239,19 +242,19 @@ impl CommandHost {
         }
     }
 
-    async fn wait_for_shim_exit(&self, dir: &CommandDir) -> Result<(), CommandHostError> {
+    async fn wait_for_shim_exit(&self, dir: &CommandDir) -> Result<(), CommandRunnerError> {
         let Some((shim, ..)) = dir.read_summary()?.running else {
             return Ok(());
         };
         let pid = shim.pid;
-        let watch = |source| CommandHostError::Process { operation: "watch", pid, source };
+        let watch = |source| CommandRunnerError::Process { operation: "watch", pid, source };
         shim.wait_for_exit().await.map_err(watch)
     }
 
     /// Returns a command's state, and detects whether its shim (supervisor process) has vanished.
     /// If an earlier daemon left a start attempt unfinished, no shim will complete the attempt.
     /// This method then waits until the disk has room to mark the attempt as void in the journal.
-    pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, CommandHostError> {
+    pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         loop {
             let state = self.read_command_state(dir.clone()).await?;
@@ -264,7 +267,10 @@ impl CommandHost {
         }
     }
 
-    async fn read_command_state(&self, dir: CommandDir) -> Result<CommandState, CommandHostError> {
+    async fn read_command_state(
+        &self,
+        dir: CommandDir,
+    ) -> Result<CommandState, CommandRunnerError> {
         self.run_blocking(move |inner| {
             inner.retry_voiding_attempt(&dir);
             command_state::resolve_command_state(inner, &dir)
@@ -274,22 +280,22 @@ impl CommandHost {
 
     /// Sends SIGTERM to a command's process tree, and SIGKILL after the grace period. The result is
     /// `cancelled`, or `failed` if the stop marker cannot be written. A command that has ended is
-    /// unaffected, and one that has not started needs [`CommandHost::fence`]. Returns immediately.
-    /// Use [`CommandHost::wait`] to wait for the end.
-    pub async fn stop(&self, job: &str, key: &str) -> Result<(), CommandHostError> {
+    /// unaffected, and one that has not started needs [`LocalCommandRunner::fence`]. Returns
+    /// immediately. Use [`LocalCommandRunner::wait`] to wait for the end.
+    pub async fn stop(&self, job: &str, key: &str) -> Result<(), CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |_| stop_command(&dir)).await
     }
 
     /// Durably ensures that a command which has not started can never run on this node. A later
-    /// [`CommandHost::start`] fails with `why` as its reason.
+    /// [`LocalCommandRunner::start`] fails with `why` as its reason.
     pub async fn fence(
         &self,
         job: &str,
         key: &str,
         epoch: u64,
         why: &str,
-    ) -> Result<CommandFenceResult, CommandHostError> {
+    ) -> Result<CommandFenceResult, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         let why = why.to_owned();
         self.run_blocking(move |inner| fence_command(inner, &dir, epoch, why)).await
@@ -302,12 +308,12 @@ impl CommandHost {
         job: &str,
         key: &str,
         offset: u64,
-    ) -> Result<OutputChunk, CommandHostError> {
+    ) -> Result<OutputChunk, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
             let bytes = output_capture::read_file_range(&path, offset, TAIL_BYTES)
-                .map_err(CommandHostError::wrap_file_error("read", &path))?;
+                .map_err(CommandRunnerError::wrap_file_error("read", &path))?;
             Ok(OutputChunk { offset: offset + bytes.len() as u64, bytes })
         })
         .await
@@ -320,14 +326,14 @@ impl CommandHost {
         job: &str,
         key: &str,
         bytes_max: usize,
-    ) -> Result<OutputChunk, CommandHostError> {
+    ) -> Result<OutputChunk, CommandRunnerError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
             let stored = fs::metadata(&path).map_or(0, |file| file.len());
             let from = stored.saturating_sub(bytes_max as u64);
             let bytes = output_capture::read_file_range(&path, from, bytes_max)
-                .map_err(CommandHostError::wrap_file_error("read", &path))?;
+                .map_err(CommandRunnerError::wrap_file_error("read", &path))?;
             Ok(OutputChunk { offset: from + bytes.len() as u64, bytes })
         })
         .await
@@ -341,10 +347,10 @@ impl CommandHost {
         &self,
         now_us: i64,
         archived_us: impl Fn(&str) -> Option<i64>,
-    ) -> Result<usize, CommandHostError> {
+    ) -> Result<usize, CommandRunnerError> {
         let journal = &self.inner.journal;
         let jobs =
-            list_subdirs(journal).map_err(CommandHostError::wrap_file_error("list", journal))?;
+            list_subdirs(journal).map_err(CommandRunnerError::wrap_file_error("list", journal))?;
         let mut dropped = 0;
         for job in jobs.iter().filter(|job| command_journal::is_job_id(job)) {
             let old =
@@ -359,7 +365,8 @@ impl CommandHost {
             }
         }
         if dropped > 0 {
-            sync_folder_io(journal).map_err(CommandHostError::wrap_file_error("sync", journal))?;
+            sync_folder_io(journal)
+                .map_err(CommandRunnerError::wrap_file_error("sync", journal))?;
         }
         Ok(dropped)
     }
@@ -375,30 +382,32 @@ impl CommandHost {
         written.map(|file| file.mtime().saturating_mul(1_000_000)).max()
     }
 
-    fn command_dir(&self, job: &str, key: &str) -> Result<CommandDir, CommandHostError> {
+    fn command_dir(&self, job: &str, key: &str) -> Result<CommandDir, CommandRunnerError> {
         CommandDir::new(&self.inner.journal, job, key)
     }
 
     async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Arc<CommandHostInner>) -> Result<T, CommandHostError> + Send + 'static,
-    ) -> Result<T, CommandHostError> {
+        work: impl FnOnce(&Arc<LocalCommandRunnerInner>) -> Result<T, CommandRunnerError>
+        + Send
+        + 'static,
+    ) -> Result<T, CommandRunnerError> {
         let inner = Arc::clone(&self.inner);
         tokio::task::spawn_blocking(move || work(&inner))
             .await
-            .map_err(|_| CommandHostError::Stopping)?
+            .map_err(|_| CommandRunnerError::Stopping)?
     }
 }
 
-impl CommandHostInner {
-    fn recover_all_commands(&self) -> Result<Vec<RecoveredCommand>, CommandHostError> {
+impl LocalCommandRunnerInner {
+    fn recover_all_commands(&self) -> Result<Vec<RecoveredCommand>, CommandRunnerError> {
         let mut found = Vec::new();
         for job in list_subdirs(&self.journal)
-            .map_err(CommandHostError::wrap_file_error("list", &self.journal))?
+            .map_err(CommandRunnerError::wrap_file_error("list", &self.journal))?
         {
             let folder = self.journal.join(&job);
-            for key in
-                list_subdirs(&folder).map_err(CommandHostError::wrap_file_error("list", &folder))?
+            for key in list_subdirs(&folder)
+                .map_err(CommandRunnerError::wrap_file_error("list", &folder))?
             {
                 let Ok(dir) = CommandDir::new(&self.journal, &job, &key) else {
                     tracing::warn!(folder = %folder.display(), key, "not a command's directory");
@@ -420,7 +429,7 @@ impl CommandHostInner {
     fn recover_command(
         &self,
         dir: &CommandDir,
-    ) -> Result<(u64, RecoveredCommandState), CommandHostError> {
+    ) -> Result<(u64, RecoveredCommandState), CommandRunnerError> {
         command_state::void_orphaned_attempt(dir).inspect_err(|_| {
             self.lock_orphaned_attempts().insert(dir.folder.clone());
         })?;
@@ -449,7 +458,7 @@ impl CommandHostInner {
         &self,
         dir: &CommandDir,
         summary: &command_journal::JournalSummary,
-    ) -> Result<RecoveredCommandState, CommandHostError> {
+    ) -> Result<RecoveredCommandState, CommandRunnerError> {
         if summary.ended.is_some() {
             command_state::remove_stale_cgroup(summary);
             return Ok(RecoveredCommandState::Ended);
@@ -465,21 +474,21 @@ impl CommandHostInner {
 
     /// Removes a job's journals. Returns false, and removes nothing, if one of its shims is still
     /// running.
-    fn remove_job_journals(&self, job: &str) -> Result<bool, CommandHostError> {
+    fn remove_job_journals(&self, job: &str) -> Result<bool, CommandRunnerError> {
         let runs = self.has_running_shim(job)?;
         if !runs {
             let folder = self.journal.join(job);
             fs::remove_dir_all(&folder)
-                .map_err(CommandHostError::wrap_file_error("remove", &folder))?;
+                .map_err(CommandRunnerError::wrap_file_error("remove", &folder))?;
         }
         Ok(!runs)
     }
 
     /// Whether any shim of this job is still running.
-    fn has_running_shim(&self, job: &str) -> Result<bool, CommandHostError> {
+    fn has_running_shim(&self, job: &str) -> Result<bool, CommandRunnerError> {
         let folder = self.journal.join(job);
         for key in
-            list_subdirs(&folder).map_err(CommandHostError::wrap_file_error("list", &folder))?
+            list_subdirs(&folder).map_err(CommandRunnerError::wrap_file_error("list", &folder))?
         {
             let Ok(dir) = CommandDir::new(&self.journal, job, &key) else {
                 continue;
@@ -502,7 +511,7 @@ impl CommandHostInner {
     }
 }
 
-fn stop_command(dir: &CommandDir) -> Result<(), CommandHostError> {
+fn stop_command(dir: &CommandDir) -> Result<(), CommandRunnerError> {
     let summary = dir.read_summary()?;
     if !summary.has_active_attempt() {
         return Ok(());
@@ -515,18 +524,18 @@ fn stop_command(dir: &CommandDir) -> Result<(), CommandHostError> {
     // shim then reports an external stop.
     if let Some((shim, ..)) = dir.read_summary()?.running {
         let signal =
-            |source| CommandHostError::Process { operation: "signal", pid: shim.pid, source };
+            |source| CommandRunnerError::Process { operation: "signal", pid: shim.pid, source };
         shim.signal(Signal::TERM).map(drop).map_err(signal)?;
     }
-    marker.map(drop).map_err(CommandHostError::wrap_file_error("write", &path))
+    marker.map(drop).map_err(CommandRunnerError::wrap_file_error("write", &path))
 }
 
 fn fence_command(
-    inner: &CommandHostInner,
+    inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     epoch: u64,
     why: String,
-) -> Result<CommandFenceResult, CommandHostError> {
+) -> Result<CommandFenceResult, CommandRunnerError> {
     dir.create()?;
     {
         let mut journal = LockedCommandJournal::lock(dir)?;

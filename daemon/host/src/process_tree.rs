@@ -5,7 +5,7 @@
 //! descendants until none is left. Both methods find a child that called `setsid`. Only the shim's
 //! descendants and the members of its cgroup are ever signalled.
 
-use super::process_identity::{read_proc_stat, running_descendants};
+use super::procfs::{read_proc_stat, running_descendants};
 use nix::{
     errno::Errno,
     sys::{

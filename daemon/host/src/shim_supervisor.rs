@@ -6,15 +6,15 @@
 //! as `tiebeamd exec-shim`. It knows nothing of jobs or the cluster, and uses none of the daemon's
 //! files outside its command's directory.
 
-use super::CommandHostError;
+use super::CommandRunnerError;
 use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
 use super::command_spec::{
     CommandOutcomeKind, CommandSupervisorRequest, JournalEndLine, LaunchSpec, read_shim_frame,
     write_shim_frame,
 };
 use super::output_capture::{OutputCapture, Redactor};
-use super::process_identity::ProcessIdentity;
 use super::process_tree::{ChildExit, ProcessTree, reap_exited_children};
+use super::procfs::ProcessIdentity;
 use super::stdin_writer::{StdinWriter, set_nonblocking};
 use nix::sys::{
     prctl,
@@ -536,7 +536,7 @@ fn record_not_started(
 /// Appends the result to the journal, retrying for up to an hour.
 fn append_result_with_retry(dir: &CommandDir, end: JournalEndLine) {
     let begun = Instant::now();
-    let append = || -> Result<(), CommandHostError> {
+    let append = || -> Result<(), CommandRunnerError> {
         LockedCommandJournal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))
     };
     while let Err(error) = append() {

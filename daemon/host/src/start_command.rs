@@ -4,13 +4,13 @@
 //! This is the daemon's side of a start. It blocks on the disk and on a pipe, so it runs on a
 //! blocking thread. The shim must be started with `posix_spawn`. Avoid options that make the
 //! standard library fork, because copying a large daemon's page tables stalls all its threads.
-//! Called only by [`super::CommandHost::start`].
+//! Called only by [`super::LocalCommandRunner::start`].
 
 use super::command_journal::{CommandDir, JournalLine, LockedCommandJournal};
 use super::command_spec::{CommandStartRequest, CommandSupervisorRequest, write_shim_frame};
-use super::process_identity::ProcessIdentity;
+use super::procfs::ProcessIdentity;
 use super::shim_supervisor::{RUNNING, SHIM_ARGUMENT, wall_clock_us};
-use super::{COMMANDS_MAX, CommandHostError, CommandHostInner, command_state};
+use super::{COMMANDS_MAX, CommandRunnerError, LocalCommandRunnerInner, command_state};
 use crate::CommandState;
 use std::{
     fs::OpenOptions,
@@ -28,14 +28,14 @@ const MESSAGE_BYTES_MAX: u64 = 4096;
 
 /// Starts a command, unless it was already started.
 pub(super) fn start_command(
-    inner: &Arc<CommandHostInner>,
+    inner: &Arc<LocalCommandRunnerInner>,
     command: &CommandStartRequest,
-) -> Result<(), CommandHostError> {
+) -> Result<(), CommandRunnerError> {
     let dir = CommandDir::new(&inner.journal, &command.job, &command.key)?;
     command.spec.validate()?;
     let launch = inner.policy.load().authorize_command(&command.spec, command.origin)?;
     if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
-        return Err(CommandHostError::TooMany { limit: COMMANDS_MAX });
+        return Err(CommandRunnerError::TooMany { limit: COMMANDS_MAX });
     }
     let request = CommandSupervisorRequest {
         launch,
@@ -60,16 +60,16 @@ pub(super) fn start_command(
 /// Appends an `intent` line to the command's journal and returns the nonce that identifies this
 /// start attempt. Returns `None` if the command is already running or has ended.
 fn journal_start_intent(
-    inner: &CommandHostInner,
+    inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     command: &CommandStartRequest,
-) -> Result<Option<String>, CommandHostError> {
+) -> Result<Option<String>, CommandRunnerError> {
     dir.create()?;
     let (job, key) = (command.job.clone(), command.key.clone());
     let mut journal = LockedCommandJournal::lock(dir)?;
     match journal.summary.decide_command_start(&command.digest, &NoFaults) {
         CommandStartDecision::OtherArguments => {
-            return Err(CommandHostError::OtherArguments { job, key });
+            return Err(CommandRunnerError::OtherArguments { job, key });
         }
         CommandStartDecision::Begin => {
             let nonce = uuid::Uuid::now_v7().simple().to_string();
@@ -82,20 +82,22 @@ fn journal_start_intent(
     }
     drop(journal);
     match command_state::resolve_command_state(inner, dir)? {
-        CommandState::Refused { why } => Err(CommandHostError::Refused { job, key, why }),
-        CommandState::Unknown { evidence } => Err(CommandHostError::Unknown { job, key, evidence }),
+        CommandState::Refused { why } => Err(CommandRunnerError::Refused { job, key, why }),
+        CommandState::Unknown { evidence } => {
+            Err(CommandRunnerError::Unknown { job, key, evidence })
+        }
         _ => Ok(None),
     }
 }
 
 /// Spawns the shim, sends it the request and waits for its confirmation.
 fn launch_and_confirm_shim(
-    inner: &Arc<CommandHostInner>,
+    inner: &Arc<LocalCommandRunnerInner>,
     dir: &CommandDir,
     nonce: &str,
     request: &CommandSupervisorRequest,
     input: &[u8],
-) -> Result<(), CommandHostError> {
+) -> Result<(), CommandRunnerError> {
     let mut child = spawn_shim(inner, dir, nonce)?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     reap_in_background(inner, child);
@@ -112,25 +114,25 @@ fn launch_and_confirm_shim(
     }
     match message.trim() {
         RUNNING => Ok(()),
-        "" => {
-            Err(CommandHostError::ShimFailed { reason: "the shim ended without a word".to_owned() })
-        }
-        reason => Err(CommandHostError::ShimFailed { reason: reason.to_owned() }),
+        "" => Err(CommandRunnerError::ShimFailed {
+            reason: "the shim ended without a word".to_owned(),
+        }),
+        reason => Err(CommandRunnerError::ShimFailed { reason: reason.to_owned() }),
     }
 }
 
 fn spawn_shim(
-    inner: &CommandHostInner,
+    inner: &LocalCommandRunnerInner,
     dir: &CommandDir,
     nonce: &str,
-) -> Result<Child, CommandHostError> {
+) -> Result<Child, CommandRunnerError> {
     let path = dir.shim_stderr_path();
     let stderr = OpenOptions::new()
         .append(true)
         .create(true)
         .mode(0o600)
         .open(&path)
-        .map_err(CommandHostError::wrap_file_error("open", &path))?;
+        .map_err(CommandRunnerError::wrap_file_error("open", &path))?;
     let mut command = Command::new(&inner.shim);
     command
         .arg0("tiebeamd")
@@ -147,12 +149,12 @@ fn spawn_shim(
     }
     command
         .spawn()
-        .map_err(|source| CommandHostError::Spawn { program: inner.shim.clone(), source })
+        .map_err(|source| CommandRunnerError::Spawn { program: inner.shim.clone(), source })
 }
 
 /// Reaps the shim when it ends, so that no zombie remains. The command's result is read from the
 /// journal later.
-fn reap_in_background(inner: &Arc<CommandHostInner>, mut child: Child) {
+fn reap_in_background(inner: &Arc<LocalCommandRunnerInner>, mut child: Child) {
     inner.shims.fetch_add(1, Ordering::Relaxed);
     let inner = Arc::clone(inner);
     tokio::spawn(async move {
@@ -172,8 +174,8 @@ fn void_failed_start(
     dir: &CommandDir,
     nonce: &str,
     command: &CommandStartRequest,
-    error: CommandHostError,
-) -> Result<(), CommandHostError> {
+    error: CommandRunnerError,
+) -> Result<(), CommandRunnerError> {
     let (job, key) = (command.job.clone(), command.key.clone());
     let mut journal = LockedCommandJournal::lock(dir)?;
     match journal.summary.classify_failed_start(nonce) {
@@ -186,7 +188,7 @@ fn void_failed_start(
         }
         FailedCommandStartOutcome::Begun => Ok(()),
         FailedCommandStartOutcome::Refused(why) => {
-            Err(CommandHostError::Refused { job, key, why: why.to_owned() })
+            Err(CommandRunnerError::Refused { job, key, why: why.to_owned() })
         }
         FailedCommandStartOutcome::AlreadyVoid => Err(error),
     }

@@ -4,11 +4,11 @@
 //! binary's directory.
 
 use super::{
-    CommandFenceResult, CommandHost, CommandHostError, CommandOutcomeKind, CommandProgramOrigin,
-    CommandResultAndOutput, CommandSpec, CommandStartRequest, CommandState, NodeCommandPolicy,
-    RecoveredCommand, RecoveredCommandState,
+    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandResultAndOutput,
+    CommandRunnerError, CommandSpec, CommandStartRequest, CommandState, LocalCommandRunner,
+    NodeCommandPolicy, RecoveredCommand, RecoveredCommandState,
     command_journal::{CommandDir, JournalLine, LockedCommandJournal},
-    process_identity::{ProcessIdentity, read_proc_stat},
+    procfs::{ProcessIdentity, read_proc_stat},
 };
 use rustix::process::Signal;
 use sha2::{Digest, Sha256};
@@ -43,14 +43,14 @@ impl HostTestDir {
         HostTestDir { folder }
     }
 
-    fn open(&self) -> (CommandHost, Vec<RecoveredCommand>) {
+    fn open(&self) -> (LocalCommandRunner, Vec<RecoveredCommand>) {
         let own = nix::unistd::User::from_uid(nix::unistd::Uid::effective()).unwrap().unwrap();
         let policy = NodeCommandPolicy {
             allow: vec!["/bin/sh".into(), "/bin/cat".into()],
             users: vec![own.name, "nobody".into()],
             ..NodeCommandPolicy::default()
         };
-        CommandHost::open(&self.folder, shim_path(), policy).unwrap()
+        LocalCommandRunner::open(&self.folder, shim_path(), policy).unwrap()
     }
 
     fn command_dir(&self, key: &str) -> CommandDir {
@@ -93,7 +93,7 @@ fn command(key: &str, spec: CommandSpec) -> CommandStartRequest {
     }
 }
 
-async fn run(host: &CommandHost, start: CommandStartRequest) -> CommandResultAndOutput {
+async fn run(host: &LocalCommandRunner, start: CommandStartRequest) -> CommandResultAndOutput {
     let key = start.key.clone();
     host.start(start).await.unwrap();
     host.wait(JOB, &key).await.unwrap()
@@ -160,8 +160,8 @@ async fn starting_again_does_nothing_and_other_arguments_are_an_error() {
     run(&host, once.clone()).await;
     assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
     let other = CommandStartRequest { digest: "other".into(), ..once };
-    assert!(matches!(host.start(other).await, Err(CommandHostError::OtherArguments { .. })));
-    assert!(matches!(host.wait(JOB, "never").await, Err(CommandHostError::NotStarted { .. })));
+    assert!(matches!(host.start(other).await, Err(CommandRunnerError::OtherArguments { .. })));
+    assert!(matches!(host.wait(JOB, "never").await, Err(CommandRunnerError::NotStarted { .. })));
 }
 
 #[tokio::test]
@@ -410,10 +410,10 @@ async fn unsafe_names_are_rejected_and_old_journals_are_swept() {
     let data = HostTestDir::new();
     let (host, _) = data.open();
     for (job, key) in [("../x", "k"), (JOB, ".."), (JOB, "a/b")] {
-        assert!(matches!(host.status(job, key).await, Err(CommandHostError::BadName { .. })));
+        assert!(matches!(host.status(job, key).await, Err(CommandRunnerError::BadName { .. })));
         assert!(matches!(
             host.fence(job, key, 1, "x").await,
-            Err(CommandHostError::BadName { .. })
+            Err(CommandRunnerError::BadName { .. })
         ));
     }
     run(&host, shell("old", "true")).await;

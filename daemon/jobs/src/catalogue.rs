@@ -1,7 +1,7 @@
 //! The list of all jobs.
 
 use crate::job_definition::Job;
-use tiebeam_core::job_declaration::{JobDeclaration, Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
 use tiebeam_core::raft_proposal::RequiredRights;
 use tiebeam_core::{State, feature_level};
 
@@ -149,7 +149,7 @@ pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> Require
 /// permits must cover.
 pub fn rights_with_permit_scope(
     state: &State,
-    caller: Principal<'_>,
+    caller: CallingUserAndTime<'_>,
     declaration: &JobDeclaration,
     params: &Params,
 ) -> RequiredRights {

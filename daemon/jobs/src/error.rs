@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use std::ops::RangeInclusive;
-use tiebeam_core::config_tree::TreeError;
+use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::config_validation::ConfigViolation;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::live_job::CommandGiveUpReason;
@@ -105,9 +105,9 @@ impl From<RpcError> for JobError {
     }
 }
 
-impl From<TreeError> for JobError {
-    fn from(error: TreeError) -> JobError {
-        if matches!(error, TreeError::TreeTooLarge { .. }) {
+impl From<ConfigTreeError> for JobError {
+    fn from(error: ConfigTreeError) -> JobError {
+        if matches!(error, ConfigTreeError::TreeTooLarge { .. }) {
             return JobError::Failed(format!(
                 "{error}; {}",
                 tiebeam_core::config_size_limit::FULL_CONFIG_HINT

@@ -1,20 +1,20 @@
 //! The context of a job function: its parameters, a transaction on the configuration, and the
 //! [`World`].
 
+use crate::environment_traits::{ChildJobRequest, CommandRequest, World};
+use crate::environment_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
 use crate::error::JobError;
 use crate::reader::HistoryReader;
-use crate::world_traits::{ChildJob, CommandRequest, World};
-use crate::world_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tiebeam_core::account_identity::JobViewer;
 use tiebeam_core::config_transaction::ConfigDraft;
-use tiebeam_core::job_declaration::{Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{DerivedSecretRef, JobPlan, PlannedStateWrite};
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config_tree};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, CommandRecord};
@@ -57,13 +57,13 @@ impl Run {
     }
 
     /// The caller together with the current time, for permission checks.
-    pub fn principal(&self) -> Principal<'_> {
-        Principal { user: self.caller(), now: self.world().clock().expiry_clock() }
+    pub fn principal(&self) -> CallingUserAndTime<'_> {
+        CallingUserAndTime { user: self.caller(), now: self.world().clock().expiry_clock() }
     }
 
     /// The caller's visibility rights, which determine the jobs that the caller may see.
-    pub fn caller_as_viewer(&self) -> JobViewer {
-        JobViewer::new(
+    pub fn caller_as_viewer(&self) -> JobVisibilityScope {
+        JobVisibilityScope::new(
             &self.state(),
             self.caller(),
             self.world().history().first_job_of(self.caller()),
@@ -117,7 +117,7 @@ impl Run {
     }
 
     /// Runs a child job. If the child does not succeed, the parent job is declined.
-    pub async fn run_required_child(&self, child: ChildJob) -> Result<(), JobError> {
+    pub async fn run_required_child(&self, child: ChildJobRequest) -> Result<(), JobError> {
         let record = self.world().run_child(child).await?;
         let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
         (record.outcome == Some(Outcome::Ok)).then_some(()).ok_or_else(why)

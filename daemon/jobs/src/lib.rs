@@ -3,8 +3,9 @@
 //!
 //! A job is a static [`Job`]. It consists of a declaration (the only source of help, schema,
 //! rights, locks and secrets) and one async function that receives only a [`Run`]. Job
-//! functions access files, clocks and the network only through the [`world_traits::World`]. To add
-//! a job, write its file and list it in [`JOBS`]. The tests of this crate check everything else.
+//! functions access files, clocks and the network only through the [`environment_traits::World`].
+//! To add a job, write its file and list it in [`JOBS`]. The tests of this crate check everything
+//! else.
 //!
 //! Jobs of every group may use `node_selector` to choose nodes and `node_batches` to work on many
 //! nodes. `reserved_names` lists the names of future jobs. Groups are meant to be independent of
@@ -16,6 +17,7 @@ mod cluster;
 mod configuration;
 mod database;
 mod devices;
+pub mod environment_traits;
 pub mod error;
 mod feeds;
 mod firmware;
@@ -29,20 +31,19 @@ mod nodes;
 pub mod reserved_names;
 mod storage;
 mod users;
-pub mod world_traits;
 
 pub use catalogue::{
     JOBS, declared_rights, find_job, find_job_at_level, find_job_or_internal, jobs_at_level,
     rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
+pub use environment_traits::{CommandRequest, World};
 pub use error::JobError;
 pub use feeds::feed_config as feed;
 pub use history::reader;
 pub use job_context::Run;
 pub use job_definition::{Job, JobFn};
 pub use users::user_init::USER_INIT;
-pub use world_traits::{CommandRequest, World};
 
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
 use cluster::{Cluster, command_record};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, ParamType, Secrecy};
+use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, JobParamRedaction, ParamType};
 use tiebeam_proto::{Kind, Outcome, RpcError};
 
 fn all_jobs() -> Vec<&'static Job> {
@@ -59,7 +59,7 @@ fn every_declaration_is_complete() {
             let sensitive_names = ["password", "secret", "key", "stdin", "env", "params"];
             let is_sensitive = sensitive_names.contains(&param.name);
             assert!(
-                !is_sensitive || param.secrecy != Secrecy::Open,
+                !is_sensitive || param.secrecy != JobParamRedaction::Open,
                 "{named} would be in the record"
             );
         }

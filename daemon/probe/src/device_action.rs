@@ -1,7 +1,7 @@
 //! The probe process for one device action. The process reads the request from standard input, and
 //! the job records the process's output.
 
-use crate::action_output::{ActCompletion, print_progress};
+use crate::action_progress::{DeviceActionCompletedResult, print_progress};
 use crate::bmc::{self, BmcOperation};
 use crate::power_cycle::PowerSwitch;
 use crate::subprocess::SubprocessOutput;
@@ -26,7 +26,7 @@ pub async fn main() -> ExitCode {
     }
 }
 
-async fn execute_request() -> ActCompletion {
+async fn execute_request() -> DeviceActionCompletedResult {
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
     // Discard the parse error, because it might quote a secret.
     let unreadable =
@@ -68,7 +68,7 @@ async fn execute_request() -> ActCompletion {
 
 async fn reboot_via_ssh(
     PreparedDeviceRequest { target, logins, .. }: &PreparedDeviceRequest,
-) -> ActCompletion {
+) -> DeviceActionCompletedResult {
     let custom = target.ssh.as_ref().filter(|config| !config.reboot.is_empty());
     let line = custom
         .map_or("systemctl reboot".to_owned(), |config| ssh::quote_command_line(&config.reboot));
@@ -87,7 +87,7 @@ async fn run_site_program(
     act: &PreparedDeviceRequest,
     program: &SiteProgram,
     words: &BTreeMap<String, String>,
-) -> ActCompletion {
+) -> DeviceActionCompletedResult {
     let grant =
         act.grant.clone().unwrap_or(Err("the node does not allow any program to run".to_owned()));
     let grant = grant.map_err(|why| DeviceCheckFailureKind::Refused.into_failure(why))?;

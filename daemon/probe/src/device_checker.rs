@@ -1,10 +1,10 @@
 //! Runs the checks of one device, and derives its state.
 
 use crate::bmc::{self, BmcOperation, BmcOperationReport};
+use crate::poll_context::DevicePollContext;
 use crate::result_cache::{ProbeResultCache, lock_ignoring_poison};
 use crate::ssh::facts::{self, SshFacts};
 use crate::subprocess::SubprocessOutput;
-use crate::survey_context::DevicePollContext;
 use crate::{net, ping, site_program};
 use futures_util::future::{FutureExt, join_all};
 use serde_json::{Map, Value, json};
@@ -12,17 +12,19 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
 use tiebeam_devices::check_kind::DeviceCheck;
-use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::device_state::{self, DeviceState};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCheckReport};
-use tiebeam_devices::site_program::ProgramResult;
+use tiebeam_devices::site_program::SiteProgramCheckResult;
 
-static CELLS: ProbeResultCache<Cell> = ProbeResultCache::new();
+static CELLS: ProbeResultCache<DeviceCheckResult> = ProbeResultCache::new();
 static LOGINS: ProbeResultCache<SshFacts> = ProbeResultCache::new();
 static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceCheckFailure>> =
     ProbeResultCache::new();
-static READINGS: ProbeResultCache<ProgramResult> = ProbeResultCache::new();
+static READINGS: ProbeResultCache<SiteProgramCheckResult> = ProbeResultCache::new();
 /// The last known state of each device. A probe request that times out reports this state instead.
 static STATES: Mutex<BTreeMap<String, (Instant, DeviceState)>> = Mutex::new(BTreeMap::new());
 
@@ -73,7 +75,7 @@ impl DeviceChecker<'_> {
                 report.state = Some(last.map_or(DeviceState::Unknown, |(_, state)| *state));
                 report
                     .cells
-                    .insert(DeviceCheck::State, Err(crate::survey_context::deadline_failure()));
+                    .insert(DeviceCheck::State, Err(crate::poll_context::deadline_failure()));
             }
             None => {}
         }
@@ -98,7 +100,7 @@ impl DeviceChecker<'_> {
         device_state::derive_state(&[proofs, hints].concat(), &power)
     }
 
-    async fn run_check_with_details(&self, check: &DeviceCheck) -> ProgramResult {
+    async fn run_check_with_details(&self, check: &DeviceCheck) -> SiteProgramCheckResult {
         let DeviceCheck::Program(name) = check else {
             return (self.run_check(check).await, Map::new());
         };
@@ -106,7 +108,7 @@ impl DeviceChecker<'_> {
         reading.unwrap_or_else(|failure| (Err(failure), Map::new()))
     }
 
-    async fn run_check(&self, check: &DeviceCheck) -> Cell {
+    async fn run_check(&self, check: &DeviceCheck) -> DeviceCheckResult {
         let ProbeTarget { address, bmc, ssh, .. } = self.target;
         // Box the futures, so that thousands of queued polls use little memory.
         let probe = match (check, bmc) {
@@ -143,7 +145,7 @@ impl DeviceChecker<'_> {
         async move { cache.get_or_compute(&key, self.context.fresh, compute).await }
     }
 
-    async fn check_via_bmc(&self, check: &DeviceCheck) -> Cell {
+    async fn check_via_bmc(&self, check: &DeviceCheck) -> DeviceCheckResult {
         let status =
             bmc::run_operation(self.target, &self.context.survey.logins, BmcOperation::ReadStatus);
         let report = self.run_cached(&BMCS, Value::Null, status).await?;
@@ -160,7 +162,7 @@ impl DeviceChecker<'_> {
         }
     }
 
-    async fn check_via_ssh(&self, check: &DeviceCheck) -> Cell {
+    async fn check_via_ssh(&self, check: &DeviceCheck) -> DeviceCheckResult {
         let mut wanted = vec![&DeviceCheck::Ssh];
         wanted.extend(
             self.checks.iter().filter(|check| check.uses_ssh() && **check != DeviceCheck::Ssh),
@@ -175,7 +177,10 @@ impl DeviceChecker<'_> {
         }
     }
 
-    async fn run_check_program(&self, name: &str) -> Result<ProgramResult, DeviceCheckFailure> {
+    async fn run_check_program(
+        &self,
+        name: &str,
+    ) -> Result<SiteProgramCheckResult, DeviceCheckFailure> {
         let DevicePollContext { survey, grants, .. } = self.context;
         let known = survey.programs.get(name).zip(grants.get(name));
         let (program, grant) = known

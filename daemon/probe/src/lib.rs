@@ -5,15 +5,15 @@
 //! concurrency limits and its result cache. For each device action, the exec shim starts a separate
 //! probe. Secrets are passed only on standard input.
 //!
-//! `survey` splits a read-only request by device, and `device_checker` collects the check results
-//! of one device by ping, TCP, ssh, BMC and site programs. `slurm` queries the scheduler. A power
-//! cycle uses the BMC or SNMP. Nothing is sent after the [`action_deadline`].
+//! `poll_devices` splits a read-only request by device, and `device_checker` collects the check
+//! results of one device by ping, TCP, ssh, BMC and site programs. `slurm` queries the scheduler. A
+//! power cycle uses the BMC or SNMP. Nothing is sent after the [`action_deadline`].
 //!
 //! This crate is on the request path. A bad response from a device may fail one check, but must
 //! never cause a panic.
 
 pub mod action_deadline;
-mod action_output;
+mod action_progress;
 mod bmc;
 mod concurrency_limits;
 mod credential_lookup;
@@ -23,6 +23,8 @@ pub mod http_client;
 mod image_import;
 mod net;
 mod ping;
+mod poll_context;
+mod poll_devices;
 mod power_cycle;
 mod request_loop;
 mod result_cache;
@@ -31,8 +33,6 @@ mod slurm;
 mod snmp_outlet;
 mod ssh;
 mod subprocess;
-mod survey;
-mod survey_context;
 mod vcenter;
 
 pub use bmc::PAUSE_AFTER_DENIAL;

@@ -4,7 +4,9 @@ use crate::concurrency_limits::with_socket_permit;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
@@ -62,7 +64,7 @@ pub fn local_send_failure(error: &io::Error) -> DeviceCheckFailure {
 }
 
 /// Checks that a TCP port accepts connections.
-pub async fn probe_tcp_port(host: &str, port: u16) -> Cell {
+pub async fn probe_tcp_port(host: &str, port: u16) -> DeviceCheckResult {
     let address = resolve_first_address(host, port).await?;
     with_socket_permit(connect_tcp(address)).await.and(check_result::ok_check_result())
 }

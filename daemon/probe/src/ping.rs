@@ -3,7 +3,7 @@
 use crate::concurrency_limits::with_socket_permit;
 use crate::net;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
-use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{self, DeviceCheckFailureKind, DeviceCheckResult};
 use tokio::net::UdpSocket;
 
 /// An echo request without payload: type, code, checksum, identifier, sequence number. The sequence
@@ -13,7 +13,7 @@ const REQUEST_V4: [u8; 8] = [8, 0, 0x83, 0x9d, 0, 0, 0x74, 0x62];
 const REQUEST_V6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0x74, 0x62];
 
 /// Checks that the host answers at least one of two ICMP echo requests.
-pub async fn ping(host: &str) -> Cell {
+pub async fn ping(host: &str) -> DeviceCheckResult {
     let address = net::resolve_first_address(host, 0).await?;
     let (request, reply) = if address.is_ipv4() { (REQUEST_V4, 0) } else { (REQUEST_V6, 129) };
     // Read the reply from the end of the packet, because a raw IPv4 socket also receives the IP

@@ -2,7 +2,7 @@
 //! between the two. The BMC's own power cycle is never used, because reading "on" afterwards would
 //! not prove that the power was off.
 
-use crate::action_output::{ActCompletion, print_progress};
+use crate::action_progress::{DeviceActionCompletedResult, print_progress};
 use crate::bmc::{self, BmcOperation};
 use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
@@ -35,7 +35,7 @@ pub struct PowerSwitch<'a> {
 
 impl PowerSwitch<'_> {
     /// Power-cycles the machine. Returns true if the power was confirmed off and then on.
-    pub async fn power_cycle(&self, down_s: u64) -> ActCompletion {
+    pub async fn power_cycle(&self, down_s: u64) -> DeviceActionCompletedResult {
         // Read the power state first and fail early. With an unreadable outlet, the later power-on
         // could never be confirmed.
         let mut is_off = self.has_power_state(PowerRequest::Off).await?;

@@ -1,12 +1,12 @@
 //! The main loop of the long-lived probe process. It reads one JSON line for each read-only
 //! request, and writes one JSON line for each response.
 
-use crate::survey;
+use crate::poll_devices;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::process::ExitCode;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::SurveyResult;
+use tiebeam_devices::probe_protocol::DevicePollResult;
 use tokio::sync::mpsc;
 
 const UNREADABLE_REQUEST: &str = "this version cannot read the probe request";
@@ -44,11 +44,11 @@ pub async fn serve_stdin_requests() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-async fn handle_request(line: &str) -> (Value, SurveyResult) {
+async fn handle_request(line: &str) -> (Value, DevicePollResult) {
     let request: Value = serde_json::from_str(line).unwrap_or_default();
     let number = request["number"].clone();
     match serde_json::from_value(request) {
-        Ok(request) => (number, survey::run_probe_request(request).await),
+        Ok(request) => (number, poll_devices::run_probe_request(request).await),
         // Discard the parse error, because it might quote a secret.
         Err(_) => (number, Err(DeviceCheckFailureKind::Failed.into_failure(UNREADABLE_REQUEST))),
     }

@@ -1,7 +1,7 @@
 //! Queries all Slurm nodes with one `sinfo` and one `squeue` call, and drains or resumes a node
 //! with `scontrol`.
 
-use crate::action_output::{ActCompletion, print_progress};
+use crate::action_progress::{DeviceActionCompletedResult, print_progress};
 use crate::{action_deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tiebeam_devices::action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::probe_protocol::{DeviceCheckReport, SurveyResult};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollResult};
 use tiebeam_devices::{hostlist, slurm_node_state};
 
 /// The timeout of a Slurm command. Without a controller, Slurm's programs retry for minutes.
@@ -49,7 +49,7 @@ async fn run_slurm_command(
 }
 
 /// Runs `sinfo` and returns the checks `slurm`, `reason` and `since`, keyed by Slurm's node names.
-pub async fn query_nodes() -> SurveyResult {
+pub async fn query_nodes() -> DevicePollResult {
     let format = format!("{RECORD_SEPARATOR}%N|%T|%H|%E");
     Ok(parse_sinfo(
         &run_slurm_command("sinfo", &["--noheader", "--all", "--Node", "--format", &format])
@@ -59,7 +59,7 @@ pub async fn query_nodes() -> SurveyResult {
 
 /// Queries the Slurm nodes, and counts their jobs for the check `jobs`. Counting needs `squeue`,
 /// because a node's state does not show suspended jobs.
-pub async fn query_nodes_with_jobs() -> SurveyResult {
+pub async fn query_nodes_with_jobs() -> DevicePollResult {
     let mut nodes = query_nodes().await?;
     let counts = count_jobs_per_node().await;
     for (name, report) in &mut nodes {
@@ -87,7 +87,7 @@ pub async fn drain_or_resume(
     change: SlurmDrainRequest,
     node: &str,
     our_reason: &str,
-) -> ActCompletion {
+) -> DeviceActionCompletedResult {
     let found = query_nodes().await?.remove(node);
     let found = found
         .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"))?;

@@ -92,7 +92,7 @@ pub enum LogOpenResult<D> {
 
 /// Counters for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LogCounters {
+pub struct RaftLogCounters {
     /// Number of batches appended.
     pub groups: u64,
     /// Number of syncs on the append path.
@@ -145,7 +145,7 @@ pub struct RaftLogWriter<D> {
     poisoned: bool,
     syncs_since_watermark: u32,
     buffer: Vec<u8>,
-    counters: LogCounters,
+    counters: RaftLogCounters,
 }
 
 impl<D> std::fmt::Debug for RaftLogWriter<D> {
@@ -232,7 +232,7 @@ impl<D: Disk> RaftLogWriter<D> {
             poisoned: false,
             syncs_since_watermark: 0,
             buffer: Vec::new(),
-            counters: LogCounters::default(),
+            counters: RaftLogCounters::default(),
         };
         if log.current.linked {
             log.rewrite_unsynced_tail()?;
@@ -332,7 +332,7 @@ impl<D: Disk> RaftLogWriter<D> {
     }
 
     /// Counters since the log was opened.
-    pub fn counters(&self) -> LogCounters {
+    pub fn counters(&self) -> RaftLogCounters {
         self.counters
     }
 

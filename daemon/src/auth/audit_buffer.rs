@@ -5,7 +5,7 @@
 //! is pure: times are arguments, and the daemon drains and proposes the records. An invalid user
 //! name is not stored, because people type passwords into the name field.
 
-use crate::local::certificate::is_user_name;
+use crate::local::cert_parsing::is_user_name;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::{
     record::{AuditRecord, FORMAT},
@@ -57,7 +57,7 @@ impl AccessAuditEventKind {
 }
 
 /// The event's kind, source address, user, and the name of the denied job or method.
-type AuditKey = (AccessAuditEventKind, String, Option<String>, Option<String>);
+type AuditAggregationKey = (AccessAuditEventKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditBufferingHints {
@@ -82,7 +82,7 @@ struct PendingAuditRecord {
 /// Audit events that are being aggregated into records.
 #[derive(Default)]
 pub struct AuditBuffer {
-    open: BTreeMap<AuditKey, PendingAuditRecord>,
+    open: BTreeMap<AuditAggregationKey, PendingAuditRecord>,
     /// The client addresses whose events get separate audit records in the current minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
@@ -148,9 +148,9 @@ impl AuditBuffer {
         first
     }
 
-    fn has_too_many_objects(&self, first: &AuditKey, object: Option<&String>) -> bool {
+    fn has_too_many_objects(&self, first: &AuditAggregationKey, object: Option<&String>) -> bool {
         let has_same_prefix =
-            |key: &&AuditKey| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
+            |key: &&AuditAggregationKey| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
         let open = self.open.range(first..).map(|(key, _)| key).take_while(has_same_prefix);
         let objects: Vec<_> = open.map(|key| key.3.as_ref()).collect();
         objects.len() >= OBJECTS_MAX && !objects.contains(&object)
@@ -232,7 +232,10 @@ impl AuditBuffer {
     }
 }
 
-fn build_record((kind, source, user, _): &AuditKey, open: &PendingAuditRecord) -> AuditRecord {
+fn build_record(
+    (kind, source, user, _): &AuditAggregationKey,
+    open: &PendingAuditRecord,
+) -> AuditRecord {
     AuditRecord {
         format: FORMAT,
         audit: kind.as_str().to_owned(),

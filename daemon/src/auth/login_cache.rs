@@ -21,7 +21,7 @@ pub const ENTRIES_MAX: usize = 4096;
 pub const TTL_MS: u64 = 600_000;
 
 /// A digest of the credentials.
-pub type CacheKey = [u8; 32];
+pub type LoginCacheKey = [u8; 32];
 
 /// The result of a verification that concurrent calls shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,11 +52,11 @@ pub struct VerifiedCredentialCache {
 #[derive(Default)]
 struct LoginCacheState {
     /// The expiry time of each entry, in milliseconds.
-    expires: HashMap<CacheKey, u64>,
+    expires: HashMap<LoginCacheKey, u64>,
     /// The keys, oldest first. A sequence number orders those that expire in the same millisecond.
-    order: BTreeMap<(u64, u64), CacheKey>,
+    order: BTreeMap<(u64, u64), LoginCacheKey>,
     sequence: u64,
-    in_flight: HashMap<CacheKey, Arc<OnceCell<LoginVerificationResult>>>,
+    in_flight: HashMap<LoginCacheKey, Arc<OnceCell<LoginVerificationResult>>>,
 }
 
 impl VerifiedCredentialCache {
@@ -75,7 +75,7 @@ impl VerifiedCredentialCache {
         user: &str,
         password: &str,
         credential_revision: u64,
-    ) -> CacheKey {
+    ) -> LoginCacheKey {
         // The encoding is unambiguous, because a user name has no zero byte and the revision has a
         // fixed length.
         let mut mac = hmac::Context::with_key(&self.secret);
@@ -84,18 +84,18 @@ impl VerifiedCredentialCache {
         mac.update(password.as_bytes());
         mac.update(&[0]);
         mac.update(&credential_revision.to_be_bytes());
-        let mut key = CacheKey::default();
+        let mut key = LoginCacheKey::default();
         key.copy_from_slice(mac.sign().as_ref());
         key
     }
 
     /// Whether `key` is cached and has not expired.
-    pub fn contains(&self, key: &CacheKey, now_ms: u64) -> bool {
+    pub fn contains(&self, key: &LoginCacheKey, now_ms: u64) -> bool {
         self.lock().expires.get(key).is_some_and(|expires| now_ms < *expires)
     }
 
     /// Caches `key` for [`TTL_MS`], and evicts the oldest entries if the cache is full.
-    pub fn insert(&self, key: CacheKey, now_ms: u64) {
+    pub fn insert(&self, key: LoginCacheKey, now_ms: u64) {
         self.lock().insert(key, now_ms, self.entries_max);
     }
 
@@ -105,7 +105,7 @@ impl VerifiedCredentialCache {
     /// If the verifying call is dropped, the next waiting call takes over.
     pub async fn get_or_verify<F>(
         &self,
-        key: CacheKey,
+        key: LoginCacheKey,
         now_ms: u64,
         verify: impl FnOnce() -> F,
     ) -> SharedLoginVerification
@@ -132,7 +132,7 @@ impl VerifiedCredentialCache {
 }
 
 impl LoginCacheState {
-    fn insert(&mut self, key: CacheKey, now_ms: u64, entries_max: usize) {
+    fn insert(&mut self, key: LoginCacheKey, now_ms: u64, entries_max: usize) {
         if self.expires.get(&key).is_some_and(|expires| now_ms < *expires) {
             return;
         }
@@ -155,7 +155,7 @@ impl LoginCacheState {
 /// Cleans up the entry of an in-flight verification when a call finishes or is cancelled.
 struct LoginCacheCleanupGuard<'a> {
     cache: &'a VerifiedCredentialCache,
-    key: CacheKey,
+    key: LoginCacheKey,
     cell: Arc<OnceCell<LoginVerificationResult>>,
 }
 

@@ -17,7 +17,7 @@ pub mod password;
 pub use audit_buffer::AccessAuditEventKind;
 pub use password::{PasswordError, check_imported_hash};
 
-use crate::local::certificate::is_user_name;
+use crate::local::cert_parsing::is_user_name;
 use crate::local::keys::{ClusterKeys, NodeKeyError};
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::secret_wrapper::Secret;
@@ -94,13 +94,13 @@ pub trait UserAccountLookup: Send + Sync {
 }
 
 /// The result of a successful authentication.
-pub struct Login {
+pub struct AuthenticatedLogin {
     pub caller: AuthenticatedCaller,
     /// A new argon2id hash that should replace the user's imported crypt hash.
     pub rehash: Option<Secret<String>>,
 }
 
-impl std::fmt::Debug for Login {
+impl std::fmt::Debug for AuthenticatedLogin {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "Login({} via {})", self.caller.user, self.caller.via.name())
     }
@@ -182,7 +182,7 @@ impl Authenticator {
         &self,
         credentials: RequestCredentials,
         source: &str,
-    ) -> Result<Login, LoginDenied> {
+    ) -> Result<AuthenticatedLogin, LoginDenied> {
         let before = self.observations.next_row_number();
         let login = self.authenticate(credentials, source).await;
         if self.observations.next_row_number() != before {
@@ -201,7 +201,7 @@ impl Authenticator {
         &self,
         credentials: RequestCredentials,
         source: &str,
-    ) -> Result<Login, LoginDenied> {
+    ) -> Result<AuthenticatedLogin, LoginDenied> {
         match credentials {
             RequestCredentials::Basic { user, password } => {
                 self.login_by_password(&user, Secret::new(password.as_str().to_owned()), source)
@@ -223,7 +223,7 @@ impl Authenticator {
         user_input: &str,
         password: Secret<String>,
         source: &str,
-    ) -> Result<Login, LoginDenied> {
+    ) -> Result<AuthenticatedLogin, LoginDenied> {
         let began = Instant::now();
         let network = SourceNetwork::from_source(source);
         // An invalid user name is not stored, because it may be a password.
@@ -276,7 +276,10 @@ impl Authenticator {
             );
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
-        Ok(Login { rehash: rehash.map(Secret::new), ..new_login(account, AuthMethod::Basic) })
+        Ok(AuthenticatedLogin {
+            rehash: rehash.map(Secret::new),
+            ..new_login(account, AuthMethod::Basic)
+        })
     }
 
     /// Returns whether this successful login directly follows failed logins by the same user from
@@ -312,7 +315,7 @@ impl Authenticator {
         token: &str,
         key: Option<&str>,
         source: &str,
-    ) -> Result<Login, LoginDenied> {
+    ) -> Result<AuthenticatedLogin, LoginDenied> {
         let began = Instant::now();
         let now = self.users.now();
         let mut account = None;
@@ -355,7 +358,7 @@ impl Authenticator {
         &self,
         certificate: &ClientCertificate,
         source: &str,
-    ) -> Result<Login, LoginDenied> {
+    ) -> Result<AuthenticatedLogin, LoginDenied> {
         let Some(user) = self.users.certificate_user(certificate) else {
             return Err(LoginDenied::Credentials);
         };
@@ -379,7 +382,7 @@ impl Authenticator {
         uid: u32,
         pid: i32,
         source: &str,
-    ) -> Result<Login, LoginDenied> {
+    ) -> Result<AuthenticatedLogin, LoginDenied> {
         let via = AuthMethod::Unix { uid, pid };
         let account = if uid == 0 {
             // The machine's root is always the cluster's root, regardless of `login_enabled`.
@@ -423,7 +426,7 @@ impl Authenticator {
     /// The time to live is out of bounds, or the system's random source failed.
     pub fn issue_token(
         &self,
-        login: &Login,
+        login: &AuthenticatedLogin,
         ttl_s: Option<u64>,
     ) -> Result<(Secret<String>, BearerTokenClaims), BearerTokenError> {
         let AuthenticatedCaller { user, credential_revision, .. } = &login.caller;
@@ -555,11 +558,11 @@ impl Authenticator {
     }
 }
 
-fn new_login(account: Account, via: AuthMethod) -> Login {
+fn new_login(account: Account, via: AuthMethod) -> AuthenticatedLogin {
     let credential_revision = account.credential_revision;
     let caller =
         AuthenticatedCaller { user: account.name, via, expires_us: None, credential_revision };
-    Login { caller, rehash: None }
+    AuthenticatedLogin { caller, rehash: None }
 }
 
 /// A login attempt in progress. Dropping it releases its slot in the throttle, even if the caller

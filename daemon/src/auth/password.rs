@@ -338,12 +338,12 @@ fn crypt_digest(sha512: bool, rounds: u32, salt: &str, password: &[u8]) -> Optio
     }
 }
 
-type Triple = (usize, usize, usize);
+type CryptDigestByteIndexes = (usize, usize, usize);
 
 fn encode_crypt_digest(
     digest: &[u8],
-    first: Triple,
-    next: fn(Triple) -> Triple,
+    first: CryptDigestByteIndexes,
+    next: fn(CryptDigestByteIndexes) -> CryptDigestByteIndexes,
     length: usize,
 ) -> Option<String> {
     let mut text = String::with_capacity(length + 3);

@@ -210,8 +210,9 @@ async fn a_token_is_valid_until_expiry_revocation_or_a_credential_change() {
     assert_eq!((by_token.caller.via, by_token.caller.expires_us), (by_this, Some(60_000_000)));
     assert_eq!(auth.decode_token_claims(&token).expect("ours"), claims);
 
-    let denied =
-        |result: Result<Login, LoginDenied>| result.err() == Some(LoginDenied::Credentials);
+    let denied = |result: Result<AuthenticatedLogin, LoginDenied>| {
+        result.err() == Some(LoginDenied::Credentials)
+    };
     users.revision.store(1, Ordering::Relaxed);
     assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "the user changed");
     users.revision.store(0, Ordering::Relaxed);

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::config_tree::{ConfigNode, Hash, MapNode, Name};
+use tiebeam_core::config_tree::{ConfigMapKey, ConfigMapNode, ConfigNode, Hash};
 use tiebeam_proto::canonical::hex;
 use tiebeam_proto::jobfile;
 use tiebeam_proto::report;
@@ -47,11 +47,16 @@ pub enum ClusterYamlWriteError {
 /// Caches the rendered children of each section by hash, because most of a configuration is
 /// unchanged in the next revision.
 #[derive(Default)]
-struct YamlRenderCache(BTreeMap<(Name, Name), (Hash, String)>);
+struct YamlRenderCache(BTreeMap<(ConfigMapKey, ConfigMapKey), (Hash, String)>);
 
 impl YamlRenderCache {
     /// Returns the YAML of one child of a section, indented by two spaces.
-    fn get_or_render(&mut self, section: &Name, name: &Name, node: &ConfigNode) -> &str {
+    fn get_or_render(
+        &mut self,
+        section: &ConfigMapKey,
+        name: &ConfigMapKey,
+        node: &ConfigNode,
+    ) -> &str {
         let key = (section.clone(), name.clone());
         if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
             let lines = render_yaml_entry(name, node.to_redacted_value());
@@ -65,7 +70,7 @@ impl YamlRenderCache {
     }
 
     /// Evicts the entries that are not in the configuration.
-    fn evict_removed(&mut self, root: &MapNode) {
+    fn evict_removed(&mut self, root: &ConfigMapNode) {
         self.0.retain(|(section, name), _| {
             let section = root.get(section).and_then(|section| section.as_map());
             section.is_some_and(|section| section.get(name).is_some())
@@ -80,7 +85,7 @@ fn render_yaml_entry(name: &str, value: Value) -> String {
 
 /// Renders the configuration as YAML from cached fragments. The result is the same as rendering it
 /// in one pass.
-fn render_config_body(root: &MapNode, cache: &mut YamlRenderCache) -> String {
+fn render_config_body(root: &ConfigMapNode, cache: &mut YamlRenderCache) -> String {
     if root.is_empty() {
         return "{}\n".to_owned();
     }
@@ -279,7 +284,7 @@ fn save_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
     let name = backup.file_name().filter(|_| renamed.is_ok());
     let name = name.map(|name| name.to_string_lossy().into_owned());
     let paths = super::manual_edit_diff::edited_config_paths(folder, &backup).unwrap_or_default();
-    crate::background::node_notices::report_hand_edit(engine, revision, name, paths);
+    crate::background::clock_and_edit_notices::report_hand_edit(engine, revision, name, paths);
     match renamed {
         Ok(()) => tracing::warn!(
             kept = %backup.display(), revision,

@@ -2,16 +2,16 @@
 //! of outputs and images, events, feeds and health.
 
 pub mod certificates;
+pub mod clock_and_edit_notices;
+pub mod clock_and_problem_events;
 pub mod cluster_yaml;
 pub mod disk_space_monitor;
-pub mod event_detection;
 pub mod health;
 pub mod history_retention;
 pub mod image_replication;
 mod leadership_events;
 mod manual_edit_diff;
 pub mod membership;
-pub mod node_notices;
 pub mod notification_feeds;
 pub mod observation_sender;
 pub mod output_replication;

@@ -3,7 +3,7 @@
 //! The rules are pure functions of State and the members' progress reports. `reconcile` and every
 //! leadership transfer use them.
 
-use super::{ClusterHandle, MemberReport};
+use super::{ClusterHandle, MemberProgressReport};
 use tiebeam_core::State;
 
 /// A learner is promoted when it lags by at most this many entries.
@@ -46,7 +46,7 @@ fn successor_rank(
     state: &State,
     node: u32,
     near: bool,
-    report: Option<&MemberReport>,
+    report: Option<&MemberProgressReport>,
 ) -> SuccessorRank {
     let affinity = master_affinity(state, node);
     SuccessorRank {
@@ -59,7 +59,7 @@ fn successor_rank(
 
 /// Returns false if the member has reported `cannot_lead`. Such a member would refuse leadership,
 /// or transfer it again at once.
-fn is_able_to_lead(report: Option<&MemberReport>) -> bool {
+fn is_able_to_lead(report: Option<&MemberProgressReport>) -> bool {
     report.is_none_or(|report| !report.cannot_lead)
 }
 
@@ -97,7 +97,7 @@ pub fn is_nearly_caught_up(cluster: &ClusterHandle, state: &State, node: u32) ->
 
 /// Whether the report shows a complete history, and a log and history that lag by at most
 /// `LAG_MAX`.
-pub fn is_caught_up_with_full_history(state: &State, report: &MemberReport) -> bool {
+pub fn is_caught_up_with_full_history(state: &State, report: &MemberProgressReport) -> bool {
     let log_is_current = report.applied + LAG_MAX >= state.applied;
     let history_is_complete = report.history_from <= state.chain.floor_index.max(1)
         && report.history_to + LAG_MAX >= state.chain.index;
@@ -137,8 +137,8 @@ mod tests {
         let at = State::node_path(12).child("affinity");
         let config = ConfigTree::new().set(&at, &json!(9), 1).expect("a small tree");
         let state = State { config, ..State::default() };
-        let able = MemberReport { applied: 5, ..Default::default() };
-        let unable = MemberReport { cannot_lead: true, ..able };
+        let able = MemberProgressReport { applied: 5, ..Default::default() };
+        let unable = MemberProgressReport { cannot_lead: true, ..able };
         let rank = |node, report| successor_rank(&state, node, true, report);
         assert!(rank(12, Some(&able)) > rank(13, Some(&able)));
         assert!(rank(12, Some(&unable)) < rank(13, Some(&able)));

@@ -3,19 +3,19 @@
 //!
 //! `peer` is the channel between members, and `peer_rpc` sends requests over it. `progress_report`
 //! encodes a member's progress, which `commit_waiters` wait for. `master_succession` decides which
-//! members may lead. `forwarded_call_registry` tracks the calls from followers. `snapshot_source`
-//! serves snapshots, and `snapshot_offer` holds the snapshot that this node must fetch.
-//! `clock_skew` compares wall clocks.
+//! members may lead. `forwarded_call_registry` tracks the calls from followers.
+//! `open_snapshot_files` serves snapshots, and `pending_snapshot_offer` holds the snapshot that
+//! this node must fetch. `clock_skew` compares wall clocks.
 
 pub mod clock_skew;
 mod commit_waiters;
 mod forwarded_call_registry;
 pub mod master_succession;
+pub mod open_snapshot_files;
 pub mod peer;
 pub mod peer_rpc;
+pub mod pending_snapshot_offer;
 mod progress_report;
-pub mod snapshot_offer;
-pub mod snapshot_source;
 pub mod stop_notice;
 
 use crate::cluster::clock_skew::ClockSkewMonitor;
@@ -25,9 +25,9 @@ use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftPeerSender;
 use commit_waiters::CommitWaiters;
 use forwarded_call_registry::ForwardedCalls;
-pub use progress_report::{HistoryRangesReport, MemberReport};
-use snapshot_offer::SnapshotOfferSlot;
-use snapshot_source::OpenSnapshots;
+use open_snapshot_files::OpenSnapshotFileCache;
+use pending_snapshot_offer::SnapshotOfferSlot;
+pub use progress_report::{HistoryRangesReport, MemberProgressReport};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -65,7 +65,7 @@ pub struct ClusterHandle {
     addresses: BTreeMap<u32, String>,
     role: watch::Receiver<RaftLeadershipView>,
     peers: OnceLock<Arc<Peers>>,
-    reports: Mutex<BTreeMap<u64, MemberReport>>,
+    reports: Mutex<BTreeMap<u64, MemberProgressReport>>,
     commits: CommitWaiters,
     /// The number of calls that wait for the members to apply their proposals.
     waiting_calls: AtomicU64,
@@ -87,7 +87,7 @@ pub struct ClusterHandle {
     /// Calls that other members forwarded to this node.
     pub forwarded: ForwardedCalls,
     /// Snapshots that members fetch from this node.
-    pub open_snapshots: OpenSnapshots,
+    pub open_snapshots: OpenSnapshotFileCache,
     pub stop_notices: stop_notice::PeerStopNotices,
 }
 
@@ -201,7 +201,7 @@ impl ClusterHandle {
             missing_key: Mutex::default(),
             clocks: ClockSkewMonitor::new(RaftId(raft_id).node()),
             forwarded: ForwardedCalls::default(),
-            open_snapshots: OpenSnapshots::default(),
+            open_snapshots: OpenSnapshotFileCache::default(),
             stop_notices: stop_notice::PeerStopNotices::default(),
         }
     }
@@ -285,12 +285,12 @@ impl ClusterHandle {
     }
 
     /// A member's last report, to any master.
-    pub fn last_member_report(&self, raft_id: u64) -> Option<MemberReport> {
+    pub fn last_member_report(&self, raft_id: u64) -> Option<MemberProgressReport> {
         lock(&self.reports).get(&raft_id).copied()
     }
 
     /// An online member's last report to this master in its current term.
-    pub fn current_term_report(&self, raft_id: u64) -> Option<MemberReport> {
+    pub fn current_term_report(&self, raft_id: u64) -> Option<MemberProgressReport> {
         let term = self.role.borrow().term;
         let report = self.last_member_report(raft_id).filter(|report| report.term == term);
         report.filter(|_| self.is_online(raft_id))
@@ -306,7 +306,7 @@ impl ClusterHandle {
     }
 
     /// Stores a member's report and wakes the tasks that wait for it.
-    pub fn store_member_report(&self, from: u64, report: MemberReport) {
+    pub fn store_member_report(&self, from: u64, report: MemberProgressReport) {
         let before = {
             let mut reports = lock(&self.reports);
             let report = report.merged_with(reports.get(&from));
@@ -318,7 +318,8 @@ impl ClusterHandle {
             peers.record_shutdown_notice(from);
         }
         self.commits.wake_up_to(|| self.min_applied_index());
-        let summary = |report: &MemberReport| (report.term, report.feature_level, report.key);
+        let summary =
+            |report: &MemberProgressReport| (report.term, report.feature_level, report.key);
         let state = self.applied.state();
         let joins = state.member_by_raft_id(from).is_some_and(|(_, member)| member.joining);
         if joins || before.as_ref().map(summary) != Some(summary(&report)) {
@@ -414,14 +415,14 @@ impl ClusterHandle {
     }
 
     /// Sends this node's report to the master, unless it is the master or knows none.
-    pub fn send_report(&self, report: impl FnOnce() -> MemberReport) {
+    pub fn send_report(&self, report: impl FnOnce() -> MemberProgressReport) {
         let role = *self.role.borrow();
         let Some(leader) = role.leader.filter(|leader| *leader != self.raft_id) else { return };
         if !self.is_caught_up() {
             return;
         }
         if let Some(peers) = self.peers.get() {
-            let report = MemberReport { term: role.term, ..report() };
+            let report = MemberProgressReport { term: role.term, ..report() };
             // A lost report is harmless, because the next one supersedes it.
             peers.send_batched(leader, FRAME_REPORT, report.encode());
         }
@@ -430,12 +431,12 @@ impl ClusterHandle {
     /// Notifies the members that this node is shutting down, so that the master stops waiting for
     /// it. All members are notified, because this node may not know the next leader. Older daemon
     /// versions ignore the `leaving` flag and keep waiting.
-    pub fn announce_shutdown(&self, report: MemberReport) {
+    pub fn announce_shutdown(&self, report: MemberProgressReport) {
         let Some(peers) = self.peers.get() else { return };
         // Until this node has caught up after its start, send term 0, so that the master ignores
         // the report's applied index.
         let term = if self.is_caught_up() { self.role.borrow().term } else { 0 };
-        let last = MemberReport { term, leaving: true, ..report }.encode();
+        let last = MemberProgressReport { term, leaving: true, ..report }.encode();
         for member in self.other_members() {
             peers.send(member, FRAME_REPORT, last.clone());
         }
@@ -444,7 +445,7 @@ impl ClusterHandle {
     /// Sends this node's stop reason to every member. `why` is empty for a requested shutdown.
     pub fn broadcast_stop_reason(&self, why: &str) {
         let Some(peers) = self.peers.get() else { return };
-        let notice = stop_notice::StopNotice {
+        let notice = stop_notice::PeerShutdownNotice {
             time: crate::local::wall_clock::wall_now(),
             why: why.to_owned(),
         };
@@ -462,8 +463,8 @@ impl ClusterHandle {
 
     /// Collects the durable range of each member's history. This node's range is taken from the
     /// report `own`.
-    pub fn durable_ranges(&self, own: MemberReport) -> HistoryRangesReport {
-        let range_of = |report: &MemberReport| DurableHistoryRange {
+    pub fn durable_ranges(&self, own: MemberProgressReport) -> HistoryRangesReport {
+        let range_of = |report: &MemberProgressReport| DurableHistoryRange {
             from: report.history_from,
             to: report.history_to,
         };

@@ -12,7 +12,7 @@ const FORMAT: u8 = 1;
 
 /// The progress and health that a member reports to the master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemberReport {
+pub struct MemberProgressReport {
     /// The term of the report.
     pub term: u64,
     /// The member's applied index. Raft's own applied index is not enough, because it covers
@@ -41,13 +41,13 @@ pub struct MemberReport {
     pub log_stalls: bool,
 }
 
-impl MemberReport {
+impl MemberProgressReport {
     /// Merges this report with the previous one, so that `applied` never decreases within a term.
     /// Two threads of a member send reports, so they can arrive out of order.
-    pub fn merged_with(self, before: Option<&MemberReport>) -> MemberReport {
+    pub fn merged_with(self, before: Option<&MemberProgressReport>) -> MemberProgressReport {
         let same_term = before.filter(|before| before.term == self.term);
         let applied = same_term.map_or(0, |before| before.applied).max(self.applied);
-        MemberReport { applied, ..self }
+        MemberProgressReport { applied, ..self }
     }
 
     /// Serializes the report as the payload of a peer frame.
@@ -76,14 +76,14 @@ impl MemberReport {
     }
 
     /// Decodes a frame. Returns `None` if it is not a valid report.
-    pub fn decode(bytes: &[u8]) -> Option<MemberReport> {
+    pub fn decode(bytes: &[u8]) -> Option<MemberProgressReport> {
         let (format, rest) = bytes.split_first()?;
         let field = |nth: usize| {
             let bytes = rest.get(nth * 8..nth * 8 + 8)?;
             Some(u64::from_le_bytes(bytes.try_into().ok()?))
         };
         (*format >= FORMAT).then_some(())?;
-        Some(MemberReport {
+        Some(MemberProgressReport {
             term: field(0)?,
             applied: field(1)?,
             published: field(2)?,
@@ -140,35 +140,36 @@ mod tests {
 
     #[test]
     fn report_round_trips_and_ignores_unknown_fields() {
-        let report = MemberReport { term: 3, applied: 9, feature_level: 1, ..Default::default() };
+        let report =
+            MemberProgressReport { term: 3, applied: 9, feature_level: 1, ..Default::default() };
         let mut bytes = report.encode();
-        assert_eq!(MemberReport::decode(&bytes), Some(report));
+        assert_eq!(MemberProgressReport::decode(&bytes), Some(report));
         bytes.extend_from_slice(&[7; 8]);
-        assert_eq!(MemberReport::decode(&bytes), Some(report));
-        let leaving = MemberReport { leaving: true, ..report };
+        assert_eq!(MemberProgressReport::decode(&bytes), Some(report));
+        let leaving = MemberProgressReport { leaving: true, ..report };
         let encoded = leaving.encode();
-        assert_eq!(MemberReport::decode(&encoded), Some(leaving));
+        assert_eq!(MemberProgressReport::decode(&encoded), Some(leaving));
         assert_eq!(
-            MemberReport::decode(&encoded[..encoded.len() - 16]),
+            MemberProgressReport::decode(&encoded[..encoded.len() - 16]),
             Some(leaving),
             "two before"
         );
         assert_eq!(
-            MemberReport::decode(&encoded[..encoded.len() - 24]),
+            MemberProgressReport::decode(&encoded[..encoded.len() - 24]),
             Some(report),
             "three before"
         );
-        let unable = MemberReport { cannot_lead: true, ..report };
-        assert_eq!(MemberReport::decode(&unable.encode()), Some(unable));
-        let hangs = MemberReport { log_stalls: true, ..unable };
-        assert_eq!(MemberReport::decode(&hangs.encode()), Some(hangs));
-        assert_eq!(MemberReport::decode(&bytes[..20]), None);
-        assert_eq!(MemberReport::decode(&[]), None);
+        let unable = MemberProgressReport { cannot_lead: true, ..report };
+        assert_eq!(MemberProgressReport::decode(&unable.encode()), Some(unable));
+        let hangs = MemberProgressReport { log_stalls: true, ..unable };
+        assert_eq!(MemberProgressReport::decode(&hangs.encode()), Some(hangs));
+        assert_eq!(MemberProgressReport::decode(&bytes[..20]), None);
+        assert_eq!(MemberProgressReport::decode(&[]), None);
     }
 
     #[test]
     fn applied_index_never_decreases_within_a_term() {
-        let report = |term, applied| MemberReport { term, applied, ..Default::default() };
+        let report = |term, applied| MemberProgressReport { term, applied, ..Default::default() };
         let before = report(3, 9);
         assert_eq!(report(3, 8).merged_with(Some(&before)).applied, 9);
         assert_eq!(report(3, 10).merged_with(Some(&before)).applied, 10);

@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::account_identity::JobViewer;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::{
-    ConfigChangeQuery, FoundRecord, HistoryReader, HistoryScanCoverage, RecordQuery, RecordVisitor,
+    ConfigChangeQuery, HistoryReader, HistoryScanCoverage, RecordQuery, RecordVisitor,
+    ScannedHistoryRecord,
 };
 use tiebeam_proto::limits::{CHANGES_SCANNED_MAX, RECORDS_READ_MAX};
 use tiebeam_proto::record::JobRecord;
@@ -22,8 +23,8 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{Outcome, canonical, report};
 use tiebeamd_store::history::{
-    HistoryError, HistoryFilter, HistoryRecordTypeFilter, IndexFields, PAGE_RECORDS_MAX,
-    changes_path,
+    HistoryError, HistoryFilter, HistoryRecordIndexFields, HistoryRecordTypeFilter,
+    PAGE_RECORDS_MAX, changes_path,
 };
 
 /// The maximum difference between a record's time in the index and the time in the record itself. A
@@ -64,7 +65,11 @@ impl RecordsBetweenClockSteps {
     /// Returns the clock offset with which a record's corrected time falls in the queried period,
     /// if there is one. A clock jump is logged slightly after it happens, so the records just
     /// before that log entry may already have the new time.
-    fn matching_offset(&self, query: &RecordQuery, facts: &IndexFields) -> Option<i64> {
+    fn matching_offset(
+        &self,
+        query: &RecordQuery,
+        facts: &HistoryRecordIndexFields,
+    ) -> Option<i64> {
         let ended = facts.master_end_time();
         let is_after_step = |(step, _): &(Time, i64)| {
             (-TOLERANCE_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
@@ -112,9 +117,9 @@ impl<'a> HistoryScanner<'a> {
     fn visit_index_backwards<T>(
         &self,
         mut filter: HistoryFilter,
-        owner: Option<&JobViewer>,
+        owner: Option<&JobVisibilityScope>,
         last: u64,
-        mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
+        mut visit: impl FnMut(u64, HistoryRecordIndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
         filter.first_own_job = owner.map_or(0, |owner| owner.first_job);
         let user = owner.map(|owner| owner.user.as_str());
@@ -138,9 +143,9 @@ impl<'a> HistoryScanner<'a> {
     fn visit_period_backwards<T>(
         &self,
         filter: HistoryFilter,
-        owner: Option<&JobViewer>,
+        owner: Option<&JobVisibilityScope>,
         last: u64,
-        mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
+        mut visit: impl FnMut(u64, HistoryRecordIndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
         let until =
             filter.until.filter(|_| !matches!(filter.subjects, HistoryRecordTypeFilter::Events(_)));
@@ -160,7 +165,10 @@ impl<'a> HistoryScanner<'a> {
 
     /// The records of config changes that have no commit timestamp yet, newest first. The records
     /// get provisional indices after the head of the hash chain.
-    fn uncommitted_changes(&self, owner: Option<&JobViewer>) -> Vec<(u64, Arc<JobRecord>)> {
+    fn uncommitted_changes(
+        &self,
+        owner: Option<&JobVisibilityScope>,
+    ) -> Vec<(u64, Arc<JobRecord>)> {
         let records = super::record_lookup::uncommitted_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
         let numbered = (0..=newest).rev().zip(records);
@@ -176,9 +184,9 @@ impl<'a> HistoryScanner<'a> {
     fn late_committed_changes(
         &self,
         until: Option<Time>,
-        owner: Option<&JobViewer>,
+        owner: Option<&JobVisibilityScope>,
         last: u64,
-    ) -> Result<Vec<(u64, IndexFields)>, JobError> {
+    ) -> Result<Vec<(u64, HistoryRecordIndexFields)>, JobError> {
         let Some(until) = until else { return Ok(Vec::new()) };
         let history = &self.engine.history;
         let filter = HistoryFilter {
@@ -197,7 +205,7 @@ impl<'a> HistoryScanner<'a> {
             if summary.at() > until || record.link.index > last {
                 break;
             }
-            let facts = IndexFields::from_json(&record.canonical);
+            let facts = HistoryRecordIndexFields::from_json(&record.canonical);
             let job = summary.job.as_deref().unwrap_or_default();
             if facts.ended > until.0 && owner.is_none_or(|owner| owner.owns_job(&facts.user, job)) {
                 late.push((record.link.index, facts));
@@ -263,7 +271,9 @@ impl HistoryReader for HistoryScanner<'_> {
             let fits =
                 query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
             let canonical = &canonical::of_sorted(&*record);
-            if fits && visit(FoundRecord { index, canonical, off_us: self.off_us }).is_break() {
+            if fits
+                && visit(ScannedHistoryRecord { index, canonical, off_us: self.off_us }).is_break()
+            {
                 return Ok(HistoryScanCoverage::Complete);
             }
         }
@@ -281,7 +291,7 @@ impl HistoryReader for HistoryScanner<'_> {
                     return Ok(Break(HistoryScanCoverage::Limit { time, revision: None }));
                 }
                 let Some(canonical) = self.record_bytes(index)? else { return Ok(Continue(())) };
-                Ok(visit(FoundRecord { index, canonical: &canonical, off_us })
+                Ok(visit(ScannedHistoryRecord { index, canonical: &canonical, off_us })
                     .map_break(|()| HistoryScanCoverage::Complete))
             })?;
             if let Break(coverage) = end {
@@ -302,7 +312,7 @@ impl HistoryReader for HistoryScanner<'_> {
             if !changes_path(canonical, query.path.as_str()) {
                 return Continue(());
             }
-            visit(FoundRecord { index, canonical, off_us: 0 })
+            visit(ScannedHistoryRecord { index, canonical, off_us: 0 })
                 .map_break(|()| HistoryScanCoverage::Complete)
         };
         for (index, record) in self.uncommitted_changes(owner) {

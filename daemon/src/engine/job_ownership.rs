@@ -7,8 +7,8 @@
 use super::{Engine, record_lookup};
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
-use tiebeam_core::account_identity::{JobViewer, account_creation_revision};
 use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::user_name_reuse::{JobVisibilityScope, account_creation_revision};
 
 /// The cache's capacity. A configuration cannot hold more accounts than this.
 const CACHE_ENTRIES_MAX: usize = 50_000;
@@ -18,9 +18,13 @@ const CACHE_ENTRIES_MAX: usize = 50_000;
 pub struct FirstJobByAccountCache(Mutex<HashMap<u64, u64>>);
 
 impl Engine {
-    /// Builds the `JobViewer` that decides which jobs this user may see.
-    pub fn job_viewer(&self, user: &str) -> JobViewer {
-        JobViewer::new(&self.applied.state(), user, self.first_job_sequence_of_account(user))
+    /// Builds the `JobVisibilityScope` that decides which jobs this user may see.
+    pub fn job_viewer(&self, user: &str) -> JobVisibilityScope {
+        JobVisibilityScope::new(
+            &self.applied.state(),
+            user,
+            self.first_job_sequence_of_account(user),
+        )
     }
 
     /// The first sequence number from which jobs with this user name belong to the current account.

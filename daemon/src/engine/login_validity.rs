@@ -22,7 +22,7 @@ pub fn caller_for_one_time_secret(state: &State, user: &str) -> Option<Arc<Authe
 }
 
 /// Replaces a migrated password hash with a native one, after a login has verified the password.
-pub async fn store_rehashed_password(engine: &Engine, login: &auth::Login) {
+pub async fn store_rehashed_password(engine: &Engine, login: &auth::AuthenticatedLogin) {
     let Some(new) = &login.rehash else { return };
     let Some(old) = verified_password_hash(&engine.applied.state(), login) else { return };
     let rehash =
@@ -33,7 +33,7 @@ pub async fn store_rehashed_password(engine: &Engine, login: &auth::Login) {
 
 /// The hash that a login was verified against, or `None` if the user's credential has changed
 /// since. A rehash of the old password must not overwrite a new password.
-fn verified_password_hash(state: &State, login: &auth::Login) -> Option<String> {
+fn verified_password_hash(state: &State, login: &auth::AuthenticatedLogin) -> Option<String> {
     let caller = &login.caller;
     let is_same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);
     state.credentials.get(caller.user.as_str()).filter(|_| is_same)?.hash.clone()
@@ -99,7 +99,7 @@ mod tests {
             expires_us: None,
             credential_revision: revision,
         };
-        let login = auth::Login { caller, rehash: None };
+        let login = auth::AuthenticatedLogin { caller, rehash: None };
         assert_eq!(verified_password_hash(&state, &login).as_deref(), Some("$6$x"));
         // The password is changed while the login is being verified.
         let count = path(&["users", "admin", "credential"]);

@@ -2,9 +2,10 @@
 //!
 //! One `Engine` lives as long as the daemon serves. It holds the components and makes no decisions.
 //! The submodules contain small shared tables (`inflight_locks`, `wait_limits`,
-//! `event_subscriptions`, `unrecorded_read_results`, `published_revision`), lookups
+//! `event_subscriptions`, `unrecorded_read_results`, `cluster_yaml_revision`), lookups
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
+pub mod cluster_yaml_revision;
 pub mod event_subscriptions;
 pub mod history_scan;
 pub mod hourly_quota;
@@ -14,7 +15,6 @@ pub mod login_codes;
 pub mod login_validity;
 pub mod probe_process;
 pub mod propose_to_master;
-pub mod published_revision;
 pub mod record_lookup;
 pub mod retry_errors;
 pub mod unrecorded_read_results;
@@ -22,8 +22,8 @@ pub mod user_directory;
 pub mod wait_limits;
 
 use crate::auth::Authenticator;
+use crate::engine::cluster_yaml_revision::ClusterYamlRevisionWatch;
 use crate::engine::inflight_locks::InflightJobLockTable;
-use crate::engine::published_revision::ClusterYamlRevisionWatch;
 use crate::engine::unrecorded_read_results::VolatileResults;
 use crate::engine::wait_limits::WaitingCallLimiter;
 use crate::local::disk_space::DiskSpaceMonitor;
@@ -40,7 +40,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeamd_front::tls_config::ClientListenerTlsConfig;
-use tiebeamd_host::CommandHost;
+use tiebeamd_host::LocalCommandRunner;
 use tiebeamd_store::history::{History, HistoryWriterHandle};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -70,7 +70,7 @@ pub struct Engine {
     pub history_thread: HistoryWriterHandle,
     pub job_files: Arc<tiebeamd_store::job_yaml::JobFileMetrics>,
     /// Runs processes on this node.
-    pub host: CommandHost,
+    pub host: LocalCommandRunner,
     /// The child process that polls devices.
     pub probe: probe_process::DeviceProbeProcessHandle,
     /// This member's firmware files.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{DevicePollProbeMessage, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollProbeMessage, DevicePollResult};
 use tiebeamd_probe::{INHERITED_ENV, PAUSE_AFTER_DENIAL, SUBCOMMAND, SURVEY};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -26,11 +26,11 @@ const SURVEYS_MAX: usize = 256;
 pub const TIMEOUT_MARGIN: Duration = Duration::from_secs(4);
 
 /// A pending request: its number, its JSON line and the channel for the response.
-type PendingRequest = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
+type PendingProbeRequest = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<DevicePollResult>);
 
 /// A handle for sending read-only device requests to the probe process.
 pub struct DeviceProbeProcessHandle {
-    requests: mpsc::Sender<PendingRequest>,
+    requests: mpsc::Sender<PendingProbeRequest>,
     /// Notified when a probe request exceeds its timeout, so that the hung probe process is
     /// replaced.
     is_stuck: Arc<Notify>,
@@ -74,7 +74,7 @@ impl DeviceProbeProcessHandle {
     ///
     /// # Errors
     /// The probe cannot be started, has exited, or does not respond.
-    pub async fn request(&self, mut request: DevicePollProbeMessage) -> SurveyResult {
+    pub async fn request(&self, mut request: DevicePollProbeMessage) -> DevicePollResult {
         let failed = |why: &str| {
             DeviceCheckFailureKind::Failed.into_failure(format!("the node's probe process {why}"))
         };
@@ -96,7 +96,7 @@ impl DeviceProbeProcessHandle {
 async fn supervise_probe(
     program: PathBuf,
     folder: PathBuf,
-    mut requests: mpsc::Receiver<PendingRequest>,
+    mut requests: mpsc::Receiver<PendingProbeRequest>,
     is_stuck: Arc<Notify>,
 ) {
     while let Some(first) = requests.recv().await {
@@ -137,12 +137,12 @@ pub fn spawn_probe(program: &Path, work: &str, folder: &Path) -> io::Result<Chil
 /// Writes requests and reads responses concurrently, because both pipes may be full at once.
 async fn relay_probe_requests(
     mut child: Child,
-    first: PendingRequest,
-    requests: &mut mpsc::Receiver<PendingRequest>,
+    first: PendingProbeRequest,
+    requests: &mut mpsc::Receiver<PendingProbeRequest>,
 ) -> io::Result<()> {
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut input, output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
-    let replies = Mutex::new(BTreeMap::<u64, oneshot::Sender<SurveyResult>>::new());
+    let replies = Mutex::new(BTreeMap::<u64, oneshot::Sender<DevicePollResult>>::new());
     let waiting = || replies.lock().unwrap_or_else(PoisonError::into_inner);
     let write = async {
         let mut next = Some(first);
@@ -160,7 +160,7 @@ async fn relay_probe_requests(
     let read = async {
         let mut lines = BufReader::new(output).lines();
         while let Some(line) = lines.next_line().await? {
-            let (number, answer): (u64, SurveyResult) = serde_json::from_str(&line)?;
+            let (number, answer): (u64, DevicePollResult) = serde_json::from_str(&line)?;
             let _ = waiting().remove(&number).map(|reply| reply.send(answer));
         }
         Err(io::Error::other(format!("it ended with {}", child.wait().await?)))

@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-type Reasons = BTreeMap<(&'static str, String), String>;
+type RetryErrorsByTask = BTreeMap<(&'static str, String), String>;
 
 /// The last error of each retried task, keyed by the kind of task and its subject, such as a
 /// device.
 #[derive(Clone, Default)]
-pub struct LastErrorByTask(Arc<Mutex<Reasons>>);
+pub struct LastErrorByTask(Arc<Mutex<RetryErrorsByTask>>);
 
 /// A handle through which a retrying task records its last error. Dropping the handle removes the
 /// error.
 pub struct RetryErrorSlot(LastErrorByTask, (&'static str, String));
 
 impl LastErrorByTask {
-    fn lock_errors(&self) -> MutexGuard<'_, Reasons> {
+    fn lock_errors(&self) -> MutexGuard<'_, RetryErrorsByTask> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

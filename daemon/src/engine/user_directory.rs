@@ -3,7 +3,7 @@
 use crate::auth::{Account, UserAccountLookup};
 use crate::cluster::ClusterHandle;
 use crate::engine::login_validity::accepts_client_certs;
-use crate::local::certificate::is_user_name;
+use crate::local::cert_parsing::is_user_name;
 use crate::state::applied_state::AppliedStatePublisher;
 use std::sync::Arc;
 use tiebeam_core::State;

@@ -1,14 +1,14 @@
 //! The cluster's own CA: its certificate, and the certificates of nodes and users.
 //!
 //! This module issues certificates and stores them beside the keys. The CA is valid for 20 years,
-//! and node certificates for 1 year. Parsing is in [`crate::local::certificate`]. The time is
+//! and node certificates for 1 year. Parsing is in [`crate::local::cert_parsing`]. The time is
 //! always an argument, and errors never cause a panic. The callers are `init`, `join`, renewal and
 //! `dev`. Peers always use these certificates. Clients are served the node certificate until
 //! `cert_update` installs a different certificate.
 
 use crate::local::node_identity::{Identity, is_node_name};
 use crate::local::secret_wrapper::Secret;
-use crate::local::{certificate, keys};
+use crate::local::{cert_parsing, keys};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -88,7 +88,7 @@ pub struct CertificateAuthority {
 
 /// Whether the private key (PEM) matches the certificate (PEM).
 pub fn key_matches_cert(key: &Secret<String>, certificate: &str) -> bool {
-    let summaries = certificate::summaries_from_pem(certificate).unwrap_or_default();
+    let summaries = cert_parsing::summaries_from_pem(certificate).unwrap_or_default();
     let cert_key_hash = summaries.first().map(|summary| &summary.key_hash);
     public_key_hash(key).is_ok_and(|hash| Some(&hash) == cert_key_hash)
 }
@@ -122,7 +122,7 @@ impl CertificateAuthority {
         hosts: &[String],
         now: Time,
     ) -> Result<String, CaError> {
-        let uri = certificate::node_uri(&node.cluster_id, node.node_id, node.incarnation);
+        let uri = cert_parsing::node_uri(&node.cluster_id, node.node_id, node.incarnation);
         let mut sans = vec![uri_san(uri)?];
         // Remove duplicates, because the listen address, the advertised address and the node's name
         // are often the same.
@@ -146,10 +146,10 @@ impl CertificateAuthority {
         user: &str,
         now: Time,
     ) -> Result<String, CaError> {
-        if !certificate::is_user_name(user) {
+        if !cert_parsing::is_user_name(user) {
             return Err(CaError::Name(user.to_owned()));
         }
-        let sans = vec![uri_san(certificate::user_uri(cluster_id, user))?];
+        let sans = vec![uri_san(cert_parsing::user_uri(cluster_id, user))?];
         self.issue_leaf_certificate(
             public_key,
             user,
@@ -258,7 +258,7 @@ pub fn read_certificate(data: &Path, name: &str) -> Result<String, CaError> {
 
 /// Whether a certificate is due for renewal: two thirds of its life are over, or it is not valid
 /// yet because the signer's clock was ahead.
-pub fn is_renewal_due(certificate: &certificate::CertSummary, now: Time) -> bool {
+pub fn is_renewal_due(certificate: &cert_parsing::CertSummary, now: Time) -> bool {
     let (begin, end) = (certificate.not_before.0, certificate.not_after.0);
     let due = begin.saturating_add(end.saturating_sub(begin) / 3 * 2);
     !(begin..due).contains(&now.0)
@@ -317,7 +317,7 @@ fn is_dns_name(host: &str) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::local::certificate::summaries_from_pem;
+    use crate::local::cert_parsing::summaries_from_pem;
     use crate::local::keys::NodeKeys;
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
@@ -403,13 +403,13 @@ pub(crate) mod tests {
         let pem =
             pki.authority().issue_user_certificate(&public, CLUSTER, "alice", NOW).expect("issued");
         let certificate = summaries_from_pem(&pem).expect("read").remove(0);
-        let alice = certificate::CertSubjectIdentity::User("alice".to_owned());
+        let alice = cert_parsing::CertSubjectIdentity::User("alice".to_owned());
         assert_eq!(certificate.holder(CLUSTER), alice);
-        assert_eq!(certificate.holder("c2"), certificate::CertSubjectIdentity::Nobody);
-        let server = certificate::check_server_certificate(
+        assert_eq!(certificate.holder("c2"), cert_parsing::CertSubjectIdentity::Nobody);
+        let server = cert_parsing::check_server_certificate(
             &pki.node_key,
             &pem,
-            certificate::CertificateTrustAnchor::Authority(&pki.ca),
+            cert_parsing::CertificateTrustAnchor::Authority(&pki.ca),
             &[],
             false,
             NOW,

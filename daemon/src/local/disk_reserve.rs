@@ -46,7 +46,7 @@ impl DiskReserve {
         self.resize_with_allocator(bytes, preallocate_file)
     }
 
-    fn resize_with_allocator(&mut self, bytes: u64, allocate: Allocate) -> io::Result<()> {
+    fn resize_with_allocator(&mut self, bytes: u64, allocate: AllocateFileFn) -> io::Result<()> {
         if bytes == self.held {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl DiskReserve {
 }
 
 /// Creates a file with this many bytes allocated.
-type Allocate = fn(&Path, u64) -> io::Result<()>;
+type AllocateFileFn = fn(&Path, u64) -> io::Result<()>;
 
 fn preallocate_file(path: &Path, bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;

@@ -15,14 +15,15 @@ use tracing_subscriber::{EnvFilter, reload};
 const RECENT_BYTES_MAX: usize = 1 << 20;
 
 /// The most recent log lines.
-static RECENT: Mutex<RecentLines> = Mutex::new(RecentLines { lines: VecDeque::new(), bytes: 0 });
+static RECENT: Mutex<RecentLogLines> =
+    Mutex::new(RecentLogLines { lines: VecDeque::new(), bytes: 0 });
 
-struct RecentLines {
+struct RecentLogLines {
     lines: VecDeque<Vec<u8>>,
     bytes: usize,
 }
 
-impl RecentLines {
+impl RecentLogLines {
     fn push(&mut self, line: &[u8]) {
         self.bytes += line.len();
         self.lines.push_back(line.to_vec());
@@ -74,10 +75,10 @@ impl<W: Write> Write for RecentLogTeeWriter<W> {
 }
 
 /// Replaces the filter of the running logger.
-type ReloadFilter = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
+type ReloadLogFilterFn = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
 
 /// The reload handle of the process-wide logger.
-static FILTER: OnceLock<ReloadFilter> = OnceLock::new();
+static FILTER: OnceLock<ReloadLogFilterFn> = OnceLock::new();
 
 /// Starts logging according to the settings. `RUST_LOG` overrides the level.
 pub fn init_logging(settings: &Settings) {
@@ -121,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_remembered_with_their_times() {
-        let mut recent = RecentLines { lines: VecDeque::new(), bytes: 0 };
+        let mut recent = RecentLogLines { lines: VecDeque::new(), bytes: 0 };
         let text = "2026-11-20T10:25:00.797594Z  INFO a: b\n";
         let json = "{\"timestamp\":\"2026-11-20T10:26:00.000000Z\",\"level\":\"INFO\"}\n";
         recent.push(text.as_bytes());

@@ -1,7 +1,7 @@
 //! The node's own directory and machine: identity, keys, settings, clock and disk space.
 
 pub mod ca;
-pub mod certificate;
+pub mod cert_parsing;
 pub mod disk_reserve;
 pub mod disk_space;
 pub mod hardening;

@@ -4,7 +4,7 @@
 //! The callers check the certificate's identity. The peer channel looks the certificate up among
 //! the members, and a joining node compares its fingerprint.
 
-use crate::local::certificate::CertSummary;
+use crate::local::cert_parsing::CertSummary;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;

@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_executor::call_admission::AdmittedCall;
-use tiebeam_jobs::world_traits::HistoryAccess;
+use tiebeam_jobs::environment_traits::HistoryAccess;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 fn stale_revision_error(why: String) -> RpcError {

@@ -7,9 +7,9 @@
 
 use super::submit;
 use crate::engine::Engine;
-use crate::pipeline::job_log_entries::memoize_job_value;
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
-use crate::pipeline::stop_and_key_waits::wait_for_job_stop;
+use crate::pipeline::propose_job_entries::memoize_job_value;
+use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_executor::node_command_steps;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::world_traits::ChildJob;
+use tiebeam_jobs::environment_traits::ChildJobRequest;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -33,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub async fn run_child_job(
     engine: &Arc<Engine>,
     sequence: u64,
-    child_job: ChildJob,
+    child_job: ChildJobRequest,
 ) -> Result<Arc<JobRecord>, JobError> {
     let is_detached = child_job.child_options.outlives_parent;
     let id = find_or_start_child(engine, sequence, child_job).await?;
@@ -82,7 +82,7 @@ fn job_id_for_sequence(engine: &Engine, sequence: u64) -> String {
 async fn find_or_start_child(
     engine: &Arc<Engine>,
     sequence: u64,
-    child_job: ChildJob,
+    child_job: ChildJobRequest,
 ) -> Result<String, JobError> {
     let key = format!("part {}", child_job.key);
     let id = match node_command_steps::recorded_value(&engine.applied.state(), sequence, &key) {
@@ -102,7 +102,7 @@ async fn find_or_start_child(
 async fn submit_child_job(
     engine: &Arc<Engine>,
     sequence: u64,
-    child_job: ChildJob,
+    child_job: ChildJobRequest,
 ) -> Result<String, JobError> {
     let state = engine.applied.state();
     let parent = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;

@@ -6,8 +6,8 @@ use crate::background::output_replication::replicate;
 use crate::engine::Engine;
 use crate::engine::propose_to_master::propose_via_master;
 use crate::local::keys::cluster_key::random_bytes;
-use crate::pipeline::stop_and_key_waits::wait_for_cluster_key;
-use crate::pipeline::stop_and_key_waits::wait_for_job_stop;
+use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
+use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::task_supervisor;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,7 @@ use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver;
 use tiebeam_jobs::CommandRequest;
 use tiebeamd_host::{
-    CommandFenceResult, CommandHostError, CommandProgramOrigin, CommandResultAndOutput,
+    CommandFenceResult, CommandProgramOrigin, CommandResultAndOutput, CommandRunnerError,
     CommandSpec, CommandStartRequest,
 };
 
@@ -33,9 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
 /// The agent, shared with the tasks that track commands.
-type SharedAgent = Arc<Mutex<TrackedNodeCommands>>;
+type SharedTrackedCommands = Arc<Mutex<TrackedNodeCommands>>;
 
-fn lock(agent: &SharedAgent) -> MutexGuard<'_, TrackedNodeCommands> {
+fn lock(agent: &SharedTrackedCommands) -> MutexGuard<'_, TrackedNodeCommands> {
     agent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -61,7 +61,7 @@ pub async fn run_command_agent(engine: Arc<Engine>) {
 
 async fn track_command(
     engine: Arc<Engine>,
-    agent: SharedAgent,
+    agent: SharedTrackedCommands,
     mut tracker: NodeCommandStateMachine,
 ) {
     loop {
@@ -99,8 +99,8 @@ async fn perform_agent_action(
 ) -> CommandAgentActionResult {
     let (id, (_, key)) = (tracker.job_id(), tracker.command_id());
     let failed =
-        |error: CommandHostError| CommandAgentActionResult::Failed(error.format_with_sources());
-    let warned = |what: &str, error: CommandHostError| {
+        |error: CommandRunnerError| CommandAgentActionResult::Failed(error.format_with_sources());
+    let warned = |what: &str, error: CommandRunnerError| {
         tracing::warn!(job = id, key, error = %error.format_with_sources(), "cannot {what}");
         CommandAgentActionResult::Failed(error.format_with_sources())
     };
@@ -211,7 +211,7 @@ async fn start_command(
         return CommandAgentActionResult::StartFailed(why.to_owned());
     }
     match engine.host.start(start).await {
-        Ok(()) | Err(CommandHostError::Unknown { .. }) => CommandAgentActionResult::Started,
+        Ok(()) | Err(CommandRunnerError::Unknown { .. }) => CommandAgentActionResult::Started,
         Err(error) => CommandAgentActionResult::StartFailed(error.format_with_sources()),
     }
 }

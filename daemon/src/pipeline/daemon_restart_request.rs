@@ -4,7 +4,7 @@
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::Engine;
 use crate::local::self_restart;
-use tiebeam_jobs::world_traits::DaemonInstance;
+use tiebeam_jobs::environment_traits::DaemonInstance;
 
 /// Returns a description of the daemon that runs on `node`, or `None` if the node does not respond.
 /// If that daemon's run id equals `ending`, the daemon is also restarted.

@@ -9,8 +9,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::firmware::image_store_protocol::{
-    FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult, ImageServedExtent,
-    ImageTransferId, LOAD_S,
+    FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult,
+    ImageDownloadCompleteness, ImageTransferId, LOAD_S,
 };
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::report;
@@ -92,7 +92,7 @@ async fn query_or_close_transfer(
     engine: &Engine,
     attempt: ImageTransferId,
     closes: bool,
-) -> io::Result<ImageServedExtent> {
+) -> io::Result<ImageDownloadCompleteness> {
     let name = transfer_mark_name(engine, attempt);
     with_image_store(engine, move |image_store| {
         if closes {
@@ -103,9 +103,9 @@ async fn query_or_close_transfer(
                 image_store.has_transfer_mark(&name, ImageTransferMarkerKind::Asked)?,
                 image_store.has_transfer_mark(&name, ImageTransferMarkerKind::Whole)?,
             ) {
-                (_, true) => ImageServedExtent::Whole,
-                (true, _) => ImageServedExtent::Part,
-                _ => ImageServedExtent::Nothing,
+                (_, true) => ImageDownloadCompleteness::Whole,
+                (true, _) => ImageDownloadCompleteness::Part,
+                _ => ImageDownloadCompleteness::Nothing,
             },
         )
     })

@@ -2,15 +2,15 @@
 //! functions reach commands, clocks, secrets, the history, the cluster and devices.
 
 use super::child_job;
-use super::job_log_entries::{memoize_job_value, propose_job_entry};
 use super::node_command::{self, log_internal_error};
+use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::background::certificates::served_certificate;
 use crate::background::health;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::{history_scan, record_lookup};
 use crate::local::secret_wrapper::Secret;
-use crate::pipeline::stop_and_key_waits::wait_for_job_stop;
+use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::job_progress::ProgressUpdate;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -22,21 +22,21 @@ use tiebeam_core::apply::history_truncation::TREE_EVERY;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::raft_proposal::{Body, LateJobLockProposal};
+use tiebeam_core::raft_proposal::{Body, MidJobLockProposal};
 use tiebeam_core::{ConfigPath, ConfigTree, State, tree_diff};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
-use tiebeam_devices::probe_protocol::{DevicePollRequest, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::node_command_steps::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::reader::HistoryReadFn;
-use tiebeam_jobs::world_traits::{
-    CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DaemonInstance, DebugArchive,
-    DerivedSecret, SealedSecret, SupportArchiveRequest, World,
+use tiebeam_jobs::environment_traits::{
+    CertificateInput, CheckedCertificate, ChildJobRequest, CommandRequest, DaemonInstance,
+    DerivedSecret, SealedSecret, SupportArchiveRequest, World, WrittenSupportArchive,
 };
-use tiebeam_jobs::world_traits::{
+use tiebeam_jobs::environment_traits::{
     Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess,
 };
+use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -164,7 +164,7 @@ impl World for JobWorld {
         let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
         Box::pin(async move {
             let job = live?.sequence;
-            propose_job_entry(&engine, job, Body::Acquire(LateJobLockProposal { job, lock })).await
+            propose_job_entry(&engine, job, Body::Acquire(MidJobLockProposal { job, lock })).await
         })
     }
 
@@ -188,7 +188,10 @@ impl World for JobWorld {
         })
     }
 
-    fn run_child(&self, child: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+    fn run_child(
+        &self,
+        child: ChildJobRequest,
+    ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
         let (engine, live) = (self.engine.clone(), self.require_live_non_dry_run_job());
         Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
     }
@@ -489,7 +492,7 @@ impl ClusterAccess for JobWorld {
     fn collect_debug(
         &self,
         request: SupportArchiveRequest,
-    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
+    ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>> {
         let engine = self.engine.clone();
         let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
         Box::pin(async move {
@@ -504,7 +507,7 @@ impl DeviceAccess for JobWorld {
         &self,
         node: u32,
         survey: DevicePollRequest,
-    ) -> BoxFuture<'static, SurveyResult> {
+    ) -> BoxFuture<'static, DevicePollResult> {
         let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
         let pending = self.await_unless_stopped(async move {
             tokio::select! {

@@ -5,7 +5,7 @@
 //! the waiting.
 
 use super::job_environment::LiveJobHandle;
-use super::job_log_entries::{memoize_job_value, propose_job_entry};
+use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
 use serde_json::Value;
 use std::sync::Arc;

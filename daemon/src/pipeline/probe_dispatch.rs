@@ -1,7 +1,7 @@
 //! Routes read-only probe requests and device actions to a node's probe process, which talks to the
 //! devices. That node decrypts the secrets, and its own settings decide which programs may run.
 
-use super::stop_and_key_waits::wait_for_cluster_key;
+use super::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::cluster::peer_rpc;
 use crate::engine::{Engine, probe_process};
 use std::time::Duration;
@@ -10,7 +10,8 @@ use tiebeam_devices::action_request::{
 };
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{
-    DeviceCredentials, DevicePollProbeMessage, DevicePollRequest, SiteProgramGrant, SurveyResult,
+    DeviceCredentials, DevicePollProbeMessage, DevicePollRequest, DevicePollResult,
+    SiteProgramGrant,
 };
 use tiebeam_devices::site_program::{SiteProgram, SiteProgramRunsOn};
 use tiebeam_proto::report;
@@ -25,7 +26,7 @@ pub async fn probe_from_node(
     engine: &Engine,
     node: u32,
     survey: DevicePollRequest,
-) -> SurveyResult {
+) -> DevicePollResult {
     if node == engine.identity.node_id {
         return probe_from_local_node(engine, survey).await;
     }
@@ -49,7 +50,10 @@ pub async fn probe_from_node(
 ///
 /// # Errors
 /// The probe process could not run the request.
-pub async fn probe_from_local_node(engine: &Engine, mut survey: DevicePollRequest) -> SurveyResult {
+pub async fn probe_from_local_node(
+    engine: &Engine,
+    mut survey: DevicePollRequest,
+) -> DevicePollResult {
     decrypt_credentials(engine, &mut survey.logins).await;
     let grants =
         survey.programs.iter().map(|(name, one)| (name.clone(), authorize_program(engine, one)));

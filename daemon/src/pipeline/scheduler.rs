@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::local::keys::ClusterKeys;
 use crate::pipeline::job_environment::{JobNonceAndLiveJob, LiveJobHandle};
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
-use crate::pipeline::stop_and_key_waits::wait_for_cluster_key;
+use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::state::proposer::ProposeError;
 use crate::state::task_supervisor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
     use crate::local::keys::NodeKeys;
     use tiebeam_core::fixture;
-    use tiebeam_core::raft_proposal::Submission;
+    use tiebeam_core::raft_proposal::JobSubmission;
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[tokio::test]
@@ -245,7 +245,7 @@ mod tests {
         let newer = keys.cluster.rotated().unwrap();
         let mut state = fixture::single_node_state();
         let inputs = Some(newer.seal(br#"{"path": "app"}"#).unwrap());
-        let call = Submission { inputs, ..fixture::config_set_submission(&state) };
+        let call = JobSubmission { inputs, ..fixture::config_set_submission(&state) };
         fixture::apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         let key_arrives = async { keys.store_earlier_keys(data.path(), &newer).unwrap() };
         let (params, ()) =

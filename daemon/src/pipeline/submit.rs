@@ -14,15 +14,15 @@ use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{ExecutionMode, JobDeclaration, Params, Principal};
-use tiebeam_core::raft_proposal::{Body, Submission};
+use tiebeam_core::job_declaration::{CallingUserAndTime, ExecutionMode, JobDeclaration, Params};
+use tiebeam_core::raft_proposal::{Body, JobSubmission};
 pub use tiebeam_executor::call_admission::StartedJob;
 use tiebeam_executor::call_admission::{
     self, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision, JobReplanCounter,
     SubmitOutcome,
 };
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_jobs::world_traits::ChildJobOptions;
+use tiebeam_jobs::environment_traits::ChildJobOptions;
 use tiebeam_jobs::{Job, reserved_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
@@ -31,7 +31,7 @@ use tiebeam_proto::{ErrorCode, RpcError, canonical};
 use tiebeamd_front::service_trait::{RequestSource, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
-struct AdmittedJobCall {
+struct AdmittedCallWithJobDefinition {
     job: &'static Job,
     call: call_admission::AdmittedCall,
 }
@@ -85,7 +85,8 @@ pub async fn start_job(
         .await
 }
 
-/// Starts a child job (see [`tiebeam_jobs::world_traits::ChildJob`]) as the parent job's user.
+/// Starts a child job (see [`tiebeam_jobs::environment_traits::ChildJobRequest`]) as the parent
+/// job's user.
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.
@@ -137,7 +138,7 @@ pub async fn start_as_root(
 
 async fn start_admitted_job(
     engine: &Arc<Engine>,
-    admitted: AdmittedJobCall,
+    admitted: AdmittedCallWithJobDefinition,
 ) -> Result<StartedJob, RpcError> {
     let state = engine.applied.state();
     if let Some(id) = admitted.call.existing_job_id(&state) {
@@ -217,8 +218,8 @@ impl Submitter {
     }
 }
 
-fn principal_for_user<'a>(engine: &Engine, user: &'a str) -> Principal<'a> {
-    Principal { user, now: engine.now_for_expiry() }
+fn principal_for_user<'a>(engine: &Engine, user: &'a str) -> CallingUserAndTime<'a> {
+    CallingUserAndTime { user, now: engine.now_for_expiry() }
 }
 
 fn admit_job_call(
@@ -226,7 +227,7 @@ fn admit_job_call(
     submitter: &Submitter,
     job: &'static Job,
     kwargs: JobCallOptions,
-) -> Result<AdmittedJobCall, RpcError> {
+) -> Result<AdmittedCallWithJobDefinition, RpcError> {
     check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
     let user = submitter.user.clone();
@@ -255,7 +256,7 @@ fn admit_job_call(
     let callbacks = (needs, digest, NoFaults);
     let admission = call_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
     match admission {
-        Ok(call) => Ok(AdmittedJobCall { job, call }),
+        Ok(call) => Ok(AdmittedCallWithJobDefinition { job, call }),
         Err(JobCallAdmissionError::Malformed(error)) => Err(error),
         Err(JobCallAdmissionError::Denied(why)) => {
             engine.auth.audit_denial(&user, &submitter.source, declaration.name);
@@ -298,7 +299,7 @@ fn internal_error(what: &str, error: &dyn std::error::Error) -> RpcError {
 
 async fn run_or_queue_job(
     engine: &Arc<Engine>,
-    admitted: AdmittedJobCall,
+    admitted: AdmittedCallWithJobDefinition,
 ) -> Result<StartedJob, RpcError> {
     let state = engine.applied.state();
     match engine.inflight_locks.try_reserve_locks(&state, &admitted.call) {
@@ -332,10 +333,10 @@ async fn queue_job(
 /// taken a conflicting lock in the meantime, the result is dropped and the job is queued.
 async fn run_single_entry_job(
     engine: &Arc<Engine>,
-    admitted: &AdmittedJobCall,
+    admitted: &AdmittedCallWithJobDefinition,
     mut state: Arc<State>,
 ) -> Result<StartedJob, RpcError> {
-    let AdmittedJobCall { job, call } = admitted;
+    let AdmittedCallWithJobDefinition { job, call } = admitted;
     let mut attempts = JobReplanCounter::default();
     loop {
         super::base_revision_check::check_base_revision(engine, call, &state, false)?;
@@ -396,7 +397,7 @@ fn build_submission(
     call: &call_admission::AdmittedCall,
     state: &State,
     inputs: Option<String>,
-) -> Result<Submission, RpcError> {
+) -> Result<JobSubmission, RpcError> {
     let keys = &engine.keys.cluster;
     let commit = |name: &str, bytes: &[u8]| keys.secret_commitment(&call.nonce, name, bytes);
     let shown = call

@@ -4,13 +4,13 @@
 use crate::background::certificates::{renewal, served_certificate};
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::{
-    cluster_yaml, disk_space_monitor, event_detection, history_retention, image_replication,
-    notification_feeds, observation_sender, output_replication,
+    clock_and_problem_events, cluster_yaml, disk_space_monitor, history_retention,
+    image_replication, notification_feeds, observation_sender, output_replication,
 };
 use crate::controllers;
 use crate::engine::Engine;
 use crate::pipeline::{command_agent, scheduler};
-use crate::state::raft_thread::ToRaft;
+use crate::state::raft_thread::RaftThreadMessage;
 use crate::state::task_supervisor;
 use futures_util::FutureExt;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub fn spawn_supervised(
 /// certificates being served.
 pub fn spawn_background_loops(
     engine: &Arc<Engine>,
-    raft: &Sender<ToRaft>,
+    raft: &Sender<RaftThreadMessage>,
     ssl_revision: Option<u64>,
 ) {
     tokio::spawn(task_supervisor::stop_on_panic(
@@ -64,7 +64,7 @@ pub fn spawn_background_loops(
         ),
         ("config-file", cluster_yaml::run_config_publisher(engine.clone()).boxed()),
         ("observations", observation_sender::run_observation_sender(engine.clone()).boxed()),
-        ("events", event_detection::run_event_detection(engine.clone()).boxed()),
+        ("events", clock_and_problem_events::run_event_detection(engine.clone()).boxed()),
         ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
         ("retention", history_retention::enforce_retention(engine.clone()).boxed()),
         ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, CallDestination, DaemonApiService, Events, LoginError,
-    MasterHostAndName, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
-    WebSocketLoginValidity,
+    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, MasterHostAndName,
+    MasterLocation, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    SubscriberEventStream, WebSocketLoginValidity,
 };
 
 /// The only RPC method that a damaged node serves. The method reports the corruption.
@@ -50,8 +50,8 @@ impl DaemonApiService for DamagedNodeService {
         self.node_id
     }
 
-    fn routing(&self) -> CallDestination {
-        CallDestination::NoMaster
+    fn routing(&self) -> MasterLocation {
+        MasterLocation::NoMaster
     }
 
     fn method_names(&self) -> Vec<&'static str> {
@@ -124,7 +124,7 @@ impl DaemonApiService for DamagedNodeService {
         &self,
         _caller: Arc<AuthenticatedCaller>,
         _filter: Value,
-    ) -> BoxFuture<'static, Result<Events, RpcError>> {
+    ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>> {
         let refusal = self.damaged_node_error();
         Box::pin(async { Err(refusal) })
     }

@@ -51,7 +51,7 @@ pub struct DevOptions {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum DevError {
+pub enum DevClusterError {
     /// Too many nodes, or none.
     #[error("--nodes must be from 1 to {NODES_MAX}")]
     Nodes,
@@ -92,9 +92,9 @@ pub enum DevError {
     Stopped,
 }
 
-fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> DevError {
+fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> DevClusterError {
     let what = what.into();
-    move |error| DevError::Io(what, error)
+    move |error| DevClusterError::Io(what, error)
 }
 
 /// The cluster's directory. A temporary one is removed on drop.
@@ -106,8 +106,8 @@ struct DevClusterFolder {
 impl DevClusterFolder {
     /// Keeps the temporary directory if a node did not start, because the error points to the
     /// node's log there.
-    fn keep_if_not_ready(&mut self, error: &DevError) {
-        self.temporary &= !matches!(error, DevError::NotReady(_));
+    fn keep_if_not_ready(&mut self, error: &DevClusterError) {
+        self.temporary &= !matches!(error, DevClusterError::NotReady(_));
     }
 }
 
@@ -141,10 +141,10 @@ impl Drop for DevCluster {
 /// cluster.
 ///
 /// # Errors
-/// See [`DevError`].
-pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevError> {
+/// See [`DevClusterError`].
+pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError> {
     if options.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
-        return Err(DevError::Nodes);
+        return Err(DevClusterError::Nodes);
     }
     let signals = DevClusterStopSignals::install()?;
     let folder = create_cluster_dir(options)?;
@@ -174,25 +174,26 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevError> {
     }
 }
 
-fn create_cluster_dir(options: &DevOptions) -> Result<DevClusterFolder, DevError> {
+fn create_cluster_dir(options: &DevOptions) -> Result<DevClusterFolder, DevClusterError> {
     let (path, temporary) = match &options.data {
         Some(path) => (path.clone(), false),
         None => {
             // A random name cannot collide with the directory of an earlier cluster or another
             // user.
-            let suffix = keys::cluster_key::random_bytes::<8>().map_err(DevError::Password)?;
+            let suffix =
+                keys::cluster_key::random_bytes::<8>().map_err(DevClusterError::Password)?;
             let name = format!("tiebeam-dev-{}", tiebeam_proto::canonical::hex(&suffix));
             (std::env::temp_dir().join(name), true)
         }
     };
-    tiebeamd_store::durable_file::ensure_dir(&path, 0o700).map_err(DevError::Write)?;
+    tiebeamd_store::durable_file::ensure_dir(&path, 0o700).map_err(DevClusterError::Write)?;
     let path = std::path::absolute(&path).map_err(io_error("find the directory"))?;
     Ok(DevClusterFolder { path, temporary })
 }
 
 /// Returns a node's listen address: the first node's address plus the difference between their ids.
-fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevError> {
-    let wrong = || DevError::Addresses(options.listen);
+fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevClusterError> {
+    let wrong = || DevClusterError::Addresses(options.listen);
     let offset = id - FIRST_ID;
     match options.listen.ip() {
         _ if offset == 0 => Ok(options.listen),
@@ -230,7 +231,7 @@ impl DevCluster {
     }
 
     /// Starts the existing nodes, creates the missing ones, and waits until all are ready.
-    fn bring_up(&mut self, options: &DevOptions) -> Result<(), DevError> {
+    fn bring_up(&mut self, options: &DevOptions) -> Result<(), DevClusterError> {
         let existing: Vec<u32> =
             (FIRST_ID..FIRST_ID + NODES_MAX).filter(|id| self.node_exists(*id)).collect();
         let count = match (options.nodes, existing.len()) {
@@ -263,29 +264,30 @@ impl DevCluster {
 
     /// Waits until every started node is ready. Start the existing nodes first, because none is
     /// ready without a quorum.
-    fn wait_until_ready(&mut self) -> Result<(), DevError> {
+    fn wait_until_ready(&mut self) -> Result<(), DevClusterError> {
         self.nodes.iter_mut().try_for_each(|node| node.wait_until_ready(&mut self.signals))
     }
 
     /// Runs `init` or `join` and returns whether it succeeded. The command is never interrupted,
     /// because a half-created node would block the next start: a stop signal takes effect only
     /// after the command ends, and the terminal's Ctrl-C does not reach the command.
-    fn run_setup_command(&mut self, mut command: Command) -> Result<bool, DevError> {
+    fn run_setup_command(&mut self, mut command: Command) -> Result<bool, DevClusterError> {
         command.process_group(0).stdout(Stdio::null());
         match self.signals.run_child_process(command, None)? {
-            (_, true) => Err(DevError::Stopped),
+            (_, true) => Err(DevClusterError::Stopped),
             (status, false) => Ok(status.success()),
         }
     }
 
     /// Runs `tiebeamd init` for the first node, after generating the admin password if there is
     /// none.
-    fn init_first_node(&mut self, options: &DevOptions) -> Result<u32, DevError> {
+    fn init_first_node(&mut self, options: &DevOptions) -> Result<u32, DevClusterError> {
         if !self.password.exists() {
-            let made = keys::cluster_key::random_bytes::<12>().map_err(DevError::Password)?;
+            let made =
+                keys::cluster_key::random_bytes::<12>().map_err(DevClusterError::Password)?;
             let text = format!("{}\n", tiebeam_proto::canonical::hex(&made));
             tiebeamd_store::durable_file::create_new_file(&self.password, text.as_bytes(), 0o600)
-                .map_err(DevError::Write)?;
+                .map_err(DevClusterError::Write)?;
         }
         let mut init = node_process::tiebeamd_command()?;
         init.args(["init", "--cluster", "dev", "--name", &format!("n{FIRST_ID}")])
@@ -294,11 +296,11 @@ impl DevCluster {
             .arg(self.data_folder(FIRST_ID))
             .arg("--admin-password-file")
             .arg(&self.password);
-        if self.run_setup_command(init)? { Ok(FIRST_ID) } else { Err(DevError::Init) }
+        if self.run_setup_command(init)? { Ok(FIRST_ID) } else { Err(DevClusterError::Init) }
     }
 
     /// Adds a node by requesting a join token from the cluster and running `tiebeamd join`.
-    fn join_node(&mut self, options: &DevOptions, id: u32) -> Result<(), DevError> {
+    fn join_node(&mut self, options: &DevOptions, id: u32) -> Result<(), DevClusterError> {
         let request = json!({"nid": id, "role": "voter"});
         let made = self.run_job("node_token", request)?;
         let token = made["token"].as_str().unwrap_or_default();
@@ -313,12 +315,12 @@ impl DevCluster {
             .arg("--data")
             .arg(self.data_folder(id))
             .stdin(input);
-        if self.run_setup_command(join)? { Ok(()) } else { Err(DevError::Join(id)) }
+        if self.run_setup_command(join)? { Ok(()) } else { Err(DevClusterError::Join(id)) }
     }
 
-    fn start_node(&mut self, id: u32, options: &DevOptions) -> Result<(), DevError> {
+    fn start_node(&mut self, id: u32, options: &DevOptions) -> Result<(), DevClusterError> {
         let data = self.data_folder(id);
-        Identity::read(&data).map_err(DevError::Identity)?;
+        Identity::read(&data).map_err(DevClusterError::Identity)?;
         if let Some(demo) = &self.demo {
             demo.enable_image_server(id, &data)?;
         }
@@ -348,10 +350,10 @@ impl DevCluster {
         self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
     }
 
-    fn admin_client(&self) -> Result<DevClusterAdminClient, DevError> {
+    fn admin_client(&self) -> Result<DevClusterAdminClient, DevClusterError> {
         let addresses = self.nodes.iter().map(|node| node.address.clone()).collect();
         DevClusterAdminClient::new(addresses, &self.ca_file(), &self.password)
-            .map_err(DevError::Call)
+            .map_err(DevClusterError::Call)
     }
 
     fn mock_chat_url(&self) -> Option<&str> {
@@ -359,12 +361,12 @@ impl DevCluster {
     }
 
     /// Runs a job as `admin`, waits for it to finish, and returns its output.
-    fn run_job(&mut self, job: &str, params: Value) -> Result<Value, DevError> {
+    fn run_job(&mut self, job: &str, params: Value) -> Result<Value, DevClusterError> {
         let client = self.admin_client()?;
-        self.signals.run_unless_stopped(client.run_job(job, params))?.map_err(DevError::Call)
+        self.signals.run_unless_stopped(client.run_job(job, params))?.map_err(DevClusterError::Call)
     }
 
-    fn write_dev_json(&self) -> Result<PathBuf, DevError> {
+    fn write_dev_json(&self) -> Result<PathBuf, DevClusterError> {
         let path = self.folder.path.join("dev.json");
         let nodes = self.nodes.iter().map(|node| {
             json!({
@@ -383,7 +385,7 @@ impl DevCluster {
         });
         let text = format!("{value:#}\n");
         tiebeamd_store::durable_file::replace_atomically(&path, text.as_bytes(), 0o600)
-            .map_err(DevError::Write)?;
+            .map_err(DevClusterError::Write)?;
         Ok(path)
     }
 
@@ -425,7 +427,11 @@ impl DevCluster {
         println!("Ctrl-C stops it.");
     }
 
-    fn run_user_command(&mut self, command: &str, json_file: &Path) -> Result<ExitCode, DevError> {
+    fn run_user_command(
+        &mut self,
+        command: &str,
+        json_file: &Path,
+    ) -> Result<ExitCode, DevClusterError> {
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-c", command])
@@ -457,15 +463,15 @@ mod tests {
     #[test]
     fn folder_is_kept_if_the_error_names_a_log() {
         let path = std::env::temp_dir().join(format!("tiebeam-kept-{}", std::process::id()));
-        let ends_with = |error: DevError| {
+        let ends_with = |error: DevClusterError| {
             std::fs::create_dir_all(&path).expect("a folder");
             let mut folder = DevClusterFolder { path: path.clone(), temporary: true };
             folder.keep_if_not_ready(&error);
             drop(folder);
             path.exists()
         };
-        assert!(!ends_with(DevError::Init));
-        assert!(ends_with(DevError::NotReady(path.join("n11.log"))));
+        assert!(!ends_with(DevClusterError::Init));
+        assert!(ends_with(DevClusterError::NotReady(path.join("n11.log"))));
         std::fs::remove_dir_all(&path).expect("removed");
     }
 

@@ -14,7 +14,7 @@ use crate::local::wall_clock::wall_now;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::initial_state::{GENESIS, Genesis};
+use tiebeam_core::initial_state::{GENESIS, InitialClusterParams};
 use tiebeam_proto::canonical::hex;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, RaftRecoveryError};
@@ -68,7 +68,7 @@ pub enum InitError {
     Write(#[source] DurableFileWriteError),
     /// The initial State exceeds its own limits.
     #[error("the first configuration cannot be made")]
-    Genesis(#[source] tiebeam_core::config_tree::TreeError),
+    Genesis(#[source] tiebeam_core::config_tree::ConfigTreeError),
     /// The first snapshot or log cannot be written.
     #[error("the first snapshot and log cannot be written")]
     Replica(#[source] RaftRecoveryError),
@@ -111,7 +111,7 @@ pub async fn init_cluster(options: &InitOptions) -> Result<InitReport, InitError
         name: options.name.clone(),
     };
     create_certificates(options, &keys, &identity, &settings)?;
-    let state = State::from_genesis(&Genesis {
+    let state = State::from_genesis(&InitialClusterParams {
         cluster_id,
         cluster_name: options.cluster.clone(),
         node: (options.node_id, options.name.clone(), settings.advertised_address()),

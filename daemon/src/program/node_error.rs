@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tiebeam_replica::recovery::RaftRecoveryError;
 use tiebeamd_front::ApiServerStartError;
-use tiebeamd_host::CommandHostError;
+use tiebeamd_host::CommandRunnerError;
 use tiebeamd_store::history::HistoryError;
 
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +63,7 @@ pub enum DaemonRunError {
     History(#[source] HistoryError),
     /// The command journal cannot be used.
     #[error("the command journal cannot be opened")]
-    Host(#[source] CommandHostError),
+    Host(#[source] CommandRunnerError),
     /// The node certificate cannot be used for peer connections.
     #[error("the node certificate cannot be used towards other nodes")]
     Peers(#[source] crate::cluster::peer::PeerTlsError),

@@ -27,7 +27,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
 use tiebeam_core::apply::cluster_recovery::{ClusterIncarnationCause, ClusterRecoveryParams};
-use tiebeam_core::config_tree::TreeError;
+use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::state_snapshot::SnapshotError as StateError;
 use tiebeam_proto::chain::{self, Head};
@@ -106,7 +106,7 @@ pub enum RestoreError {
     UsedUp(u32),
     /// The restored node cannot be written to the configuration.
     #[error("the configuration cannot be changed")]
-    Config(#[source] TreeError),
+    Config(#[source] ConfigTreeError),
     /// A file cannot be unpacked.
     #[error("cannot write {}", .0.display())]
     Unpack(PathBuf, #[source] io::Error),

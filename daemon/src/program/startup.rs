@@ -23,7 +23,7 @@ use crate::state::applied_state::AppliedStatePublisher;
 use crate::state::metrics::Metrics;
 use crate::state::proposer::{ClusterTimeElapsedCounter, Proposer};
 use crate::state::raft_role::RaftLeadershipView;
-use crate::state::raft_thread::ToRaft;
+use crate::state::raft_thread::RaftThreadMessage;
 use crate::state::replica_threads::{RaftReplicaDependencies, RecoveredReplica, ReplicaThreads};
 use crate::state::task_supervisor;
 use arc_swap::ArcSwap;
@@ -34,7 +34,9 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain::Head;
-use tiebeamd_host::{CommandHost, NodeCommandPolicy, RecoveredCommand, RecoveredCommandState};
+use tiebeamd_host::{
+    LocalCommandRunner, NodeCommandPolicy, RecoveredCommand, RecoveredCommandState,
+};
 use tiebeamd_store::history::{HistoryOptions, RunningHistory};
 use tiebeamd_store::job_yaml;
 use tokio::sync::watch;
@@ -52,7 +54,7 @@ pub struct RunningNode {
     /// The thread that writes the YAML copies of job records.
     pub job_files: job_yaml::JobFileWriterThread,
     /// The raft thread's queue.
-    pub raft: Sender<ToRaft>,
+    pub raft: Sender<RaftThreadMessage>,
     /// Whether this node is certainly the only voter.
     pub alone: bool,
     /// Closes the peer connections when cancelled. The connections stay open while in-flight
@@ -96,13 +98,13 @@ struct PeerNetwork {
     tls: Arc<PeerTls>,
     end: CancellationToken,
     role: watch::Sender<RaftLeadershipView>,
-    queue: (Sender<ToRaft>, Receiver<ToRaft>),
+    queue: (Sender<RaftThreadMessage>, Receiver<RaftThreadMessage>),
 }
 
 impl DaemonStartupBuilder {
     fn open_storage(
         &self,
-    ) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), DaemonRunError> {
+    ) -> Result<(NodeStorage, LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError> {
         let (stored, host) = std::thread::scope(|scope| {
             // Open the command journal, which has thousands of small files, in parallel with the
             // snapshot, the log and the history.
@@ -144,7 +146,7 @@ impl DaemonStartupBuilder {
     fn start_node(
         self,
         stored: NodeStorage,
-        host: CommandHost,
+        host: LocalCommandRunner,
         applied: Arc<AppliedStatePublisher>,
         members: PeerNetwork,
     ) -> Result<RunningNode, DaemonRunError> {
@@ -244,10 +246,10 @@ impl NodeStorage {
 fn open_command_host(
     data: &Path,
     settings: &Settings,
-) -> Result<(CommandHost, Vec<RecoveredCommand>), DaemonRunError> {
+) -> Result<(LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError> {
     let program = std::env::current_exe().map_err(DaemonRunError::Runtime)?;
-    let (host, found) =
-        CommandHost::open(data, program, exec_policy(settings)).map_err(DaemonRunError::Host)?;
+    let (host, found) = LocalCommandRunner::open(data, program, exec_policy(settings))
+        .map_err(DaemonRunError::Host)?;
     tracing::info!(commands = found.len(), "command journal opened");
     Ok((host, found))
 }

@@ -5,7 +5,7 @@ use crate::auth;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::login_validity::{self, store_rehashed_password};
-use crate::local::settings::OnFollower;
+use crate::local::settings::FollowerCallPolicy;
 use crate::pipeline::submit::format_request_source;
 use crate::service::joining::handler;
 use crate::service::rpc_methods;
@@ -18,9 +18,9 @@ use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    API_V1_PROTOCOL, AuthenticatedCaller, CallDestination, DaemonApiService, Events, JoinCall,
-    LoginError, MasterHostAndName, RequestCredentials, RequestSource, RpcCallContext,
-    RpcMethodPlacement, WebConsoleLoginCredential, WebSocketLoginValidity,
+    API_V1_PROTOCOL, AuthenticatedCaller, DaemonApiService, JoinCall, LoginError,
+    MasterHostAndName, MasterLocation, RequestCredentials, RequestSource, RpcCallContext,
+    RpcMethodPlacement, SubscriberEventStream, WebConsoleLoginCredential, WebSocketLoginValidity,
 };
 use zeroize::Zeroizing;
 
@@ -75,7 +75,7 @@ pub(super) async fn run_or_forward(
             return answer;
         }
         if engine.is_master() == here || moves > MOVES_MAX {
-            let alone = crate::service::masterless_diagnosis::run_what_happened_locally(
+            let alone = crate::service::masterless_what_happened::run_what_happened_locally(
                 engine, &call, method, params,
             )
             .await;
@@ -90,21 +90,21 @@ impl DaemonApiService for ClientRpcService {
         self.engine().identity.node_id
     }
 
-    fn routing(&self) -> CallDestination {
+    fn routing(&self) -> MasterLocation {
         let engine = self.engine();
         if engine.is_master() {
-            return CallDestination::Here;
+            return MasterLocation::Here;
         }
         match crate::service::forward_to_master::master_address(engine) {
             // This node is elected, but not ready until it has applied the first entry of its term.
-            _ if engine.role.borrow().leads => CallDestination::NoMaster,
-            Some(address) => CallDestination::Master { address },
-            None => CallDestination::NoMaster,
+            _ if engine.role.borrow().leads => MasterLocation::NoMaster,
+            Some(address) => MasterLocation::Master { address },
+            None => MasterLocation::NoMaster,
         }
     }
 
     fn forwards_to_master(&self) -> bool {
-        self.engine().settings.load().rpc.on_follower == OnFollower::Forward
+        self.engine().settings.load().rpc.on_follower == FollowerCallPolicy::Forward
     }
 
     fn waits_for_master(&self) -> bool {
@@ -112,8 +112,8 @@ impl DaemonApiService for ClientRpcService {
     }
 
     fn can_answer_locally(&self, method: &str, params: &Params) -> bool {
-        crate::service::masterless_diagnosis::is_what_happened_call(method, params)
-            && self.routing() == CallDestination::NoMaster
+        crate::service::masterless_what_happened::is_what_happened_call(method, params)
+            && self.routing() == MasterLocation::NoMaster
     }
 
     fn is_read_only(&self, method: &str, params: &Params) -> bool {
@@ -199,7 +199,7 @@ impl DaemonApiService for ClientRpcService {
         &self,
         caller: Arc<AuthenticatedCaller>,
         filter: Value,
-    ) -> BoxFuture<'static, Result<Events, RpcError>> {
+    ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>> {
         let engine = self.0.clone();
         Box::pin(
             async move { rpc_methods::open_subscription(engine, caller.user.clone(), &filter) },

@@ -7,16 +7,16 @@
 use crate::background::image_replication;
 use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerId, PeerMessageHandler};
-use crate::cluster::stop_notice::StopNotice;
+use crate::cluster::stop_notice::PeerShutdownNotice;
 use crate::cluster::{
     ClusterHandle, FRAME_HISTORIES, FRAME_RAFT, FRAME_REPORT, FRAME_STOP_REASON,
-    HistoryRangesReport, MemberReport, snapshot_source,
+    HistoryRangesReport, MemberProgressReport, open_snapshot_files,
 };
 use crate::engine::Engine;
 use crate::service::forward_to_master::ForwardedCall;
 use crate::service::forward_to_master::encode_response;
 use crate::state::metrics::LastRetryFailureTime;
-use crate::state::raft_thread::ToRaft;
+use crate::state::raft_thread::RaftThreadMessage;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
@@ -47,13 +47,13 @@ pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
 /// Handles the frames and HTTP requests that arrive on peer connections.
 pub struct PeerHandler {
     cluster: Arc<ClusterHandle>,
-    raft: Sender<ToRaft>,
+    raft: Sender<RaftThreadMessage>,
     engine: OnceLock<Weak<Engine>>,
 }
 
 impl PeerHandler {
     /// Creates a handler without an engine. Requests get a 503 until the engine is attached.
-    pub fn new(cluster: Arc<ClusterHandle>, raft: Sender<ToRaft>) -> PeerHandler {
+    pub fn new(cluster: Arc<ClusterHandle>, raft: Sender<RaftThreadMessage>) -> PeerHandler {
         PeerHandler { cluster, raft, engine: OnceLock::new() }
     }
 
@@ -69,9 +69,9 @@ impl PeerMessageHandler for PeerHandler {
         match kind {
             FRAME_RAFT => {
                 // The send fails only during shutdown.
-                let _ = self.raft.send(ToRaft::Message { from, bytes: frame });
+                let _ = self.raft.send(RaftThreadMessage::Message { from, bytes: frame });
             }
-            FRAME_REPORT => match MemberReport::decode(&frame) {
+            FRAME_REPORT => match MemberProgressReport::decode(&frame) {
                 Some(report) => self.cluster.store_member_report(from, report),
                 None => tracing::warn!(from, "a node's report cannot be read"),
             },
@@ -79,13 +79,13 @@ impl PeerMessageHandler for PeerHandler {
                 // Ignore a former leader, whose information may be stale.
                 Some(_) if !self.cluster.is_following(from) => {}
                 Some(HistoryRangesReport(held)) => {
-                    drop(self.raft.send(ToRaft::DurableRanges(held)))
+                    drop(self.raft.send(RaftThreadMessage::DurableRanges(held)))
                 }
                 None => {
                     tracing::warn!(from, "a leader's report on the nodes' histories cannot be read")
                 }
             },
-            FRAME_STOP_REASON => match StopNotice::decode(&frame) {
+            FRAME_STOP_REASON => match PeerShutdownNotice::decode(&frame) {
                 Some(notice) => self.cluster.stop_notices.insert(from, notice),
                 None => tracing::warn!(from, "a node's stop notice cannot be read"),
             },
@@ -94,7 +94,7 @@ impl PeerMessageHandler for PeerHandler {
     }
 
     fn on_unreachable(&self, peer: u64) {
-        let _ = self.raft.send(ToRaft::Unreachable(peer));
+        let _ = self.raft.send(RaftThreadMessage::Unreachable(peer));
     }
 
     fn on_request(
@@ -279,8 +279,8 @@ async fn detect_damage_request_snapshot(engine: &Engine, index: u64) -> bool {
     let data = engine.data.clone();
     let checked = tokio::task::spawn_blocking(move || {
         (
-            snapshot_source::is_snapshot_corrupt(&data, index),
-            snapshot_source::is_newest_snapshot(&data, index),
+            open_snapshot_files::is_snapshot_corrupt(&data, index),
+            open_snapshot_files::is_newest_snapshot(&data, index),
         )
     });
     let (is_damaged, is_newest) = checked.await.unwrap_or_default();

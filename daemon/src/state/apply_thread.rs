@@ -5,7 +5,7 @@
 //! `AppliedStatePublisher`, and then events and responses are sent. This order lets a caller read
 //! its own write, and ensures that a job that has left State is found in the history.
 
-use super::raft_thread::ToRaft;
+use super::raft_thread::RaftThreadMessage;
 use super::replica_threads::RaftReplicaError;
 use super::snapshotter::Snapshotter;
 use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally, exit_on_panic};
@@ -63,7 +63,7 @@ impl Applier {
     pub fn run_apply_loop(
         mut self,
         queue: &Receiver<ApplyThreadMessage>,
-        raft: &Sender<ToRaft>,
+        raft: &Sender<RaftThreadMessage>,
         applied: &AtomicU64,
     ) {
         while let Ok(work) = queue.recv() {
@@ -87,9 +87,9 @@ impl Applier {
             }
             // The sends fail only during shutdown. The remaining batches are applied anyway.
             for (index, accepted) in conf {
-                let _ = raft.send(ToRaft::ConfApplied { index, accepted });
+                let _ = raft.send(RaftThreadMessage::ConfApplied { index, accepted });
             }
-            let _ = raft.send(ToRaft::Applied(self.state.applied));
+            let _ = raft.send(RaftThreadMessage::Applied(self.state.applied));
         }
     }
 

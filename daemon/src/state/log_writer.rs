@@ -2,7 +2,7 @@
 //! sync, and reports its progress to the raft thread. After a failed write, this node acknowledges
 //! no further entries.
 
-use super::raft_thread::ToRaft;
+use super::raft_thread::RaftThreadMessage;
 use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::metrics::Metrics;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const MERGED_MAX: usize = 8_192;
 pub fn run_writer_loop(
     mut log: RaftLogWriter<FilesystemRaftDisk>,
     queue: &Receiver<LogWriterMessage>,
-    raft: &Sender<ToRaft>,
+    raft: &Sender<RaftThreadMessage>,
     metrics: &Arc<Metrics>,
 ) {
     let mut more_to_prepare = true;
@@ -113,17 +113,17 @@ fn prepare_spare_segment(log: &mut RaftLogWriter<FilesystemRaftDisk>) -> bool {
 fn handle_message(
     log: &mut RaftLogWriter<FilesystemRaftDisk>,
     work: LogWriterMessage,
-    raft: &Sender<ToRaft>,
+    raft: &Sender<RaftThreadMessage>,
 ) -> bool {
     match work {
         LogWriterMessage::Append(group) => match log.append(&group) {
-            Ok(()) => raft.send(ToRaft::Persisted(group.number)).is_ok(),
+            Ok(()) => raft.send(RaftThreadMessage::Persisted(group.number)).is_ok(),
             Err(error) => {
                 let why = report::chain(&error);
                 tracing::error!(why, "the log cannot be written: nothing is acknowledged");
                 // The raft thread halts the node.
                 super::broadcast_fatal_cause(format!("its log cannot be written: {why}"));
-                let _ = raft.send(ToRaft::PersistFailed);
+                let _ = raft.send(RaftThreadMessage::PersistFailed);
                 false
             }
         },

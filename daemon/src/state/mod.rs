@@ -11,7 +11,7 @@
 
 pub mod applied_state;
 pub mod apply_thread;
-mod entry_cache;
+mod entry_cache_budget;
 mod halt_reason;
 pub mod job_progress;
 pub mod log_writer;
@@ -68,13 +68,13 @@ pub enum ApplyThreadMessage {
 /// The message of a panic, as an error.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Panicked(String);
+struct PanicError(String);
 
-impl From<Box<dyn std::any::Any + Send>> for Panicked {
-    fn from(panic: Box<dyn std::any::Any + Send>) -> Panicked {
+impl From<Box<dyn std::any::Any + Send>> for PanicError {
+    fn from(panic: Box<dyn std::any::Any + Send>) -> PanicError {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        Panicked(text.unwrap_or("it panicked").to_owned())
+        PanicError(text.unwrap_or("it panicked").to_owned())
     }
 }
 
@@ -82,7 +82,7 @@ impl From<Box<dyn std::any::Any + Send>> for Panicked {
 /// the other threads waiting forever. `what` describes the failure.
 pub fn exit_on_panic<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|panic| exit_fatally(&what(), &Panicked::from(panic)))
+        .unwrap_or_else(|panic| exit_fatally(&what(), &PanicError::from(panic)))
 }
 
 /// The hook that notifies the other members of a fatal error.

@@ -9,7 +9,7 @@ mod snapshot_offers;
 #[cfg(test)]
 mod tests;
 
-use super::entry_cache::{RaftEntryCacheBudget, is_sole_member};
+use super::entry_cache_budget::{RaftEntryCacheBudget, is_sole_member};
 use super::log_writer::LogWriterMessage;
 use super::proposal_queue::ProposalQueue;
 use super::{ApplyBatch, ApplyThreadMessage, ProposalWaiter, exit_fatally};
@@ -43,7 +43,7 @@ const COMMIT_SEND_DELAY: Duration = Duration::from_millis(3);
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A message to the raft thread.
-pub enum ToRaft {
+pub enum RaftThreadMessage {
     /// A request from this node itself, such as a proposal or a request for the read index.
     Request(LocalRaftRequest),
     /// The write batch with this number is durable.
@@ -106,8 +106,8 @@ pub trait RaftPeerSender: Send + Sync {
     /// Announces that a raft message to this member will follow soon, so that other frames for the
     /// member can be sent together with that message.
     fn announce_upcoming_message(&self, to: u64);
-    /// Starts fetching the snapshot at this position. [`ToRaft::Fetched`] or
-    /// `ToRaft::SnapshotMissing` follows, unless another snapshot is requested first.
+    /// Starts fetching the snapshot at this position. [`RaftThreadMessage::Fetched`] or
+    /// `RaftThreadMessage::SnapshotMissing` follows, unless another snapshot is requested first.
     fn fetch_snapshot(&self, mark: LogPosition);
     /// Whether a member is downloading this node's snapshot at `index`, and so needs no new offer.
     fn is_serving_snapshot(&self, index: u64) -> bool;
@@ -244,7 +244,7 @@ impl RaftThread {
     }
 
     /// Runs the event loop until a stop request arrives or the queue closes.
-    pub fn run_event_loop(mut self, inbox: &Receiver<ToRaft>, tick: Duration) {
+    pub fn run_event_loop(mut self, inbox: &Receiver<RaftThreadMessage>, tick: Duration) {
         let mut next_tick = Instant::now();
         loop {
             let now = Instant::now();
@@ -278,10 +278,14 @@ impl RaftThread {
     }
 
     /// Handles all queued messages, up to `DRAINED_MAX`, so that they share one write batch.
-    fn drain_inbox(&mut self, first: ToRaft, inbox: &Receiver<ToRaft>) -> RaftQueueDrainResult {
+    fn drain_inbox(
+        &mut self,
+        first: RaftThreadMessage,
+        inbox: &Receiver<RaftThreadMessage>,
+    ) -> RaftQueueDrainResult {
         let mut next = first;
         for _ in 0..DRAINED_MAX {
-            if matches!(next, ToRaft::Request(LocalRaftRequest::Stop)) {
+            if matches!(next, RaftThreadMessage::Request(LocalRaftRequest::Stop)) {
                 return RaftQueueDrainResult::Stop;
             }
             self.handle_message(next);
@@ -337,31 +341,33 @@ impl RaftThread {
         true
     }
 
-    fn handle_message(&mut self, work: ToRaft) {
+    fn handle_message(&mut self, work: RaftThreadMessage) {
         let input = match work {
-            ToRaft::ProposalsQueued => return,
-            ToRaft::Request(LocalRaftRequest::Propose(proposed)) => {
+            RaftThreadMessage::ProposalsQueued => return,
+            RaftThreadMessage::Request(LocalRaftRequest::Propose(proposed)) => {
                 self.proposals.push(*proposed);
                 return;
             }
-            ToRaft::Request(LocalRaftRequest::Read(reply)) => {
+            RaftThreadMessage::Request(LocalRaftRequest::Read(reply)) => {
                 self.tickets += 1;
                 self.reads.insert(self.tickets, reply);
                 RaftNodeInput::Read { ticket: self.tickets }
             }
-            ToRaft::Request(LocalRaftRequest::Transfer(to)) => RaftNodeInput::Transfer { to },
-            ToRaft::Request(LocalRaftRequest::Snapshot) => {
+            RaftThreadMessage::Request(LocalRaftRequest::Transfer(to)) => {
+                RaftNodeInput::Transfer { to }
+            }
+            RaftThreadMessage::Request(LocalRaftRequest::Snapshot) => {
                 let _ = self.to_apply.send(ApplyThreadMessage::Snapshot);
                 return;
             }
-            ToRaft::Request(LocalRaftRequest::Stop) => return,
-            ToRaft::Persisted(group) => RaftNodeInput::Persisted { group },
-            ToRaft::PersistFailed => RaftNodeInput::PersistFailed,
-            ToRaft::Applied(index) => return self.on_applied(index),
-            ToRaft::ConfApplied { index, accepted } => {
+            RaftThreadMessage::Request(LocalRaftRequest::Stop) => return,
+            RaftThreadMessage::Persisted(group) => RaftNodeInput::Persisted { group },
+            RaftThreadMessage::PersistFailed => RaftNodeInput::PersistFailed,
+            RaftThreadMessage::Applied(index) => return self.on_applied(index),
+            RaftThreadMessage::ConfApplied { index, accepted } => {
                 RaftNodeInput::ConfApplied { index, accepted }
             }
-            ToRaft::Snapshotted { position: mark, membership, record } => {
+            RaftThreadMessage::Snapshotted { position: mark, membership, record } => {
                 let manifest = Bytes::new();
                 self.node.receive_input(RaftNodeInput::SnapshotTaken {
                     position: mark,
@@ -371,27 +377,27 @@ impl RaftThread {
                 self.compaction.on_snapshot_taken(SnapshotPosition { index: mark.index, record });
                 return self.compact_log();
             }
-            ToRaft::DurableRanges(held) => {
+            RaftThreadMessage::DurableRanges(held) => {
                 self.compaction.on_durable_ranges(held);
                 return self.compact_log();
             }
-            ToRaft::Message { from, bytes } => return self.on_peer_message(from, bytes),
-            ToRaft::Unreachable(peer) => {
+            RaftThreadMessage::Message { from, bytes } => return self.on_peer_message(from, bytes),
+            RaftThreadMessage::Unreachable(peer) => {
                 if self.offered.contains_key(&peer) {
                     self.reoffer_snapshot(peer, Instant::now());
                 }
                 RaftNodeInput::Unreachable { peer }
             }
-            ToRaft::Fetched { position: mark, state } => {
+            RaftThreadMessage::Fetched { position: mark, state } => {
                 return self.on_snapshot_fetched(mark, state);
             }
-            ToRaft::SnapshotMissing(mark) => {
+            RaftThreadMessage::SnapshotMissing(mark) => {
                 drop(self.offer.take_if(|offer| offer.position == mark));
                 return;
             }
-            ToRaft::Electable(electable) => RaftNodeInput::Electable(electable),
-            ToRaft::Priority(priority) => RaftNodeInput::Priority(priority),
-            ToRaft::Status(reply) => {
+            RaftThreadMessage::Electable(electable) => RaftNodeInput::Electable(electable),
+            RaftThreadMessage::Priority(priority) => RaftNodeInput::Priority(priority),
+            RaftThreadMessage::Status(reply) => {
                 // The requester may have stopped waiting.
                 let _ = reply.send(self.node.status());
                 return;

@@ -1,9 +1,9 @@
 //! Starts the raft, log and apply threads from a data directory, and stops them.
 
 use super::apply_thread::Applier;
-use super::entry_cache::is_sole_member;
+use super::entry_cache_budget::is_sole_member;
 use super::proposal_queue::ProposalQueue;
-use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadOptions, ToRaft};
+use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadMessage, RaftThreadOptions};
 use super::snapshotter::Snapshotter;
 use super::{exit_on_panic, log_writer};
 use crate::local::node_identity::Identity;
@@ -77,7 +77,7 @@ pub struct RaftReplicaDependencies {
     /// Sends raft messages to the peers.
     pub outbox: Arc<dyn RaftPeerSender>,
     /// The raft thread's queue, both ends.
-    pub queue: (Sender<ToRaft>, Receiver<ToRaft>),
+    pub queue: (Sender<RaftThreadMessage>, Receiver<RaftThreadMessage>),
     /// Publishes this node's raft role.
     pub role: watch::Sender<RaftLeadershipView>,
 }
@@ -224,21 +224,21 @@ pub(super) fn spawn_critical_thread(
 
 /// Handles to the running raft, log writer and apply threads.
 pub struct ReplicaThreads {
-    to_raft: Sender<ToRaft>,
+    to_raft: Sender<RaftThreadMessage>,
     proposals: Arc<ProposalQueue>,
     role: watch::Receiver<RaftLeadershipView>,
     threads: Vec<JoinHandle<()>>,
 }
 
-struct RaftRequestSender(Sender<ToRaft>, Arc<ProposalQueue>);
+struct RaftRequestSender(Sender<RaftThreadMessage>, Arc<ProposalQueue>);
 
 impl RaftRequestSink for RaftRequestSender {
     fn enqueue(&self, request: LocalRaftRequest) -> bool {
         match request {
             LocalRaftRequest::Propose(proposed) => {
-                !self.1.push(*proposed) || self.0.send(ToRaft::ProposalsQueued).is_ok()
+                !self.1.push(*proposed) || self.0.send(RaftThreadMessage::ProposalsQueued).is_ok()
             }
-            other => self.0.send(ToRaft::Request(other)).is_ok(),
+            other => self.0.send(RaftThreadMessage::Request(other)).is_ok(),
         }
     }
 }
@@ -257,7 +257,7 @@ impl ReplicaThreads {
     /// Stops the raft thread first, then the log writer and the apply thread, which drain their
     /// queues.
     pub fn stop(self) {
-        let _ = self.to_raft.send(ToRaft::Request(LocalRaftRequest::Stop));
+        let _ = self.to_raft.send(RaftThreadMessage::Request(LocalRaftRequest::Stop));
         drop(self.to_raft);
         for thread in self.threads.into_iter().rev() {
             if thread.join().is_err() {

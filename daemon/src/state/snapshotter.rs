@@ -8,7 +8,7 @@
 //! A separate thread writes the snapshot from a shallow copy of State, once the history is durable
 //! up to the newest record in that State.
 
-use super::raft_thread::ToRaft;
+use super::raft_thread::RaftThreadMessage;
 use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::metrics::Metrics;
 use std::path::PathBuf;
@@ -63,7 +63,7 @@ pub struct Snapshotter {
     data: PathBuf,
     history: HistoryWriterHandle,
     metrics: Arc<Metrics>,
-    raft: Sender<ToRaft>,
+    raft: Sender<RaftThreadMessage>,
     entries: u64,
     bytes: u64,
     /// The history's retention floor in the most recently started snapshot.
@@ -86,7 +86,7 @@ impl Snapshotter {
         data: PathBuf,
         history: HistoryWriterHandle,
         metrics: Arc<Metrics>,
-        raft: Sender<ToRaft>,
+        raft: Sender<RaftThreadMessage>,
         (chain, last): (HistoryChainEnds, u64),
     ) -> Snapshotter {
         history.set_second_chain_start(chain.proof.first, chain.proof.begin);
@@ -166,7 +166,11 @@ impl Snapshotter {
                     history.drop_segments_below(floor);
                     history.prune_below(reads_below);
                     // The send fails only during shutdown.
-                    let _ = raft.send(ToRaft::Snapshotted { position: mark, membership, record });
+                    let _ = raft.send(RaftThreadMessage::Snapshotted {
+                        position: mark,
+                        membership,
+                        record,
+                    });
                 }
                 Err(error) => {
                     metrics.snapshots_failed.inc();

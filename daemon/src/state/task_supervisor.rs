@@ -2,7 +2,7 @@
 //! node without its scheduler would look healthy and start no job. Here such a failure stops the
 //! node with status 70 and the task's name, and another node takes over.
 
-use super::{Panicked, exit_fatally};
+use super::{PanicError, exit_fatally};
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use tokio_util::sync::CancellationToken;
@@ -18,7 +18,7 @@ fn exit_on_task_failure(name: &str, why: &dyn std::error::Error) -> ! {
 /// Runs a task that may end. A panic in the task stops the node.
 pub async fn stop_on_panic(name: &'static str, task: impl Future<Output = ()>) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-        exit_on_task_failure(name, &Panicked::from(panic));
+        exit_on_task_failure(name, &PanicError::from(panic));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Ansible's INI syntax: `[group]` with hosts, `[group:vars]` and `[group:children]`.
 
-use super::{AnsibleModel, Variables};
-use crate::builder::{InventoryBuilder, InventoryResult};
+use super::{AnsibleModel, AnsibleVariables};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use crate::name_validation;
 
 /// Parses a header such as `[web:vars]` into group and kind. Rejects `[1-4]`, which is a range in
@@ -22,7 +22,7 @@ pub(super) fn parse_ini(
     text: &str,
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
-) -> InventoryResult {
+) -> InventoryParseResult {
     let mut current = ("ungrouped", "hosts");
     for (at, line) in text.lines().map(str::trim).enumerate() {
         builder.line = at + 1;
@@ -64,10 +64,10 @@ fn parse_host_line(
     group: &str,
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
-) -> InventoryResult {
+) -> InventoryParseResult {
     let words = shlex::split(line).ok_or_else(|| builder.error_at_line("a quote is not closed"))?;
     let Some((pattern, pairs)) = words.split_first() else { return Ok(()) };
-    let mut variables = Variables::new();
+    let mut variables = AnsibleVariables::new();
     for pair in pairs {
         let syntax_error =
             || builder.error_at_line("write a host, then name=value; quote a value with blanks");

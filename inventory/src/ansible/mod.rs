@@ -8,7 +8,7 @@ mod yaml;
 pub use ini::is_section_header;
 pub use yaml::has_yaml_groups;
 
-use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use crate::column_mapping::ColumnTargetDeviceField;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +16,20 @@ use std::collections::{BTreeMap, BTreeSet};
 const DEPTH_MAX: usize = 32;
 
 /// The line number and value of each Ansible variable. The value is `None` for a list or map.
-type Variables = BTreeMap<String, (usize, Option<String>)>;
+type AnsibleVariables = BTreeMap<String, (usize, Option<String>)>;
 
 #[derive(Default)]
 struct AnsibleHost {
     line: usize,
     groups: BTreeSet<String>,
-    variables: Variables,
+    variables: AnsibleVariables,
 }
 
 #[derive(Default)]
 struct AnsibleGroup {
     line: usize,
     parents: BTreeSet<String>,
-    variables: Variables,
+    variables: AnsibleVariables,
 }
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ struct AnsibleModel {
     groups: BTreeMap<String, AnsibleGroup>,
 }
 
-pub fn parse_ansible_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+pub fn parse_ansible_inventory(text: &str, builder: &mut InventoryBuilder) -> InventoryParseResult {
     let mut model = AnsibleModel::default();
     match yaml::parse_groups(text) {
         Ok(Some(groups)) => yaml::read_groups(&groups, &mut model, builder)?,
@@ -60,9 +60,9 @@ impl AnsibleModel {
         &mut self,
         pattern: &str,
         group: &str,
-        variables: &Variables,
+        variables: &AnsibleVariables,
         builder: &mut InventoryBuilder,
-    ) -> InventoryResult {
+    ) -> InventoryParseResult {
         let line = builder.line;
         let (names, port) = host_pattern::expand_host_pattern(pattern, builder)?;
         builder.count_mentions(names.len() * variables.len())?;
@@ -85,7 +85,7 @@ impl AnsibleModel {
     fn group_depths(
         &self,
         builder: &mut InventoryBuilder,
-    ) -> InventoryResult<BTreeMap<&str, usize>> {
+    ) -> InventoryParseResult<BTreeMap<&str, usize>> {
         let mut depths: BTreeMap<&str, usize> =
             self.groups.keys().map(|name| (name.as_str(), usize::from(name != "all"))).collect();
         let mut has_changed = true;
@@ -123,7 +123,7 @@ impl AnsibleModel {
         found
     }
 
-    fn add_devices_to(&self, builder: &mut InventoryBuilder) -> InventoryResult {
+    fn add_devices_to(&self, builder: &mut InventoryBuilder) -> InventoryParseResult {
         let depths = self.group_depths(builder)?;
         for (name, host) in &self.hosts {
             let mut groups = Vec::from_iter(self.transitive_groups(host));
@@ -169,7 +169,7 @@ fn apply_variable(
     variable: &str,
     value: Option<&str>,
     builder: &mut InventoryBuilder,
-) -> InventoryResult {
+) -> InventoryParseResult {
     let field = match variable {
         "ansible_host" => ColumnTargetDeviceField::Text(&["address"]),
         "ansible_port" => ColumnTargetDeviceField::SshPort,

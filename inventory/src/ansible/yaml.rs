@@ -1,21 +1,21 @@
 //! Ansible's YAML syntax, and the JSON that `ansible-inventory --list` prints.
 
-use super::{AnsibleModel, Variables};
-use crate::builder::{InventoryBuilder, InventoryResult};
+use super::{AnsibleModel, AnsibleVariables};
+use crate::builder::{InventoryBuilder, InventoryParseResult};
 use serde_json::Value;
 use tiebeam_proto::yaml::{self, Content, Name, Node};
 
 const GROUP_KEYS: [&str; 4] = ["hosts", "children", "vars", "hostvars"];
 
-type Members = [(Name, Node)];
+type YamlMapEntries = [(Name, Node)];
 
-fn map_members(node: &Node) -> &Members {
+fn map_members(node: &Node) -> &YamlMapEntries {
     if let Content::Map(members) = &node.content { members } else { &[] }
 }
 
 /// Parses the top-level groups, ignoring Ansible's own tags. Returns `None` if the input is not a
 /// YAML map.
-pub(super) fn parse_groups(text: &str) -> InventoryResult<Option<Vec<(Name, Node)>>> {
+pub(super) fn parse_groups(text: &str) -> InventoryParseResult<Option<Vec<(Name, Node)>>> {
     let text = text.replace("!vault ", "       ").replace("!unsafe ", "        ");
     match yaml::read(&text).map_err(|error| error.to_string())? {
         Some(Node { content: Content::Map(groups), .. }) => Ok(Some(groups)),
@@ -41,10 +41,10 @@ pub fn has_yaml_groups(text: &str) -> bool {
 }
 
 pub(super) fn read_groups(
-    groups: &Members,
+    groups: &YamlMapEntries,
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
-) -> InventoryResult {
+) -> InventoryParseResult {
     groups.iter().try_for_each(|(name, node)| read_group(name, node, model, builder))
 }
 
@@ -53,7 +53,7 @@ fn read_group(
     node: &Node,
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
-) -> InventoryResult {
+) -> InventoryParseResult {
     // `_meta` holds host variables and is not a group.
     let name = if group.text == "_meta" { "all" } else { &group.text };
     model.get_or_add_group(name, group.place.line);
@@ -102,7 +102,7 @@ fn named_entries(node: &Node) -> Vec<(Name, Option<&Node>)> {
     }
 }
 
-fn parse_variables(node: &Node) -> Variables {
+fn parse_variables(node: &Node) -> AnsibleVariables {
     let value = |node: &Node| match &node.content {
         Content::Scalar { value: Ok(Value::Null), .. } => Some(String::new()),
         Content::Scalar { text, .. } => Some(text.clone()),

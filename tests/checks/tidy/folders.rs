@@ -33,7 +33,7 @@ const SHARED_BY_JOBS: [&str; 7] = [
     "node_batches",
     "node_selector",
     "reserved_names",
-    "world_traits",
+    "environment_traits",
 ];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];

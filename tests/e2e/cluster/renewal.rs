@@ -6,7 +6,7 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
 use tiebeamd::local::ca::{self, CertificateAuthority};
-use tiebeamd::local::certificate::{CertSummary, summaries_from_pem};
+use tiebeamd::local::cert_parsing::{CertSummary, summaries_from_pem};
 use tiebeamd::local::node_identity::Identity;
 use tiebeamd::local::secret_wrapper::Secret;
 use tiebeamd::local::wall_clock::wall_now as now;

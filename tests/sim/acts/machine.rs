@@ -4,11 +4,11 @@ use super::clock::SECOND;
 use super::site::{ActFault, SimulatedSite};
 use serde_json::{Value, json};
 use tiebeam_devices::check_kind::DeviceCheck;
-use tiebeam_devices::check_result::{Cell, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceCheckResult};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::device_state::DeviceState;
 use tiebeam_devices::probe_protocol::{
-    DeviceCheckReport, DevicePollRequest, DeviceProbeKind, SurveyResult,
+    DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeKind,
 };
 
 pub const VOTERS: [u32; 3] = [11, 12, 13];
@@ -124,7 +124,7 @@ impl SimulatedSite {
         self.machines.values().all(|machine| machine.next.is_none())
     }
 
-    pub fn survey(&self, node: u32, survey: &DevicePollRequest) -> SurveyResult {
+    pub fn survey(&self, node: u32, survey: &DevicePollRequest) -> DevicePollResult {
         self.current_boot(node)
             .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the member is down"))?;
         if survey.question == DeviceProbeKind::Slurm {
@@ -163,7 +163,7 @@ impl SimulatedSite {
         DeviceCheckReport { cells, state: Some(state), ..DeviceCheckReport::default() }
     }
 
-    fn cell(&self, target: &ProbeTarget, check: &DeviceCheck) -> Cell {
+    fn cell(&self, target: &ProbeTarget, check: &DeviceCheck) -> DeviceCheckResult {
         let machine = &self.machines[target.name.as_str()];
         let is_planted = self.plant == Some(ActFault::NewBootIds);
         let boot = if is_planted { self.now_us() } else { machine.boots };

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{JobDeclaration, Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Params};
 use tiebeam_core::raft_proposal::{Body, CommitJobsProposal, JobPlan, ScheduleJobProposal};
 use tiebeam_executor::call_admission::{
     self, JobCallAdmissionError, JobCallContext, RedactedParams, SubmitOutcome,
@@ -35,7 +35,7 @@ impl SimulatedSite {
     ) -> Result<String, JobError> {
         let (state, declaration) =
             (&*self.state, &tiebeam_jobs::find_job(job).unwrap().declaration);
-        let principal = Principal {
+        let principal = CallingUserAndTime {
             user,
             now: tiebeam_core::credential_expiry::ClusterAndWallTime::from_cluster_time(
                 self.now_us(),

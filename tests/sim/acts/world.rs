@@ -12,19 +12,20 @@ use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{
-    Body, CommandRunIntent, ExpireDeviceRequestProposal, LateJobLockProposal, RecordedJobInput,
+    Body, CommandRunIntent, ExpireDeviceRequestProposal, MemoizedJobValueProposal,
+    MidJobLockProposal,
 };
 use tiebeam_core::{ConfigPath, Job, State};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::probe_protocol::{DevicePollRequest, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::ProposalOutcome;
 use tiebeam_executor::node_command_steps::{
     self, CommandIntentOutcome, CommandNodeLiveness, NextCommandStep,
 };
-use tiebeam_jobs::world_traits::stub;
-use tiebeam_jobs::world_traits::{ChildJob, SealedSecret};
-use tiebeam_jobs::world_traits::{Clock, ClusterAccess, DeviceAccess, SecretsAccess};
+use tiebeam_jobs::environment_traits::stub;
+use tiebeam_jobs::environment_traits::{ChildJobRequest, SealedSecret};
+use tiebeam_jobs::environment_traits::{Clock, ClusterAccess, DeviceAccess, SecretsAccess};
 use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -129,7 +130,7 @@ impl JobWorld {
         }
     }
 
-    async fn run_child_job(self, part: ChildJob) -> Result<Arc<JobRecord>, JobError> {
+    async fn run_child_job(self, part: ChildJobRequest) -> Result<Arc<JobRecord>, JobError> {
         let key = format!("part {}", part.key);
         let id = match self.recorded_value(&key) {
             Some(id) => id,
@@ -145,7 +146,7 @@ impl JobWorld {
         Ok(self.sim.site().ledger.history[&child].clone())
     }
 
-    fn start_child_job(&self, part: ChildJob) -> Result<String, JobError> {
+    fn start_child_job(&self, part: ChildJobRequest) -> Result<String, JobError> {
         let (parent, mut site) = (self.own_job().unwrap(), self.sim.site());
         if let Some(begun) = site.state.live_child_by_key(&parent, &part.key) {
             return Ok(begun.record.job.to_string());
@@ -197,12 +198,12 @@ impl stub::StubWorld for JobWorld {
         Box::pin(self.clone().run_command(request))
     }
 
-    fn run_child(&self, part: ChildJob) -> Later<Result<Arc<JobRecord>, JobError>> {
+    fn run_child(&self, part: ChildJobRequest) -> Later<Result<Arc<JobRecord>, JobError>> {
         Box::pin(self.clone().run_child_job(part))
     }
 
     fn try_acquire_lock(&self, lock: JobPathLock) -> Later<Result<(), JobError>> {
-        Box::pin(self.clone().propose(Body::Acquire(LateJobLockProposal { job: self.job, lock })))
+        Box::pin(self.clone().propose(Body::Acquire(MidJobLockProposal { job: self.job, lock })))
     }
 
     fn unrequested_recorded_command(&self, asked: &BTreeSet<String>) -> Option<String> {
@@ -221,7 +222,7 @@ impl stub::StubWorld for JobWorld {
         let (world, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
             if World::recorded_value(&world, &key).is_none() {
-                let recorded = RecordedJobInput { job: world.job, key: key.clone(), value };
+                let recorded = MemoizedJobValueProposal { job: world.job, key: key.clone(), value };
                 world.clone().propose(Body::Recorded(recorded)).await?;
             }
             Ok(World::recorded_value(&world, &key).unwrap())
@@ -286,7 +287,7 @@ impl stub::StubCluster for JobWorld {
 }
 
 impl stub::StubDevices for JobWorld {
-    fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> Later<SurveyResult> {
+    fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> Later<DevicePollResult> {
         let world = self.clone();
         Box::pin(async move {
             // A poll's result is already old when the job gets it.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::JobCallOptions;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, JobPlan, PlannedStateWrite, Submission};
+use tiebeam_core::raft_proposal::{Body, JobPlan, JobSubmission, PlannedStateWrite};
 use tiebeam_executor::call_admission::{
     self, AdmittedCall, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision,
     JobReplanCounter, StartedJob, SubmitOutcome,
@@ -318,7 +318,7 @@ impl Simulation {
         self.propose(at, TicketOwner::Call(number), Body::RunOnce(Box::new(entry)));
     }
 
-    fn submission(&self, at: usize, call: &Call, inputs: Option<String>) -> Submission {
+    fn submission(&self, at: usize, call: &Call, inputs: Option<String>) -> JobSubmission {
         let machine = &self.machines[at];
         let commit = |name: &str, bytes: &[u8]| {
             Ok::<_, Infallible>(world::commitment(&call.admitted.nonce, name, bytes))

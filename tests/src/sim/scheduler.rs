@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tiebeam_core::job_declaration::Params;
-use tiebeam_core::raft_proposal::{Body, CommandRunIntent, JobPlan, RecordedJobInput};
+use tiebeam_core::raft_proposal::{Body, CommandRunIntent, JobPlan, MemoizedJobValueProposal};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime,
@@ -309,7 +309,8 @@ impl Simulation {
             match wanted {
                 RequiredEntry::Intent(request) => self.propose_intent(at, sequence, &request),
                 RequiredEntry::Absence(command, key) => {
-                    let recorded = RecordedJobInput { job: sequence, key, value: Value::Null };
+                    let recorded =
+                        MemoizedJobValueProposal { job: sequence, key, value: Value::Null };
                     self.propose(
                         at,
                         TicketOwner::Intent(sequence, command),

@@ -18,7 +18,7 @@ use super::{Settings, Summary};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::initial_state::Genesis;
+use tiebeam_core::initial_state::InitialClusterParams;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_executor::command_result::CommandOutcomeKind;
@@ -164,7 +164,7 @@ fn genesis(nodes: u32, most: u32) -> Result<State, String> {
         joining: false,
         since: 0,
     };
-    let genesis = Genesis {
+    let genesis = InitialClusterParams {
         cluster_id: "simulated".to_owned(),
         cluster_name: "simulated".to_owned(),
         node: of(FIRST_NODE),
@@ -175,7 +175,7 @@ fn genesis(nodes: u32, most: u32) -> Result<State, String> {
     };
     let mut state = State::from_genesis(&genesis).map_err(|error| error.to_string())?;
     for node in FIRST_NODE + 1..FIRST_NODE + most {
-        let mut other = Genesis { node: of(node), ..genesis.clone() };
+        let mut other = InitialClusterParams { node: of(node), ..genesis.clone() };
         other.raft_id = RaftId::new(node, 1).0;
         let other = State::from_genesis(&other).map_err(|error| error.to_string())?;
         let at = State::node_path(node);

@@ -16,9 +16,9 @@ use tiebeam_core::{ConfigPath, ConfigTree, State, live_job, tree_diff};
 use tiebeam_executor::node_command_steps::{
     self, CommandGiveUpReason, CommandNodeLiveness, NextCommandStep,
 };
-use tiebeam_jobs::world_traits::stub;
-use tiebeam_jobs::world_traits::{Clock, ClusterAccess, HistoryAccess, SecretsAccess};
-use tiebeam_jobs::world_traits::{CommandRequest, DerivedSecret, SealedSecret};
+use tiebeam_jobs::environment_traits::stub;
+use tiebeam_jobs::environment_traits::{Clock, ClusterAccess, HistoryAccess, SecretsAccess};
+use tiebeam_jobs::environment_traits::{CommandRequest, DerivedSecret, SealedSecret};
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};

@@ -5,7 +5,7 @@
 //! string, the content replaces the placeholder. Standard input is read only once, even if it is
 //! named several times.
 
-use super::job_params::{ParamValue, Parameters};
+use super::job_params::{CliJobParamsByName, ParamValue};
 use crate::cli::output::cli_error::CliError;
 use base64::Engine;
 use serde_json::{Value, json};
@@ -71,7 +71,7 @@ pub fn read_file_limited(name: &str, bytes_max: usize, limited: &str) -> Result<
 /// # Errors
 /// A file cannot be read, or it is not UTF-8 and its placeholder is inside a longer string.
 pub fn expand_file_placeholders(
-    into: &mut Parameters,
+    into: &mut CliJobParamsByName,
     contents: &mut dyn ArgumentFileReader,
 ) -> Result<(), CliError> {
     for given in into.values_mut() {

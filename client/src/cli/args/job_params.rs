@@ -81,15 +81,15 @@ impl ParamValue {
 }
 
 /// Parameters by name.
-pub type Parameters = BTreeMap<String, ParamValue>;
+pub type CliJobParamsByName = BTreeMap<String, ParamValue>;
 
 /// Parses inline parameters from command-line words.
 ///
 /// # Errors
 /// The words do not follow the rules in the module documentation.
-pub fn parse_inline_params(words: &[String]) -> Result<Parameters, CliError> {
+pub fn parse_inline_params(words: &[String]) -> Result<CliJobParamsByName, CliError> {
     match words.first() {
-        None => Ok(Parameters::new()),
+        None => Ok(CliJobParamsByName::new()),
         Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
         Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
         // Only the first word selects the syntax, so `nodes: rack=r1` is a single parameter.
@@ -98,7 +98,7 @@ pub fn parse_inline_params(words: &[String]) -> Result<Parameters, CliError> {
     }
 }
 
-fn parse_pairs(words: &[String]) -> Result<Parameters, CliError> {
+fn parse_pairs(words: &[String]) -> Result<CliJobParamsByName, CliError> {
     let mut pairs: Vec<(String, Vec<String>)> = Vec::new();
     for word in words {
         let open = pairs.last().is_some_and(|(_, value)| has_unclosed_delimiter(&value.join(" ")));
@@ -117,7 +117,7 @@ fn parse_pairs(words: &[String]) -> Result<Parameters, CliError> {
             }
         }
     }
-    let mut parameters = Parameters::new();
+    let mut parameters = CliJobParamsByName::new();
     for (name, value) in pairs {
         let given = parse_value(&name, &value)?;
         insert_unique_param(&mut parameters, name, given)?;
@@ -217,7 +217,7 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, CliError>
 ///
 /// # Errors
 /// The input is not valid YAML, is not a mapping, or names a parameter twice.
-pub fn parse_yaml(text: &str) -> Result<Parameters, CliError> {
+pub fn parse_yaml(text: &str) -> Result<CliJobParamsByName, CliError> {
     let bad = |error: String| {
         CliError::usage_with_hint(
             format!("the parameters are no YAML mapping: {error}"),
@@ -225,14 +225,14 @@ pub fn parse_yaml(text: &str) -> Result<Parameters, CliError> {
         )
     };
     match yaml::read(text).map_err(|error| bad(error.to_string()))? {
-        None => Ok(Parameters::new()),
+        None => Ok(CliJobParamsByName::new()),
         Some(node) => {
             mapping_to_params(node, text).ok_or_else(|| bad("it is something else".to_owned()))
         }
     }
 }
 
-fn mapping_to_params(node: Node, source: &str) -> Option<Parameters> {
+fn mapping_to_params(node: Node, source: &str) -> Option<CliJobParamsByName> {
     let Content::Map(members) = node.content else { return None };
     let source = Rc::<str>::from(source);
     let given = members
@@ -245,7 +245,7 @@ fn mapping_to_params(node: Node, source: &str) -> Option<Parameters> {
 ///
 /// # Errors
 /// The input is not a JSON object.
-pub fn parse_json_params(text: &str) -> Result<Parameters, CliError> {
+pub fn parse_json_params(text: &str) -> Result<CliJobParamsByName, CliError> {
     let bad = |error: &str| CliError::usage(format!("-A takes a JSON object: {error}"));
     let node = yaml::read_json(text).map_err(|error| bad(&error.to_string()))?;
     mapping_to_params(node, text).ok_or_else(|| bad("this is something else"))
@@ -255,12 +255,15 @@ pub fn parse_json_params(text: &str) -> Result<Parameters, CliError> {
 ///
 /// # Errors
 /// A parameter is given twice.
-pub fn merge_params(into: &mut Parameters, more: Parameters) -> Result<(), CliError> {
+pub fn merge_params(
+    into: &mut CliJobParamsByName,
+    more: CliJobParamsByName,
+) -> Result<(), CliError> {
     more.into_iter().try_for_each(|(name, given)| insert_unique_param(into, name, given))
 }
 
 fn insert_unique_param(
-    into: &mut Parameters,
+    into: &mut CliJobParamsByName,
     name: String,
     given: ParamValue,
 ) -> Result<(), CliError> {
@@ -276,7 +279,7 @@ fn split_assignment(word: &str) -> Option<(&str, &str)> {
 }
 
 /// Parses `name=value name=value`. Pairs of the form `name: value` may be mixed in.
-fn parse_assignments(words: &[String]) -> Result<Parameters, CliError> {
+fn parse_assignments(words: &[String]) -> Result<CliJobParamsByName, CliError> {
     let mut pairs: Vec<String> = Vec::new();
     for word in words {
         let is_value =

@@ -4,7 +4,7 @@
 //! other types. The job's declaration decides which type was meant. A value that fits no declared
 //! type is sent unchanged, because the daemon's error names the field and the type more precisely.
 
-use super::job_params::{ParamValue, Parameters};
+use super::job_params::{CliJobParamsByName, ParamValue};
 use crate::cli::output::cli_error::CliError;
 use crate::job_description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
@@ -14,7 +14,10 @@ const SCHEMA_INDEX: usize = 9;
 
 /// Keeps scalars as the user spelled them wherever the job expects strings inside a list or map.
 /// Returns warnings for ambiguous words whose type is not declared.
-pub fn preserve_declared_strings(parameters: &mut Parameters, job: &JobDescription) -> Vec<String> {
+pub fn preserve_declared_strings(
+    parameters: &mut CliJobParamsByName,
+    job: &JobDescription,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, given) in parameters {
         let Some(declared) = job.parameters.get(name) else { continue };
@@ -42,7 +45,7 @@ fn string_field_pointers(job: &JobDescription, name: &str, declared: &Parameter)
 ///
 /// # Errors
 /// A value cannot be represented as typed, and the job does not accept a string for it.
-pub fn coerce_params(given: Parameters, job: &JobDescription) -> Result<Value, CliError> {
+pub fn coerce_params(given: CliJobParamsByName, job: &JobDescription) -> Result<Value, CliError> {
     let mut params = Map::new();
     for (name, given) in given {
         let value = match job.parameters.get(&name) {

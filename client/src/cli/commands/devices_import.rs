@@ -43,7 +43,7 @@ pub struct DeviceImportArgs {
 }
 
 /// Device names from all chunks, grouped by result: `added`, `changed` or `kept`.
-type ImportResults = BTreeMap<&'static str, BTreeSet<String>>;
+type DeviceNamesByImportResult = BTreeMap<&'static str, BTreeSet<String>>;
 
 impl DeviceImportArgs {
     /// Returns the file name if the arguments are `import FILE`. Returns `None` if that file does
@@ -129,7 +129,7 @@ impl DeviceImportArgs {
             session.print_result(&session.screen.render_value(&json!({"summary": summary})))?;
             return Ok(CliExitStatus::Ok);
         }
-        let mut results = ImportResults::new();
+        let mut results = DeviceNamesByImportResult::new();
         for piece in &pieces {
             let result = send(piece, false).inspect_err(|_| self.roll_back(&results, session))?;
             session.print_warnings(result.result_warnings);
@@ -141,7 +141,7 @@ impl DeviceImportArgs {
 
     /// Removes the devices that earlier chunks added. A chunk can fail despite its dry run, because
     /// chunks may collide or be too large in total.
-    fn roll_back(&self, results: &ImportResults, session: &mut CliSession) {
+    fn roll_back(&self, results: &DeviceNamesByImportResult, session: &mut CliSession) {
         let folded = |key| {
             results.get(key).map(|all| hostlist::compress_names(all.iter().map(String::as_str)))
         };
@@ -197,7 +197,7 @@ fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
 }
 
 /// Adds a chunk's result to `results`. A PDU that appears in several chunks keeps its first result.
-fn add_chunk_result(results: &mut ImportResults, output: &Value) {
+fn add_chunk_result(results: &mut DeviceNamesByImportResult, output: &Value) {
     for key in ["added", "changed", "kept"] {
         let names = hostlist::expand(output[key].as_str().unwrap_or_default()).unwrap_or_default();
         for name in names {
@@ -209,7 +209,7 @@ fn add_chunk_result(results: &mut ImportResults, output: &Value) {
 }
 
 /// Formats the merged results like the output of a single `device_import` job.
-fn merged_output(results: &ImportResults) -> Value {
+fn merged_output(results: &DeviceNamesByImportResult) -> Value {
     let counts = results.iter().map(|(key, names)| format!("{key} {}", names.len()));
     let mut output = json!({"summary": Vec::from_iter(counts).join(", ")});
     for (key, names) in results {

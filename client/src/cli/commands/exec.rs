@@ -1,6 +1,6 @@
 //! `tiebeam exec`: runs a job, waits for it and prints its output. `confd_client` does the same.
 
-use super::job_invocation::JobInvocationArgs;
+use super::exec_and_start_args::JobInvocationArgs;
 use super::subcommand_trait::RunnableSubcommand;
 use super::{help, result_printer};
 use crate::cli::output::cli_error::CliError;

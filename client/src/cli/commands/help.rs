@@ -5,7 +5,7 @@ use crate::cli::args::example_command_line;
 use crate::cli::commands;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::screen::OutputSettings;
+use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use crate::Error;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
-use crate::cli::output::screen::{OutputSettings, TextColour, status_tone};
+use crate::cli::output::output_settings::{OutputSettings, TextColour, status_tone};
 use crate::cli::session::CliSession;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};

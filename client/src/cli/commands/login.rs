@@ -4,11 +4,11 @@ use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::args::global_options::GlobalCliOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::output::prompt;
-use crate::cli::output::screen::OutputSettings;
 use crate::cli::session::CliSession;
 use crate::cli::session::connection_target::{
-    self, ClientConfigFile, ClientConnectionSources, ClusterConnectionTarget,
+    self, ClientConfigFile, ClientEnvAndConfigFile, ClusterConnectionTarget,
 };
 use crate::cli::session::node_address_cache;
 use crate::{Error, Secret, StartOptions, blocking};
@@ -50,7 +50,7 @@ impl RunnableSubcommand for LoginCommand {
         options.user = self.name.or(options.user);
         let mut target = connection_target::resolve_target(
             &options,
-            &ClientConnectionSources::from_process(&options)?,
+            &ClientEnvAndConfigFile::from_process(&options)?,
         )?;
         let user = target
             .user
@@ -92,7 +92,7 @@ impl RunnableSubcommand for LogoutCommand {
         let mut options =
             GlobalCliOptions { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
-        let mut environment = ClientConnectionSources::from_process(&options)?;
+        let mut environment = ClientEnvAndConfigFile::from_process(&options)?;
         environment.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
         let mut target = connection_target::resolve_target(&options, &environment)?;
         target.certificate = certificate.or(target.certificate);

@@ -7,11 +7,11 @@ pub mod console;
 pub mod devices;
 pub mod devices_import;
 pub mod exec;
+pub mod exec_and_start_args;
 pub mod file;
 pub mod follow;
 pub mod help;
 pub mod history;
-pub mod job_invocation;
 pub mod jobs;
 pub mod login;
 pub mod man_pages;
@@ -56,7 +56,7 @@ pub static COMMANDS: [SubcommandEntry; 23] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitCommand>(),
-    subcommand_entry::<result::ResultCommand>(),
+    subcommand_entry::<result::JobResultCommand>(),
     subcommand_entry::<follow::FollowCommand>(),
     subcommand_entry::<cancel::CancelJobCommand>(),
     subcommand_entry::<history::HistoryCommand>(),

@@ -11,7 +11,7 @@ use crate::cli::session::CliSession;
 /// Exits as `exec` does; 5 while the job runs.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "result", verbatim_doc_comment)]
-pub struct ResultCommand {
+pub struct JobResultCommand {
     /// The job's id
     #[arg(value_name = "ID")]
     job: String,
@@ -20,7 +20,7 @@ pub struct ResultCommand {
     whole: bool,
 }
 
-impl RunnableSubcommand for ResultCommand {
+impl RunnableSubcommand for JobResultCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let result = session.client()?.result(&self.job)?;
         if !self.whole {

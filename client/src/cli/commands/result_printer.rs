@@ -6,8 +6,8 @@
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::screen::print_stderr;
-use crate::cli::output::screen::{OutputSettings, TextColour, status_tone, warning_line};
+use crate::cli::output::output_settings::print_stderr;
+use crate::cli::output::output_settings::{OutputSettings, TextColour, status_tone, warning_line};
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::fmt::Write as _;

@@ -5,7 +5,7 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
-use crate::cli::output::screen::{OutputSettings, status_tone};
+use crate::cli::output::output_settings::{OutputSettings, status_tone};
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::fmt::Write as _;

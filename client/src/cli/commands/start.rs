@@ -1,10 +1,10 @@
 //! `tiebeam start`: start a job and print its id.
 
-use super::job_invocation::JobInvocationArgs;
+use super::exec_and_start_args::JobInvocationArgs;
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::screen::OutputSettings;
+use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
 use serde_json::json;
 

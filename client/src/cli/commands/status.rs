@@ -5,7 +5,7 @@ use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
-use crate::cli::output::screen::{OutputSettings, TextColour, status_tone};
+use crate::cli::output::output_settings::{OutputSettings, TextColour, status_tone};
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::fmt::Write as _;

@@ -3,7 +3,7 @@
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::output::output_settings::{OutputSettings, TextColour};
 use crate::cli::session::CliSession;
 use crate::verify::{FolderReport, verify_folder};
 use serde_json::json;

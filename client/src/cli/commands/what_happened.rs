@@ -5,8 +5,8 @@ use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::screen::print_stderr;
-use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::output::output_settings::print_stderr;
+use crate::cli::output::output_settings::{OutputSettings, TextColour};
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Prints child jobs as a tree below their parent job.
 
-use super::screen::{OutputSettings, status_tone};
+use super::output_settings::{OutputSettings, status_tone};
 use crate::blocking::Client;
 use crate::error::Error;
 use serde_json::{Map, Value, json};

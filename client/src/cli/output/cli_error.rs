@@ -3,7 +3,7 @@
 //! Only this module prints an error's chain of sources.
 
 use super::exit_status::CliExitStatus;
-use super::screen::OutputSettings;
+use super::output_settings::OutputSettings;
 use crate::error::Error;
 use serde_json::json;
 use std::path::PathBuf;

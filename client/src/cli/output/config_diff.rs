@@ -1,6 +1,6 @@
 //! Configuration diffs: lists of `{op, path, old, value}`, one line each.
 
-use super::screen::{OutputSettings, TextColour};
+use super::output_settings::{OutputSettings, TextColour};
 use serde_json::Value;
 use std::fmt::Write as _;
 

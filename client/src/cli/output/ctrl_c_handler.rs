@@ -76,7 +76,7 @@ impl CtrlCHandler {
         if context.finished {
             return;
         }
-        crate::cli::output::screen::print_stderr(&match &context.job {
+        crate::cli::output::output_settings::print_stderr(&match &context.job {
             Some(job) => format!(
                 "job {job} goes on: `tiebeam follow {job}` shows it, `tiebeam cancel {job}` stops \
                  it\n"

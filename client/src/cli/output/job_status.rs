@@ -4,13 +4,13 @@
 //! stages reached and the commands started or ended since the last poll. `output_since_poll`
 //! returns the new output of running commands.
 
-use super::screen::{OutputSettings, TextColour, status_tone};
+use super::output_settings::{OutputSettings, TextColour, status_tone};
 use serde_json::{Value, json};
 use tiebeam_proto::Stage;
 
 /// A job's current status, as the progress bar shows it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct JobStatus {
+pub struct JobProgressBarStatus {
     /// Progress from 0 to 1, if the job reports it.
     pub fraction: Option<f64>,
     /// The job's name and stage, followed by its progress message or else a running command.
@@ -52,7 +52,7 @@ pub fn latest_stage(info: &Value) -> Option<Stage> {
 }
 
 /// Summarises a `job_info` response as the job's current status.
-pub fn current_status(info: &Value) -> JobStatus {
+pub fn current_status(info: &Value) -> JobProgressBarStatus {
     let mut text = info["name"].as_str().unwrap_or_default().to_owned();
     if let Some(stage) = latest_stage(info) {
         text.push_str(&format!(" · {}", stage.name()));
@@ -70,7 +70,7 @@ pub fn current_status(info: &Value) -> JobStatus {
         let name = open["name"].as_str().unwrap_or_default();
         text.push_str(&format!(" · {name} on node {}", open["node"]));
     }
-    JobStatus { fraction: progress_fraction(progress), text }
+    JobProgressBarStatus { fraction: progress_fraction(progress), text }
 }
 
 /// Converts `{done, total}`, `{percent}` or a bare percentage to a fraction from 0 to 1.

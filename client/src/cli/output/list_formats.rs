@@ -1,6 +1,6 @@
 //! Prints an output that is a list of records as a table, as CSV, or as names only.
 
-use super::screen::{OutputSettings, TextColour, status_tone};
+use super::output_settings::{OutputSettings, TextColour, status_tone};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_proto::natural;

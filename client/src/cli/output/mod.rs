@@ -10,6 +10,6 @@ pub mod exit_status;
 pub mod job_status;
 pub mod list_formats;
 pub mod local_time;
+pub mod output_settings;
 pub mod progress_bar;
 pub mod prompt;
-pub mod screen;

@@ -6,7 +6,7 @@
 use super::cli_error::CliError;
 use super::ctrl_c_handler::CtrlCHandler;
 use super::job_status;
-use super::screen::OutputSettings;
+use super::output_settings::OutputSettings;
 use crate::blocking::Client;
 use crate::error::Error;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};

@@ -2,7 +2,7 @@
 
 use super::cli_error::CliError;
 use crate::Secret;
-use crate::cli::output::screen::print_stderr;
+use crate::cli::output::output_settings::print_stderr;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal, Write};

@@ -2,7 +2,7 @@
 //! `TIEBEAM_*` variables, the client file (`client.yaml`), and the local socket.
 //!
 //! Defines this order and the format of the client file. Resolution is pure, and takes its inputs
-//! from [`ClientConnectionSources`]. The login in the file is bound to the file's addresses and CA,
+//! from [`ClientEnvAndConfigFile`]. The login in the file is bound to the file's addresses and CA,
 //! and is never sent to another cluster.
 
 use crate::cli::args::global_options::GlobalCliOptions;
@@ -53,7 +53,7 @@ pub struct ClientConfigFile {
 
 /// The inputs from which the target is resolved.
 #[derive(Clone, Debug, Default)]
-pub struct ClientConnectionSources {
+pub struct ClientEnvAndConfigFile {
     /// The `TIEBEAM_*` variables by the part after the underscore, e.g. `URL`.
     pub variables: BTreeMap<String, String>,
     /// The client file.
@@ -94,12 +94,12 @@ pub struct ClusterConnectionTarget {
     pub login_cluster: Option<String>,
 }
 
-impl ClientConnectionSources {
+impl ClientEnvAndConfigFile {
     /// Reads the inputs of this process: its variables, the client file and the local socket.
     ///
     /// # Errors
     /// The client file or a variable cannot be read.
-    pub fn from_process(options: &GlobalCliOptions) -> Result<ClientConnectionSources, CliError> {
+    pub fn from_process(options: &GlobalCliOptions) -> Result<ClientEnvAndConfigFile, CliError> {
         let mut variables = tiebeam_variables()?;
         // Use an explicitly named socket even if it does not exist yet, because its node may still
         // be starting.
@@ -134,7 +134,7 @@ impl ClientConnectionSources {
         if options.socket.is_none() && !other_ca {
             file.add_host_aliases(&explicit_urls(options, &variables));
         }
-        Ok(ClientConnectionSources { variables, file, other_ca, socket })
+        Ok(ClientEnvAndConfigFile { variables, file, other_ca, socket })
     }
 }
 
@@ -265,7 +265,7 @@ fn read_client_file(path: &Path) -> Result<ClientConfigFile, CliError> {
 /// No source names an address.
 pub fn resolve_target(
     options: &GlobalCliOptions,
-    env: &ClientConnectionSources,
+    env: &ClientEnvAndConfigFile,
 ) -> Result<ClusterConnectionTarget, CliError> {
     let variable = |key: &str| env.variables.get(key).cloned();
     let path = |key: &str| variable(key).map(PathBuf::from);
@@ -320,7 +320,7 @@ impl ClusterConnectionTarget {
         let mut builder = ClientBuilder::default().retry_for(options.retry_timeout());
         if progress_bar::is_stderr_interactive() {
             builder = builder.when_waiting(WAIT_NOTICE_DELAY, |error| {
-                crate::cli::output::screen::print_stderr(&format!(
+                crate::cli::output::output_settings::print_stderr(&format!(
                     "{error}; waiting for a member that answers …\n"
                 ));
             });
@@ -383,8 +383,8 @@ pub fn client_file_path(options: &GlobalCliOptions) -> Result<Option<PathBuf>, C
 mod tests {
     use super::*;
 
-    fn environment() -> ClientConnectionSources {
-        ClientConnectionSources {
+    fn environment() -> ClientEnvAndConfigFile {
+        ClientEnvAndConfigFile {
             variables: [("URL", "n1,n2"), ("CA", "/env/ca"), ("PASSWORD_FILE", "/env/pw")]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),
@@ -410,7 +410,7 @@ mod tests {
         let alice = GlobalCliOptions { user: Some("alice".into()), ..GlobalCliOptions::default() };
         let by_certificate =
             GlobalCliOptions { cert: Some("c".into()), ..GlobalCliOptions::default() };
-        let filed = ClientConnectionSources {
+        let filed = ClientEnvAndConfigFile {
             variables: [("URL".into(), "n3".into())].into(),
             ..environment()
         };
@@ -422,9 +422,9 @@ mod tests {
                 "that is not theirs"
             );
         }
-        let mut bare = ClientConnectionSources {
+        let mut bare = ClientEnvAndConfigFile {
             socket: Some(DEFAULT_SOCKET.into()),
-            ..ClientConnectionSources::default()
+            ..ClientEnvAndConfigFile::default()
         };
         assert_eq!(
             resolve_target(&GlobalCliOptions::default(), &bare).unwrap().socket,
@@ -442,7 +442,7 @@ mod tests {
         let (cert, key) = (Some("/file/cert".into()), Some("/file/key".into()));
         let members = vec!["10.0.0.4:20003".into()];
         let file = ClientConfigFile { members, cert, key, ..environment().file };
-        let env = ClientConnectionSources { file, other_ca, ..ClientConnectionSources::default() };
+        let env = ClientEnvAndConfigFile { file, other_ca, ..ClientEnvAndConfigFile::default() };
         let user = user.map(str::to_owned);
         resolve_target(
             &GlobalCliOptions { url: vec![url.into()], user, ..GlobalCliOptions::default() },
@@ -469,7 +469,7 @@ mod tests {
     fn login_falls_back_to_other_nodes() {
         let members = ["10.0.0.3:20003", "https://n3:20003", "10.0.0.4:20003"].map(str::to_owned);
         let file = ClientConfigFile { members: members.into(), ..environment().file };
-        let env = ClientConnectionSources { file, ..ClientConnectionSources::default() };
+        let env = ClientEnvAndConfigFile { file, ..ClientEnvAndConfigFile::default() };
         let found = resolve_target(&GlobalCliOptions::default(), &env).unwrap();
         assert_eq!(found.urls, ["n3", "10.0.0.3:20003", "10.0.0.4:20003"]);
         assert!(found.token_file.is_some());

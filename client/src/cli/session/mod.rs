@@ -5,8 +5,8 @@ pub mod node_address_cache;
 
 use super::args::global_options::GlobalCliOptions;
 use super::output::cli_error::CliError;
-use super::output::screen::OutputSettings;
-use super::output::screen::print_stderr;
+use super::output::output_settings::OutputSettings;
+use super::output::output_settings::print_stderr;
 use super::session::node_address_cache::NodeAddressCacheFile;
 use crate::blocking;
 use crate::error::Error;
@@ -39,7 +39,7 @@ impl CliSession {
     pub fn client(&mut self) -> Result<blocking::Client, CliError> {
         if self.client.is_none() {
             let environment =
-                connection_target::ClientConnectionSources::from_process(&self.options)?;
+                connection_target::ClientEnvAndConfigFile::from_process(&self.options)?;
             let mut target = connection_target::resolve_target(&self.options, &environment)?;
             // A unix socket has no login, so the hint about the stored login does not apply.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
@@ -118,7 +118,7 @@ impl CliSession {
     pub fn print_warnings(&self, warnings: Vec<String>) {
         let screen = OutputSettings::for_stderr(false);
         for warning in warnings {
-            print_stderr(&crate::cli::output::screen::warning_line(&warning, &screen));
+            print_stderr(&crate::cli::output::output_settings::warning_line(&warning, &screen));
         }
     }
 }

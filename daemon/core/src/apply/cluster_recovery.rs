@@ -10,15 +10,15 @@
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::config_path::{ConfigPath, path};
-use crate::config_tree::{ConfigNode, ConfigTree, Hash, TreeError, sealed_digest};
+use crate::config_tree::{ConfigNode, ConfigTree, ConfigTreeError, Hash, sealed_digest};
 use crate::device_permit::Permit;
 use crate::live_job::Job;
 use crate::membership::RaftId;
 use crate::raft_proposal::{
-    CommitJobsProposal, FinishJobProposal, JobPlan, RaftProposalHeader,
-    SkippedRaftEntryPlaceholder, Submission,
+    CommitJobsProposal, FinishJobProposal, JobPlan, JobSubmission, RaftProposalHeader,
+    SkippedRaftEntryPlaceholder,
 };
-use crate::replicated_state::{Credential, Member, State};
+use crate::replicated_state::{Member, State, UserPasswordCredential};
 use crate::tree_diff;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -96,7 +96,7 @@ impl State {
     pub fn begin_incarnation(
         &mut self,
         new: &ClusterRecoveryParams,
-    ) -> Result<Vec<Archived>, TreeError> {
+    ) -> Result<Vec<Archived>, ConfigTreeError> {
         let revision = next_multiple_of_gap(self.revision);
         let config = self.build_recovered_cluster_config(new, revision)?;
         let header = RaftProposalHeader { wall: new.wall, elapsed_us: 0, proposer: new.node };
@@ -132,7 +132,7 @@ impl State {
         &self,
         new: &ClusterRecoveryParams,
         revision: u64,
-    ) -> Result<ConfigTree, TreeError> {
+    ) -> Result<ConfigTree, ConfigTreeError> {
         let mut config = self.config.clone();
         for node in self
             .config_section_keys("nodes")
@@ -239,7 +239,7 @@ impl State {
         parameters.insert("dropped".into(), json!(dropped));
         parameters.insert("incarnation".into(), json!(self.cluster.incarnation + 1));
         parameters.insert("node".into(), json!(new.node));
-        let submission = Submission {
+        let submission = JobSubmission {
             start: None,
             name: new.cause.job_name().into(),
             kind: Kind::Modify,
@@ -291,8 +291,14 @@ impl State {
         self.join_tokens = imbl::OrdMap::new();
         if new.cause == ClusterIncarnationCause::Restored {
             // Drop one-time secrets, because they may have been used after the backup.
-            let used = |(user, credential): (Arc<str>, Credential)| {
-                (user, Credential { hash: credential.hash, ..Credential::default() })
+            let used = |(user, credential): (Arc<str>, UserPasswordCredential)| {
+                (
+                    user,
+                    UserPasswordCredential {
+                        hash: credential.hash,
+                        ..UserPasswordCredential::default()
+                    },
+                )
             };
             self.credentials = self.credentials.clone().into_iter().map(used).collect();
             self.derived = imbl::OrdMap::new();

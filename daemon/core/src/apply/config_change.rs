@@ -1,17 +1,17 @@
 //! Applies the configuration change that a job has planned. The job's reads are checked for
 //! staleness, and its writes become the next config revision.
 
-use crate::account_identity::AccountChanges;
+use crate::clock_and_edit_notices::SuspectClockOffsets;
 use crate::config_path::ConfigPath;
 use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
 use crate::device_permit::DevicePermitTable;
 use crate::feature_level;
 use crate::membership::JoinToken;
-use crate::node_notice::SuspectClockOffsets;
 use crate::raft_proposal::{ConfigPathRead, PlannedStateWrite};
-use crate::replicated_state::{Credential, State};
+use crate::replicated_state::{State, UserPasswordCredential};
 use crate::tree_diff;
+use crate::user_name_reuse::CreatedAndDeletedUsers;
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use tiebeam_proto::record::{Change, ChangeOp};
 /// The result of evaluating a plan's writes, before it is committed to State.
 pub(crate) struct EvaluatedPlanWrites {
     pub config: ConfigTree,
-    pub credentials: OrdMap<Arc<str>, Credential>,
+    pub credentials: OrdMap<Arc<str>, UserPasswordCredential>,
     pub changes: Vec<Change>,
     pub released: Vec<u64>,
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
     pub clocks: OrdMap<u32, SuspectClockOffsets>,
     pub permits: DevicePermitTable,
-    pub accounts: AccountChanges,
+    pub accounts: CreatedAndDeletedUsers,
 }
 
 impl EvaluatedPlanWrites {
@@ -80,7 +80,7 @@ impl State {
             join_tokens: self.join_tokens.clone(),
             clocks: self.clocks.clone(),
             permits: self.permits.clone(),
-            accounts: AccountChanges::default(),
+            accounts: CreatedAndDeletedUsers::default(),
         }
     }
 
@@ -142,7 +142,8 @@ impl State {
                 let one_time = one_time
                     .as_ref()
                     .map(|(hash, lasts)| (hash.clone(), self.clock_us.saturating_add(*lasts)));
-                let credential = Credential { hash: hash.clone(), one_time, one_time_until };
+                let credential =
+                    UserPasswordCredential { hash: hash.clone(), one_time, one_time_until };
                 pending.credentials.insert(Arc::from(user.as_str()), credential);
             }
             PlannedStateWrite::CredentialRemove { user } => {
@@ -245,7 +246,7 @@ fn purge_deleted_accounts(before: &ConfigTree, pending: &mut EvaluatedPlanWrites
     if !pending.changes.iter().any(touches_users) {
         return;
     }
-    pending.accounts = AccountChanges::from_config_diff(before, &pending.config);
+    pending.accounts = CreatedAndDeletedUsers::from_config_diff(before, &pending.config);
     for user in &pending.accounts.ended {
         pending.credentials.remove(user);
         let tokens = pending.join_tokens.clone().into_iter();

@@ -5,7 +5,7 @@ use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::device_action::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastDeviceAction};
 use crate::live_job::Job;
-use crate::raft_proposal::{ExpireDeviceRequestProposal, LateJobLockProposal};
+use crate::raft_proposal::{ExpireDeviceRequestProposal, MidJobLockProposal};
 use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
@@ -55,7 +55,7 @@ impl State {
 
     pub(super) fn apply_acquire_lock(
         &mut self,
-        LateJobLockProposal { job, lock }: &LateJobLockProposal,
+        MidJobLockProposal { job, lock }: &MidJobLockProposal,
     ) -> ApplyResult {
         let wanted = std::slice::from_ref(lock);
         if !self.locks_held.conflicts_with_any(wanted)
@@ -109,12 +109,14 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::device_action::{self, ActionOnDevice, DeviceRequestPolicy, JobDeviceAuthorization};
+    use crate::device_action::{
+        self, ActionOnDevice, DeviceCommandFlags, JobPermitsAndDeviceAction,
+    };
     use crate::device_permit::Permit;
     use crate::fixture::{self, apply_next_entry, archived_records, command_ended_entry};
     use crate::raft_proposal::{
-        Body, CommandRunIntent, FinishJobProposal, JobPlan, RequiredRights, ScheduleJobProposal,
-        Submission,
+        Body, CommandRunIntent, FinishJobProposal, JobPlan, JobSubmission, RequiredRights,
+        ScheduleJobProposal,
     };
 
     /// Builds a State in which actions are allowed only by one permit with `uses` uses.
@@ -129,9 +131,9 @@ mod tests {
     fn start_act(state: &mut State, device: &str, restarts: bool) -> u64 {
         let aim =
             Some(ActionOnDevice { device: device.into(), restarts, ..ActionOnDevice::default() });
-        let scope = Some(Box::new(JobDeviceAuthorization { permits: vec![1], aim, paid: None }));
+        let scope = Some(Box::new(JobPermitsAndDeviceAction { permits: vec![1], aim, paid: None }));
         let needs = Arc::new(RequiredRights { scope, ..RequiredRights::default() });
-        let call = Submission {
+        let call = JobSubmission {
             needs,
             locks: [device_action::device_action_lock(device)].into(),
             ..fixture::config_set_submission(state)
@@ -144,7 +146,7 @@ mod tests {
 
     fn try_send_intent(state: &mut State, job: u64, node: u32) -> bool {
         let Body::Intent(usual) = fixture::command_intent_entry(node) else { unreachable!() };
-        let terms = DeviceRequestPolicy { expires: true, counts: true, restores: false };
+        let terms = DeviceCommandFlags { expires: true, counts: true, restores: false };
         matches!(
             apply_next_entry(state, Body::Intent(CommandRunIntent { job, terms, ..usual })).0,
             ApplyResult::Done

@@ -4,7 +4,7 @@ use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::deferred_jobs::EnqueueDeferredJob;
 use crate::live_job::Job;
-use crate::raft_proposal::{CancelJobProposal, ScheduleJobProposal, Submission};
+use crate::raft_proposal::{CancelJobProposal, JobSubmission, ScheduleJobProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -15,7 +15,7 @@ impl State {
     pub(super) fn apply_submit(
         &mut self,
         entry: &mut ApplyContext,
-        submission: &Submission,
+        submission: &JobSubmission,
     ) -> ApplyResult {
         if let Some(result) = self.check_job_admission(submission) {
             return result;
@@ -231,7 +231,7 @@ mod tests {
         let last = SCANNED_MAX as u64 + 1;
         for job in 1..=last {
             let deadline_us = if job == last { 1_000 } else { 60_000_000 };
-            let call = Submission { deadline_us, ..config_set_submission(&state) };
+            let call = JobSubmission { deadline_us, ..config_set_submission(&state) };
             apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         }
         assert!(state.overdue_jobs(0).is_empty());

@@ -5,19 +5,19 @@
 //! would diverge. There is one file per kind of entry.
 
 mod audit_and_logins;
+mod clock_and_edit_notices;
 pub mod cluster_recovery;
 mod config_change;
 mod device_action;
+mod digest_chain_and_audit_data;
 pub mod history_truncation;
 mod job_completion;
 mod job_queue;
 mod level_and_key_rotation;
 mod membership_change;
 mod node_command;
-mod node_status_notice;
 mod observed_events;
 pub mod read_job_retention;
-mod record_audit_trail;
 mod single_entry_job;
 
 use crate::apply_effects::{ApplyResult, ClusterEventBody, Event, RaftApplyEffect};

@@ -5,7 +5,7 @@ use super::ApplyContext;
 use super::job_completion::command_nodes;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::{Job, JobNodeCommand};
-use crate::raft_proposal::{CommandEnded, CommandRunIntent, RecordedJobInput};
+use crate::raft_proposal::{CommandEnded, CommandRunIntent, MemoizedJobValueProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -155,7 +155,10 @@ impl State {
         ApplyResult::Done
     }
 
-    pub(super) fn apply_recorded_value(&mut self, recorded: &RecordedJobInput) -> ApplyResult {
+    pub(super) fn apply_recorded_value(
+        &mut self,
+        recorded: &MemoizedJobValueProposal,
+    ) -> ApplyResult {
         let Some(job) = self.running_job_mut(recorded.job) else {
             return refused_result(ErrorCode::Conflict, "the job does not run any more");
         };

@@ -104,7 +104,7 @@ mod tests {
     use crate::config_path::path;
     use crate::fixture;
     use crate::raft_proposal::{
-        Body, JobPlan, Proposal, RaftProposalHeader, SingleEntryJobProposal, Submission,
+        Body, JobPlan, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
     };
     use crate::state_snapshot;
     use serde_json::{Value, json};
@@ -128,7 +128,7 @@ mod tests {
 
     fn read(state: &State) -> Body {
         let (name, kind) = ("node_list".into(), Kind::Read);
-        let submission = Submission { name, kind, ..fixture::config_set_submission(state) };
+        let submission = JobSubmission { name, kind, ..fixture::config_set_submission(state) };
         let plan = JobPlan::unsuccessful(state.revision, Outcome::Ok, "");
         let plan = JobPlan { error: None, ..plan };
         Body::RunOnce(Box::new(SingleEntryJobProposal {

@@ -5,7 +5,7 @@ use super::config_change::EvaluatedPlanWrites;
 use crate::apply_effects::ApplyResult;
 use crate::idempotency_keys::RequestIdLookup;
 use crate::live_job::{DERIVED_US, Job, format_job_id};
-use crate::raft_proposal::{JobPlan, SingleEntryJobProposal, Submission};
+use crate::raft_proposal::{JobPlan, JobSubmission, SingleEntryJobProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -77,7 +77,7 @@ impl State {
 
     /// Returns the result for a submission that must not create a job: its request id is known or
     /// expired, or there are too many live jobs.
-    pub(super) fn check_job_admission(&self, submission: &Submission) -> Option<ApplyResult> {
+    pub(super) fn check_job_admission(&self, submission: &JobSubmission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {
                 RequestIdLookup::New
@@ -99,7 +99,7 @@ impl State {
     }
 
     /// Creates the job for a submission, assigns its id and stores its request id.
-    pub(super) fn new_job(&mut self, submission: &Submission) -> Job {
+    pub(super) fn new_job(&mut self, submission: &JobSubmission) -> Job {
         self.last_job += 1;
         let sequence = self.last_job;
         if let Some(key) = &submission.request_key {
@@ -114,7 +114,7 @@ impl State {
     /// preliminary. Returns the access rule that allows the job, as text for its record.
     pub(super) fn authorize_submission(
         &self,
-        submission: &Submission,
+        submission: &JobSubmission,
     ) -> Result<Option<String>, String> {
         let rule = self.authorize(&submission.user, &submission.needs);
         let rule = rule.map_err(|denied| denied.to_string())?;
@@ -228,9 +228,9 @@ mod tests {
     use crate::raft_proposal::Body;
     use tiebeam_proto::record::Stages;
 
-    fn with_lock(state: &State, inputs: Option<&str>) -> Submission {
+    fn with_lock(state: &State, inputs: Option<&str>) -> JobSubmission {
         let locks = Arc::new([JobPathLock::write("app/a")]);
-        Submission { locks, inputs: inputs.map(str::to_owned), ..config_set_submission(state) }
+        JobSubmission { locks, inputs: inputs.map(str::to_owned), ..config_set_submission(state) }
     }
 
     #[test]

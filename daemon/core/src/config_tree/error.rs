@@ -6,7 +6,7 @@ use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// The reason why a change of the tree is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TreeError {
+pub enum ConfigTreeError {
     /// An ancestor of the path is a leaf rather than a map.
     #[error("{0} is a value, not a map: nothing can stand below it")]
     NotAMap(ConfigPath),

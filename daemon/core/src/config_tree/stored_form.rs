@@ -29,7 +29,7 @@ impl StoredConfigNode {
     fn into_node(self) -> ConfigNode {
         match self {
             StoredConfigNode::Leaf { v, r } => ConfigNode::Leaf(new_leaf(v, r)),
-            StoredConfigNode::Map { m, r } => ConfigNode::Map(MapNode::from_children(
+            StoredConfigNode::Map { m, r } => ConfigNode::Map(ConfigMapNode::from_children(
                 m.into_iter().map(|(n, c)| (Arc::from(n), Arc::new(c.into_node()))).collect(),
                 r,
             )),

@@ -3,7 +3,7 @@
 
 use super::bmc_inventory::FirmwareItem;
 use super::image::matches_any_pattern;
-use crate::device_config::MachineIdentity;
+use crate::device_config::HardwareIdentity;
 use crate::probe_protocol::BmcSystem;
 use serde::Deserialize;
 
@@ -88,7 +88,7 @@ impl FirmwareMatchPatterns {
         by_id.max(pci.map(|pci| matches_any_pattern(&self.pci, pci)))
     }
 
-    fn identity_mismatch(&self, is: &MachineIdentity) -> Option<FirmwareMismatchReason> {
+    fn identity_mismatch(&self, is: &HardwareIdentity) -> Option<FirmwareMismatchReason> {
         if is_excluded_by_patterns(&self.makers, is.maker.as_ref()) {
             return Some(FirmwareMismatchReason::Maker);
         }
@@ -117,7 +117,7 @@ impl FirmwareMatchPatterns {
     pub fn describe_mismatch(
         &self,
         mismatch: FirmwareMismatchReason,
-        is: &MachineIdentity,
+        is: &HardwareIdentity,
         item: &FirmwareItem,
     ) -> String {
         let (rule, wanted, found) = match mismatch {

@@ -3,7 +3,7 @@
 
 use super::bmc_inventory::BmcFirmwareInventory;
 use super::image::FirmwareImageMetadata;
-use super::image_store_protocol::ImageServedExtent;
+use super::image_store_protocol::ImageDownloadCompleteness;
 use super::version_ordering::is_not_installed;
 use serde::{Deserialize, Serialize};
 
@@ -47,13 +47,13 @@ pub enum StepAfterImageTransfer {
 impl FirmwareWriteOutcome {
     /// Decides the next step such that an image is never written twice. `transfer` is `None` if the
     /// serving node did not respond.
-    pub fn next_step(&self, transfer: Option<ImageServedExtent>) -> StepAfterImageTransfer {
+    pub fn next_step(&self, transfer: Option<ImageDownloadCompleteness>) -> StepAfterImageTransfer {
         match (self, transfer) {
-            (FirmwareWriteOutcome::Failed(_), Some(ImageServedExtent::Whole)) => {
+            (FirmwareWriteOutcome::Failed(_), Some(ImageDownloadCompleteness::Whole)) => {
                 StepAfterImageTransfer::GiveUp
             }
             (FirmwareWriteOutcome::Failed(_), _) => StepAfterImageTransfer::Retry,
-            (FirmwareWriteOutcome::Yes, _) | (_, Some(ImageServedExtent::Whole) | None) => {
+            (FirmwareWriteOutcome::Yes, _) | (_, Some(ImageDownloadCompleteness::Whole) | None) => {
                 StepAfterImageTransfer::Watch
             }
             (FirmwareWriteOutcome::Refused(_), _) => StepAfterImageTransfer::GiveUp,
@@ -65,11 +65,11 @@ impl FirmwareWriteOutcome {
 /// Infers from the HTTP status whether the BMC may have stored an uploaded image. An upload cannot
 /// be revoked once sent, so only a clear refusal counts as not stored. A 5xx may come from a proxy
 /// whose BMC has the file.
-pub fn upload_transfer_state(status: Option<u16>) -> ImageServedExtent {
+pub fn upload_transfer_state(status: Option<u16>) -> ImageDownloadCompleteness {
     if matches!(status, Some(300..500)) {
-        ImageServedExtent::Nothing
+        ImageDownloadCompleteness::Nothing
     } else {
-        ImageServedExtent::Whole
+        ImageDownloadCompleteness::Whole
     }
 }
 
@@ -129,9 +129,9 @@ mod tests {
     fn fully_transferred_image_is_never_sent_again() {
         use StepAfterImageTransfer::{GiveUp, Retry, Watch};
         let words = [
-            Some(ImageServedExtent::Nothing),
-            Some(ImageServedExtent::Part),
-            Some(ImageServedExtent::Whole),
+            Some(ImageDownloadCompleteness::Nothing),
+            Some(ImageDownloadCompleteness::Part),
+            Some(ImageDownloadCompleteness::Whole),
             None,
         ];
         for (written, next) in [

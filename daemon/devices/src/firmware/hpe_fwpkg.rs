@@ -103,8 +103,9 @@ fn parse_device_image(all: &Value, device: &Value) -> Result<FwpkgImageEntry, St
     let oldest = [device, all]
         .into_iter()
         .find_map(|one| get_ignore_case(one, "MinimumActiveVersion").as_str());
-    let oldest =
-        oldest.filter(|version| super::version_ordering::VersionKey::parse(version).is_some());
+    let oldest = oldest.filter(|version| {
+        super::version_ordering::FirmwareVersionSortKey::parse(version).is_some()
+    });
     let wait_s = images
         .iter()
         .filter_map(|image| get_ignore_case(image, "DelayAfterInstallSec").as_u64())

@@ -1,7 +1,7 @@
 //! A firmware image: one file and its metadata. `daemon/docs/firmware.md` has the table of fields.
 
 use super::compatibility::FirmwareMatchPatterns;
-use super::version_ordering::VersionKey;
+use super::version_ordering::FirmwareVersionSortKey;
 use crate::device_config::deserialize_fields;
 use crate::device_selector;
 use crate::registry::parse_config_entries;
@@ -19,7 +19,7 @@ pub const DEFAULT_TAG: &str = "default";
 pub const STRING_FIELDS: [&str; 5] = ["/fits", "/needs/from", "/order", "/tags", "/version"];
 
 /// Images by name.
-pub type Images = BTreeMap<String, FirmwareImageMetadata>;
+pub type FirmwareImagesByName = BTreeMap<String, FirmwareImageMetadata>;
 
 /// A firmware image's metadata, as stored under `firmware/images` in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -32,7 +32,7 @@ pub struct FirmwareImageMetadata {
     pub evacuate: Option<bool>,
     pub file: FirmwareFileNameSizeHash,
     pub fits: FirmwareMatchPatterns,
-    pub needs: ImageRequirements,
+    pub needs: FirmwareUpdatePreconditions,
     order: Option<String>,
     released: Option<String>,
     pub restart: Option<FirmwareRestartKind>,
@@ -117,7 +117,7 @@ impl FirmwareFileNameSizeHash {
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ImageRequirements {
+pub struct FirmwareUpdatePreconditions {
     /// The power states that allow the update; empty for any.
     pub power: Vec<String>,
     /// The oldest version that can be updated directly to this image.
@@ -125,7 +125,7 @@ pub struct ImageRequirements {
 }
 
 /// Reads all firmware images from the configuration.
-pub fn images_from_config(config: &ConfigTree) -> Images {
+pub fn images_from_config(config: &ConfigTree) -> FirmwareImagesByName {
     parse_config_entries(config, &["firmware", "images"])
 }
 
@@ -147,8 +147,9 @@ impl FirmwareImageMetadata {
         }
         let image: FirmwareImageMetadata = deserialize_fields(fields)?;
         let needs = &image.needs;
-        let is_ordered =
-            |text: &Option<String>| text.iter().all(|text| VersionKey::parse(text).is_some());
+        let is_ordered = |text: &Option<String>| {
+            text.iter().all(|text| FirmwareVersionSortKey::parse(text).is_some())
+        };
         let rules = [
             (!image.version.trim_matches([' ', '*']).is_empty(), "version", "it is missing"),
             (image.fits.is_specific(), "fits", "give `ids`, or `targets` and `models`"),
@@ -169,7 +170,8 @@ impl FirmwareImageMetadata {
     pub fn matches_version(&self, text: &str) -> bool {
         let (version, text) = (self.version.trim(), text.trim());
         if self.compare == FirmwareVersionCompareMode::Number
-            && let Some((own, theirs)) = VersionKey::parse(version).zip(VersionKey::parse(text))
+            && let Some((own, theirs)) =
+                FirmwareVersionSortKey::parse(version).zip(FirmwareVersionSortKey::parse(text))
         {
             return own == theirs;
         }
@@ -177,8 +179,10 @@ impl FirmwareImageMetadata {
     }
 
     /// The key by which images are ordered.
-    pub fn version_key(&self) -> Option<VersionKey> {
-        VersionKey::parse(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
+    pub fn version_key(&self) -> Option<FirmwareVersionSortKey> {
+        FirmwareVersionSortKey::parse(
+            self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')),
+        )
     }
 
     /// The vendor's release time. It orders images whose versions are not dotted numbers.

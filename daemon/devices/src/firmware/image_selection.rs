@@ -2,8 +2,8 @@
 
 use super::bmc_inventory::FirmwareItem;
 use super::compatibility::FirmwareMismatchReason;
-use super::image::{DEFAULT_TAG, FirmwareImageMetadata, Images};
-use super::version_ordering::{VersionKey, is_not_installed};
+use super::image::{DEFAULT_TAG, FirmwareImageMetadata, FirmwareImagesByName};
+use super::version_ordering::{FirmwareVersionSortKey, is_not_installed};
 use crate::probe_protocol::BmcSystem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -37,7 +37,7 @@ pub type NamedImage<'a> = (&'a String, &'a FirmwareImageMetadata);
 /// Selects among the stored images for one firmware item of one machine.
 #[derive(Clone, Copy)]
 pub struct ImageSelector<'a> {
-    pub images: &'a Images,
+    pub images: &'a FirmwareImagesByName,
     pub system: &'a BmcSystem,
     pub item: &'a FirmwareItem,
 }
@@ -62,8 +62,8 @@ impl<'a> ImageSelector<'a> {
     /// be compared directly.
     fn compare_release_dates(self, image: &FirmwareImageMetadata) -> Option<Ordering> {
         let released = image.release_time()?;
-        if VersionKey::parse_strict(&image.version)
-            .and(VersionKey::parse_strict(&self.item.version))
+        if FirmwareVersionSortKey::parse_strict(&image.version)
+            .and(FirmwareVersionSortKey::parse_strict(&self.item.version))
             .is_some()
         {
             return None;
@@ -80,9 +80,11 @@ impl<'a> ImageSelector<'a> {
         Some(if self.images.values().any(is_newer) { Ordering::Equal } else { Ordering::Greater })
     }
 
-    fn running_version_key(self) -> Option<VersionKey> {
-        self.rollback_image()
-            .map_or_else(|| VersionKey::parse(&self.item.version), |(_, image)| image.version_key())
+    fn running_version_key(self) -> Option<FirmwareVersionSortKey> {
+        self.rollback_image().map_or_else(
+            || FirmwareVersionSortKey::parse(&self.item.version),
+            |(_, image)| image.version_key(),
+        )
     }
 
     /// Compares an image with the installed version.
@@ -123,7 +125,8 @@ impl<'a> ImageSelector<'a> {
         }
         let is_other = |to: &&str| {
             !image.matches_version(to)
-                && VersionKey::parse_strict(to).is_none_or(|o| Some(o) != image.version_key())
+                && FirmwareVersionSortKey::parse_strict(to)
+                    .is_none_or(|o| Some(o) != image.version_key())
         };
         let version = to.filter(|to| !is_named && !["newest", "oldest"].contains(to));
         if let Some(to) = version.filter(is_other) {
@@ -137,7 +140,7 @@ impl<'a> ImageSelector<'a> {
         }
         let from =
             image.needs.from.as_ref().filter(|_| !image.matches_version(&self.item.version))?;
-        (self.running_version_key() < VersionKey::parse(from)).then(|| {
+        (self.running_version_key() < FirmwareVersionSortKey::parse(from)).then(|| {
             (ImageExclusionRule::MinimumVersion, format!("needs {from} to run first (needs.from)"))
         })
     }
@@ -169,7 +172,9 @@ impl<'a> ImageSelector<'a> {
         };
         let name_key = tiebeam_proto::natural::key;
         let goes_by_date = fitting.iter().all(|(_, one)| one.release_time().is_some())
-            && fitting.iter().any(|(_, one)| VersionKey::parse_strict(&one.version).is_none());
+            && fitting
+                .iter()
+                .any(|(_, one)| FirmwareVersionSortKey::parse_strict(&one.version).is_none());
         fitting.sort_by_cached_key(|(_, one)| {
             let date = one.release_time().filter(|_| goes_by_date);
             (is_meant(one), date, one.version_key(), name_key(&one.version))

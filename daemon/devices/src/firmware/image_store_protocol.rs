@@ -28,7 +28,8 @@ pub enum FirmwareImageStoreRequest {
     Keep(FirmwareFileNameSizeHash),
     /// Returns the `IP:PORT` at which this BMC can reach the node.
     Locate(ValidatedNetworkAddress),
-    /// Returns the current [`ImageServedExtent`] of an attempt to transfer an image to a BMC.
+    /// Returns the current [`ImageDownloadCompleteness`] of an attempt to transfer an image to a
+    /// BMC.
     Count(ImageTransferId),
     /// Ends an attempt to transfer an image to a BMC, and returns its final transfer state.
     Close(ImageTransferId),
@@ -46,7 +47,7 @@ pub struct ImageTransferId {
 /// The amount of an image file that a node sent to the BMC in one transfer attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ImageServedExtent {
+pub enum ImageDownloadCompleteness {
     /// No bytes were served.
     Nothing,
     /// Some bytes were served, but not the last one.
@@ -137,7 +138,7 @@ pub struct FirmwareImportRequest {
     pub sha256: Option<String>,
     /// The packages to import from a catalog. If unset, the import only reports that it found a
     /// catalog.
-    pub selection: Option<CatalogSelection>,
+    pub selection: Option<DellCatalogImportOptions>,
     /// Previously imported catalogs, used to look up the metadata of a single package.
     pub known_catalogs: Vec<String>,
 }
@@ -145,7 +146,7 @@ pub struct FirmwareImportRequest {
 /// The options that choose and fetch the packages of a catalog.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CatalogSelection {
+pub struct DellCatalogImportOptions {
     /// Each model among the registered machines, with all firmware components found on machines of
     /// that model.
     pub machines: Vec<(BmcSystem, Vec<FirmwareItem>)>,

@@ -2,7 +2,7 @@
 
 /// The sort key of a version: its dotted number and an optional build number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct VersionKey {
+pub struct FirmwareVersionSortKey {
     /// The parts of the dotted number without trailing zeros, so that 20 equals 20.0.0.
     numbers: Vec<u64>,
     build: Option<u64>,
@@ -24,18 +24,18 @@ fn parse_number_after(text: &str, separator: char) -> Option<(u64, &str)> {
     Some((digits.parse().ok()?, rest))
 }
 
-impl VersionKey {
+impl FirmwareVersionSortKey {
     /// Parses a string that contains only a dotted number. `9.1.0 Build 27` is rejected, for
     /// example.
-    pub fn parse_strict(text: &str) -> Option<VersionKey> {
+    pub fn parse_strict(text: &str) -> Option<FirmwareVersionSortKey> {
         let digits = text.trim().trim_start_matches(['v', 'V']);
         let is_bare = digits.chars().all(|c| c.is_ascii_digit() || ".-".contains(c));
-        VersionKey::parse(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
+        FirmwareVersionSortKey::parse(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
     }
 
     /// Parses the first dotted number in a string. A number without a dot is accepted only if it is
     /// the entire string.
-    pub fn parse(text: &str) -> Option<VersionKey> {
+    pub fn parse(text: &str) -> Option<FirmwareVersionSortKey> {
         let text = text.trim();
         let gaps = text.match_indices(|c: char| !c.is_alphanumeric());
         let mut starts = [0].into_iter().chain(gaps.map(|(at, gap)| at + gap.len()));
@@ -50,7 +50,7 @@ impl VersionKey {
                 return None;
             }
             while numbers.pop_if(|last| *last == 0).is_some() {}
-            Some(VersionKey {
+            Some(FirmwareVersionSortKey {
                 numbers,
                 build: parse_number_after(rest, '-').map(|(build, _)| build),
             })
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn a_build_comes_after_none_and_before_the_next_number() {
         let rising = ["3.9", "20", "20.03.0-11", "20.3.4", "20.3.4-3", "20.3.4-24", "20.3.5"];
-        let orders = rising.map(|text| VersionKey::parse(text).unwrap());
+        let orders = rising.map(|text| FirmwareVersionSortKey::parse(text).unwrap());
         assert!(orders.is_sorted_by(|a, b| a < b), "{orders:?}");
     }
 
@@ -80,10 +80,14 @@ mod tests {
             ("ex425.bios–1.6.3", vec![1, 6, 3], None),
             (" 20 ", vec![20], None),
         ] {
-            assert_eq!(VersionKey::parse(text), Some(VersionKey { numbers, build }), "{text}");
+            assert_eq!(
+                FirmwareVersionSortKey::parse(text),
+                Some(FirmwareVersionSortKey { numbers, build }),
+                "{text}"
+            );
         }
         for text in ["C27", "0x0D", "4.0a", "ff", "", "99999999999999999999.1"] {
-            assert_eq!(VersionKey::parse(text), None, "{text}");
+            assert_eq!(FirmwareVersionSortKey::parse(text), None, "{text}");
         }
     }
 }

@@ -147,7 +147,7 @@ async fn multicall_runs_in_order_and_leaves_faults_in_their_place() {
 #[tokio::test]
 async fn introspection_needs_no_master_and_knows_every_method() {
     let running = start().await;
-    running.double.set_routing(crate::service_trait::CallDestination::NoMaster);
+    running.double.set_routing(crate::service_trait::MasterLocation::NoMaster);
     let ask = async |method: &str, params: &str| {
         running.post("/", Some(&admin()), &call("1", method, params)).await.json()
     };

@@ -223,7 +223,7 @@ async fn the_unix_socket_knows_its_caller_and_is_never_redirected() {
     assert_eq!(mode & 0o777, 0o660);
     assert!(running.front.serve_unix(&path).is_err(), "it is taken");
     let address = "10.0.0.12:20003".to_owned();
-    running.double.set_routing(crate::service_trait::CallDestination::Master { address });
+    running.double.set_routing(crate::service_trait::MasterLocation::Master { address });
     let mut stream = UnixStream::connect(&path).await.unwrap();
     let length = ECHO.len();
     let request = format!("POST / HTTP/1.1\r\nHost: any\r\nContent-Length: {length}\r\n\r\n{ECHO}");

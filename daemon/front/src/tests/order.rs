@@ -1,7 +1,7 @@
 //! Tests of the order of request checks, of redirects, and of the non-RPC endpoints.
 
 use super::client::{RawHttpResponse, admin, basic, collect, start, start_with_client_auth};
-use crate::service_trait::CallDestination;
+use crate::service_trait::MasterLocation;
 use crate::tls_config::ClientCertMode;
 use std::sync::atomic::Ordering;
 use tiebeam_proto::limits::BODIES_BYTES_MAX;
@@ -10,8 +10,8 @@ use tokio::io::AsyncWriteExt;
 const LIST: &str = r#"{"jsonrpc":"2.0","id":1,"method":"job_list"}"#;
 const ECHO: &str = r#"{"jsonrpc":"2.0","id":1,"method":"echo"}"#;
 
-fn remote_master() -> CallDestination {
-    CallDestination::Master { address: "10.0.0.12:20003".to_owned() }
+fn remote_master() -> MasterLocation {
+    MasterLocation::Master { address: "10.0.0.12:20003".to_owned() }
 }
 
 fn assert_challenges(got: &RawHttpResponse) {
@@ -22,7 +22,7 @@ fn assert_challenges(got: &RawHttpResponse) {
 #[tokio::test]
 async fn without_a_good_login_there_is_401_and_nothing_is_run() {
     let running = start().await;
-    for routing in [CallDestination::Here, remote_master(), CallDestination::NoMaster] {
+    for routing in [MasterLocation::Here, remote_master(), MasterLocation::NoMaster] {
         running.double.set_routing(routing);
         for body in [LIST, ECHO, "{", "<methodCall>", "[]", &"x".repeat(5000)] {
             assert_challenges(&running.post("/rpc2", None, body).await);
@@ -34,7 +34,7 @@ async fn without_a_good_login_there_is_401_and_nothing_is_run() {
             assert_challenges(&running.post("/rpc2", Some(login), "{").await);
         }
     }
-    running.double.set_routing(CallDestination::Here);
+    running.double.set_routing(MasterLocation::Here);
     assert_challenges(&running.post("/", Some(&basic("admin", "geheim")), ECHO).await);
     assert!(running.double.started_methods().is_empty());
     let got = running.get("/metrics", "Sec-Fetch-Mode: cors\r\n").await;
@@ -90,7 +90,7 @@ async fn a_call_for_the_master_is_redirected_without_checking_credentials() {
     assert_eq!(running.double.logins.load(Ordering::Relaxed), 0);
     assert_eq!(running.post("/", Some(&admin()), LIST).await.status, 200);
 
-    running.double.set_routing(CallDestination::NoMaster);
+    running.double.set_routing(MasterLocation::NoMaster);
     let got = running.post("/", Some(&wrong), ECHO).await;
     assert_eq!((got.status, got.headers["retry-after"].as_str()), (503, "1"));
     assert!(running.double.started_methods().iter().all(|method| method == "job_list"));
@@ -154,7 +154,7 @@ async fn the_probes_answer_without_a_login() {
     assert_eq!(fetch("/is_master").await, (200, "true".to_owned()));
     assert_eq!(fetch("/health/live").await, (200, r#"{"live":true}"#.to_owned()));
     assert_eq!(fetch("/health/ready").await.0, 200);
-    running.double.set_routing(CallDestination::NoMaster);
+    running.double.set_routing(MasterLocation::NoMaster);
     let got = running.get("/master", "").await;
     assert_eq!((got.status, got.headers["retry-after"].as_str()), (503, "1"));
     assert_eq!(fetch("/is_master").await, (503, "false".to_owned()));

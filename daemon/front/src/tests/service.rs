@@ -2,9 +2,9 @@
 //! user, and a few methods that expose the behaviour of `Front`.
 
 use crate::service_trait::{
-    AuthMethod, AuthenticatedCaller, CallDestination, DaemonApiService, Events, LoginError,
-    MasterHostAndName, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
-    WebSocketLoginValidity,
+    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, MasterHostAndName,
+    MasterLocation, RequestCredentials, RequestSource, RpcCallContext, RpcMethodPlacement,
+    SubscriberEventStream, WebSocketLoginValidity,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -20,7 +20,7 @@ pub const PASSWORD: &str = "geheim:ü";
 
 /// State of the service double, which tests set and inspect.
 pub struct ServiceDouble {
-    pub routing: Mutex<CallDestination>,
+    pub routing: Mutex<MasterLocation>,
     pub status: Mutex<WebSocketLoginValidity>,
     pub revoked: CancellationToken,
     /// Names of the called methods, in the order in which the calls started.
@@ -37,7 +37,7 @@ pub struct ServiceDouble {
 impl ServiceDouble {
     pub fn new() -> Arc<ServiceDouble> {
         Arc::new(ServiceDouble {
-            routing: Mutex::new(CallDestination::Here),
+            routing: Mutex::new(MasterLocation::Here),
             status: Mutex::new(WebSocketLoginValidity::Valid),
             revoked: CancellationToken::new(),
             started: Mutex::default(),
@@ -55,7 +55,7 @@ impl ServiceDouble {
         self.expires.store(true, Ordering::Relaxed);
     }
 
-    pub fn set_routing(&self, routing: CallDestination) {
+    pub fn set_routing(&self, routing: MasterLocation) {
         *self.routing.lock().unwrap() = routing;
     }
 
@@ -81,7 +81,7 @@ impl DaemonApiService for ServiceDoubleHandle {
         11
     }
 
-    fn routing(&self) -> CallDestination {
+    fn routing(&self) -> MasterLocation {
         self.0.routing.lock().unwrap().clone()
     }
 
@@ -208,7 +208,7 @@ impl DaemonApiService for ServiceDoubleHandle {
         &self,
         _caller: Arc<AuthenticatedCaller>,
         filter: Value,
-    ) -> BoxFuture<'static, Result<Events, RpcError>> {
+    ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>> {
         let double = Arc::clone(&self.0);
         async move {
             if double.expires.load(Ordering::Relaxed) {
@@ -218,7 +218,7 @@ impl DaemonApiService for ServiceDoubleHandle {
                 return Err(RpcError::new(ErrorCode::InvalidArguments, "no such jobs"));
             }
             let events = [json!({"cursor": "7.0", "filter": filter}), json!({"cursor": "8.0"})];
-            let all: Events =
+            let all: SubscriberEventStream =
                 futures_util::stream::iter(events).chain(futures_util::stream::pending()).boxed();
             Ok(all)
         }
@@ -227,13 +227,13 @@ impl DaemonApiService for ServiceDoubleHandle {
 
     fn master(&self) -> Option<MasterHostAndName> {
         match self.routing() {
-            CallDestination::NoMaster => None,
+            MasterLocation::NoMaster => None,
             _ => Some(MasterHostAndName { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
         }
     }
 
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
-        let here = self.routing() == CallDestination::Here;
+        let here = self.routing() == MasterLocation::Here;
         async move { here }.boxed()
     }
 
@@ -242,7 +242,7 @@ impl DaemonApiService for ServiceDoubleHandle {
     }
 
     fn readiness(&self) -> (bool, Value) {
-        (self.routing() != CallDestination::NoMaster, json!({"applied": 42}))
+        (self.routing() != MasterLocation::NoMaster, json!({"applied": 42}))
     }
 
     fn applied_index(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! Tests of `/ws`: the upgrade, calls, subscriptions and session termination.
 
 use super::client::{RunningFront, admin, read_response, start};
-use crate::service_trait::{CallDestination, WebSocketLoginValidity};
+use crate::service_trait::{MasterLocation, WebSocketLoginValidity};
 use serde_json::{Value, json};
 use soketto::handshake::{Client, ServerResponse};
 use std::sync::Arc;
@@ -71,12 +71,12 @@ async fn the_upgrade_is_checked_like_a_call() {
     assert_eq!(running.get("/ws", &upgrade_headers(wrong)).await.status, 401);
     let page = upgrade_headers(&format!("{login}Origin: https://evil.example\r\n"));
     assert_eq!(running.get("/ws", &page).await.status, 403);
-    running.double.set_routing(CallDestination::Master { address: "n12:1".to_owned() });
+    running.double.set_routing(MasterLocation::Master { address: "n12:1".to_owned() });
     let got = running.get("/ws", &upgrade_headers(wrong)).await;
     assert_eq!((got.status, got.headers["location"].as_str()), (302, "wss://n12:1/ws"));
-    running.double.set_routing(CallDestination::NoMaster);
+    running.double.set_routing(MasterLocation::NoMaster);
     assert_eq!(running.get("/ws", &upgrade_headers(&login)).await.status, 503);
-    running.double.set_routing(CallDestination::Here);
+    running.double.set_routing(MasterLocation::Here);
     let got = running.get("/ws", &upgrade_headers(&login)).await;
     assert_eq!(got.status, 101);
     assert_eq!(got.headers["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
@@ -102,7 +102,7 @@ async fn calls_mean_the_same_as_over_http() {
     let facts = running.double.facts.lock().unwrap().clone();
     assert_eq!((&facts["protocol"], &facts["path"]), (&json!("ws"), &json!("/ws")));
 
-    running.double.set_routing(CallDestination::Master { address: "n12:1".to_owned() });
+    running.double.set_routing(MasterLocation::Master { address: "n12:1".to_owned() });
     session.send(&call(json!(1), "echo", json!([]))).await;
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32005);
     session.send(&call(json!(1), "job_list", json!([]))).await;

@@ -65,7 +65,7 @@ async fn a_killed_shim_leaves_an_indeterminate_result_and_no_processes() {
     // The command is never rerun, and a restarted daemon reports the same state.
     assert!(matches!(
         host.start(shell("doubt", &script)).await,
-        Err(CommandHostError::Unknown { .. })
+        Err(CommandRunnerError::Unknown { .. })
     ));
     assert!(matches!(
         host.fence(JOB, "doubt", 8, "x").await.unwrap(),
@@ -84,7 +84,7 @@ async fn a_command_fenced_before_its_start_is_refused_permanently() {
     );
     for host in [host, data.open().0] {
         let refused = host.start(shell("fenced", "true")).await.unwrap_err();
-        assert!(matches!(refused, CommandHostError::Refused { .. }), "{refused}");
+        assert!(matches!(refused, CommandRunnerError::Refused { .. }), "{refused}");
         assert_eq!(host.wait(JOB, "fenced").await.unwrap().result, CommandOutcomeKind::Refused);
         assert_eq!(
             host.fence(JOB, "fenced", 9, "again").await.unwrap(),

@@ -1,12 +1,12 @@
 //! `cert_update`: replaces the certificate that clients see.
 
+use crate::environment_traits::CertificateInput;
 use crate::error::invalid_param;
 use crate::node_selector;
-use crate::world_traits::CertificateInput;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
 
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
             own certificates. Returns the details of the certificate.",
         params: &[
             Param::mandatory("key", ParamType::Text, "the private key, in PEM format")
-                .with_secrecy(Secrecy::Secret),
+                .with_secrecy(JobParamRedaction::Secret),
             Param::mandatory(
                 "cert",
                 ParamType::Text,

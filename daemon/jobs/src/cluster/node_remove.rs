@@ -5,9 +5,9 @@
 //! reports their outcomes.
 
 use crate::cluster::membership_checks;
+use crate::environment_traits::ChildJobRequest;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits};
 use crate::node_selector;
-use crate::world_traits::ChildJob;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
@@ -152,7 +152,7 @@ async fn check_quorum_after_removals(
 /// Removes one node by a child job, and returns its result.
 async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> JobResultOnNode {
     let params = json!({"nid": [node.to_string()], "force": force});
-    let child = ChildJob {
+    let child = ChildJobRequest {
         child_options: Default::default(),
         job: "node_remove",
         params: params.as_object().cloned().unwrap_or_else(Map::new),

@@ -4,8 +4,8 @@
 //! the new instance.
 
 use super::membership_checks;
+use crate::environment_traits::DaemonInstance;
 use crate::error::check_param_range;
-use crate::world_traits::DaemonInstance;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;

@@ -3,7 +3,7 @@
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::general_settings::{ClusterSettingError, Setting};
+use tiebeam_core::general_settings::{ClusterSettingDeclaration, ClusterSettingError};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
@@ -41,7 +41,9 @@ pub(crate) static JOB: Job = Job {
 
 /// Parses the `changes` parameter into settings and their new values. An error names the offending
 /// key.
-fn parse_setting_changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
+fn parse_setting_changes(
+    params: &Params,
+) -> Result<Vec<(&'static ClusterSettingDeclaration, Value)>, RpcError> {
     let mut wanted = Vec::new();
     let sections = params.get("changes").and_then(Value::as_object).into_iter().flatten();
     for (section, keys) in sections {
@@ -51,7 +53,7 @@ fn parse_setting_changes(params: &Params) -> Result<Vec<(&'static Setting, Value
         };
         for (key, value) in keys {
             let field = format!("{field}.{}", sanitize_key(key));
-            let setting = Setting::find(section, key).map_err(|_| {
+            let setting = ClusterSettingDeclaration::find(section, key).map_err(|_| {
                 invalid_param(&field, format!("there is no setting {}", &field["changes.".len()..]))
                     .hint("settings_list shows them all")
             })?;

@@ -4,9 +4,9 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::device_action::JobDeviceAuthorization;
+use tiebeam_core::device_action::JobPermitsAndDeviceAction;
 use tiebeam_core::device_permit::Permit;
-use tiebeam_core::job_declaration::{Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -14,11 +14,11 @@ use tiebeam_devices::registry::DeviceRegistry;
 pub(crate) const VIEWER_GROUPS: &[&str] = &["root", "exaadm", "monitor"];
 
 /// The device names that a permit selects. Permits with the same selectors share one set.
-type PermitDevices = Arc<BTreeSet<String>>;
+type PermittedDeviceNames = Arc<BTreeSet<String>>;
 
 /// The valid permits of one caller, each with its id and the devices that it currently selects.
 pub(crate) struct CallerDevicePermits<'a> {
-    permits: Vec<(u64, &'a Permit, PermitDevices)>,
+    permits: Vec<(u64, &'a Permit, PermittedDeviceNames)>,
     sees_all: bool,
 }
 
@@ -26,7 +26,7 @@ impl<'a> CallerDevicePermits<'a> {
     /// Resolves the selectors of the caller's permits against `registry`.
     pub fn for_caller(
         state: &'a State,
-        caller: Principal<'_>,
+        caller: CallingUserAndTime<'_>,
         registry: &DeviceRegistry,
     ) -> CallerDevicePermits<'a> {
         let selector = LazyCell::new(|| {
@@ -34,7 +34,7 @@ impl<'a> CallerDevicePermits<'a> {
             selector.skips_unknown = true;
             selector
         });
-        let mut chosen: BTreeMap<&[String], PermitDevices> = BTreeMap::new();
+        let mut chosen: BTreeMap<&[String], PermittedDeviceNames> = BTreeMap::new();
         let mut named = |permit: &'a Permit| {
             let choose =
                 || Arc::new(selector.select_device_names(&permit.devices).unwrap_or_default());
@@ -73,7 +73,7 @@ impl<'a> CallerDevicePermits<'a> {
 }
 
 /// The device registry, filtered to the devices that the caller may see.
-pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRegistry {
+pub(crate) fn visible_registry(state: &State, caller: CallingUserAndTime<'_>) -> DeviceRegistry {
     let registry = DeviceRegistry::from_config(&state.config);
     CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry)
 }
@@ -83,9 +83,9 @@ pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRe
 /// see.
 pub(crate) fn read_only_permit_scope(
     state: &State,
-    caller: Principal<'_>,
+    caller: CallingUserAndTime<'_>,
     _: &Params,
-) -> JobDeviceAuthorization {
+) -> JobPermitsAndDeviceAction {
     let permits = state.valid_user_permits(caller.user, caller.now).map(|(id, _)| *id).collect();
-    JobDeviceAuthorization { permits, ..JobDeviceAuthorization::default() }
+    JobPermitsAndDeviceAction { permits, ..JobPermitsAndDeviceAction::default() }
 }

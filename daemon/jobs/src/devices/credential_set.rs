@@ -5,7 +5,7 @@ use super::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::probe_protocol::DeviceCredential;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -26,7 +26,7 @@ pub(crate) static JOB: Job = Job {
             Param::mandatory("name", ParamType::Line, "the name that devices and profiles use"),
             Param::mandatory("user", ParamType::Line, "the user on the BMC or device"),
             Param::mandatory("secret", ParamType::Text, "a password, or a private key for ssh")
-                .with_secrecy(Secrecy::Password),
+                .with_secrecy(JobParamRedaction::Password),
             Param::optional(
                 "ipmi",
                 ParamType::Bool,

@@ -8,7 +8,7 @@ use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::DeviceCheckFailure;
@@ -92,7 +92,11 @@ fn select_device_names(
     selector.select_device_names(&shared_params::device_selectors(params)).map(Vec::from_iter)
 }
 
-fn check_params(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
+fn check_params(
+    state: &State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
     parse_status_query(&registry, params)?;
     select_device_names(&registry, params, Vec::new()).map(drop)

@@ -7,7 +7,7 @@ use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::device_permit::Permit;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{State, feature_level};
@@ -66,7 +66,11 @@ pub(crate) static JOB: Job = Job {
 const ACTIONS_HELP: &str =
     "device_status, device_reboot, device_power[/TO], device_run[/PROGRAM], firmware_update";
 
-fn parse_permit(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit, RpcError> {
+fn parse_permit(
+    state: &State,
+    caller: CallingUserAndTime<'_>,
+    params: &Params,
+) -> Result<Permit, RpcError> {
     let number = |name: &str| params.get(name).and_then(Value::as_u64);
     let permit = Permit {
         to: shared_params::str_param(params, "to").to_owned(),

@@ -4,7 +4,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::device_permit::Permit;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -34,7 +34,7 @@ pub(super) fn permit_to_json(
 
 async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let Principal { user, now } = run.principal();
+    let CallingUserAndTime { user, now } = run.principal();
     if !state.may_issue_permits(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }

@@ -9,7 +9,7 @@ use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::{
-    DeviceCheckReport, DevicePollRequest, DeviceProbeKind, SurveyResult,
+    DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeKind,
 };
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_table::DeviceStatusQuery;
@@ -45,7 +45,7 @@ pub(crate) async fn send_probe_request(
     run: &Run,
     via: &[String],
     survey: DevicePollRequest,
-) -> SurveyResult {
+) -> DevicePollResult {
     Ok(send_probe_returning_node(run, via, survey).await?.1)
 }
 

@@ -13,7 +13,7 @@ use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::{DeviceHold, EvacuationStep};
 use tiebeam_devices::inventory::InventoryLineByDevice;
-use tiebeam_devices::registry::{DeviceRegistry, RegistrySection};
+use tiebeam_devices::registry::{DeviceRegistry, DeviceRegistrySection};
 use tiebeam_proto::RpcError;
 
 /// Device fields, each with the feature level that it requires. A master of an older version could
@@ -49,7 +49,7 @@ impl DeviceRegistryEditSummary {
 }
 
 /// A function that applies a job's parameters to a copy of the registry.
-pub(crate) type RegistryEdit =
+pub(crate) type DeviceRegistryEditFn =
     fn(&mut DeviceRegistry, &Params) -> Result<DeviceRegistryEditSummary, RpcError>;
 
 /// The declaration fields shared by the jobs that edit the device registry. Each job locks all
@@ -63,7 +63,7 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
 fn edit_registry_copy(
     state: &State,
     params: &Params,
-    edit: RegistryEdit,
+    edit: DeviceRegistryEditFn,
 ) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), RpcError> {
     match try_single_device_edit(state, params, edit) {
         Some(edited) => Ok(edited),
@@ -76,7 +76,7 @@ fn edit_registry_copy(
 fn try_single_device_edit(
     state: &State,
     params: &Params,
-    edit: RegistryEdit,
+    edit: DeviceRegistryEditFn,
 ) -> Option<(DeviceRegistry, DeviceRegistryEditSummary)> {
     let [name] = &shared_params::string_list_param(params, "devices")[..] else { return None };
     state.config.get_by_segments(&["devices", name])?;
@@ -94,7 +94,7 @@ fn apply_and_validate(
     mut registry: DeviceRegistry,
     state: &State,
     params: &Params,
-    edit: RegistryEdit,
+    edit: DeviceRegistryEditFn,
 ) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), RpcError> {
     let edited = edit(&mut registry, params)?;
     let located = |error: RpcError| RpcError {
@@ -121,7 +121,7 @@ fn apply_and_validate(
 pub(crate) fn check_edit(
     state: &State,
     params: &Params,
-    edit: RegistryEdit,
+    edit: DeviceRegistryEditFn,
 ) -> Result<(), RpcError> {
     edit_registry_copy(state, params, edit).map(drop)
 }
@@ -138,7 +138,7 @@ pub(crate) fn check_no_dangling_references(registry: &DeviceRegistry) -> Result<
 /// registry changes meanwhile.
 pub(crate) fn plan_edit(
     run: &Run,
-    edit: RegistryEdit,
+    edit: DeviceRegistryEditFn,
 ) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), JobError> {
     for section in config_sections::device_sections() {
         run.last_change_revision(&path(&[section]));
@@ -150,7 +150,7 @@ pub(crate) fn plan_edit(
 pub(crate) async fn apply_and_write_edit(
     run: Run,
     section: &str,
-    edit: RegistryEdit,
+    edit: DeviceRegistryEditFn,
 ) -> Result<Value, JobError> {
     let (mut registry, DeviceRegistryEditSummary { names, warnings, .. }) = plan_edit(&run, edit)?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
@@ -181,7 +181,7 @@ pub(crate) async fn apply_and_write_edit(
 pub(crate) fn section_entries<'a>(
     registry: &'a mut DeviceRegistry,
     section: &str,
-) -> &'a mut RegistrySection {
+) -> &'a mut DeviceRegistrySection {
     match section {
         "advice" => &mut registry.advice,
         "profiles" => &mut registry.profiles,

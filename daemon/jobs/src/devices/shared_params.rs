@@ -4,7 +4,7 @@
 use super::access_rights;
 use serde_json::Value;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Param, ParamType, Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, Param, ParamType, Params};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::{self, DeviceSelectorResolver};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -63,7 +63,7 @@ pub(crate) fn selected_devices(
 /// the caller may see.
 pub(crate) fn check_device_selectors(
     state: &State,
-    caller: Principal<'_>,
+    caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     DeviceSelectorResolver::new(&access_rights::visible_registry(state, caller).devices)

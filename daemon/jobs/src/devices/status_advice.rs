@@ -9,10 +9,10 @@ use crate::Run;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::account_identity::JobViewer;
 use tiebeam_core::device_action::PastDeviceAction;
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{Params, Principal};
+use tiebeam_core::job_declaration::{CallingUserAndTime, Params};
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_devices::advice_rule::DeviceAdviceRule;
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::Device;
@@ -92,8 +92,8 @@ pub(super) async fn find_recommending_rule(
 /// Annotates status rows with past actions and advice for one caller.
 pub(super) struct DeviceStatusAdviser<'a> {
     state: &'a State,
-    caller: Principal<'a>,
-    viewer: JobViewer,
+    caller: CallingUserAndTime<'a>,
+    viewer: JobVisibilityScope,
     rights: CallerDevicePermits<'a>,
     /// Each advice rule, with two counts of the device actions that the rule recommended: the
     /// successful ones, and the total.

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::RpcError;
@@ -35,7 +35,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the destination: a URL, comma-separated mail addresses, file or syslog",
             )
-            .with_secrecy(Secrecy::Password),
+            .with_secrecy(JobParamRedaction::Password),
             Param::optional(
                 "as",
                 ParamType::Line,
@@ -53,7 +53,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the secret that signs webhook requests, in the form whsec_…",
             )
-            .with_secrecy(Secrecy::Password),
+            .with_secrecy(JobParamRedaction::Password),
             Param::optional(
                 "authority",
                 ParamType::Text,

@@ -4,9 +4,9 @@
 use super::inventory;
 use crate::{JobError, Run};
 use std::collections::BTreeMap;
-use tiebeam_devices::device_config::{BmcProtocol, Device, MachineIdentity};
+use tiebeam_devices::device_config::{BmcProtocol, Device, HardwareIdentity};
 use tiebeam_devices::firmware::bmc_inventory::FirmwareItem;
-use tiebeam_devices::firmware::image_store_protocol::CatalogSelection;
+use tiebeam_devices::firmware::image_store_protocol::DellCatalogImportOptions;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -22,9 +22,9 @@ fn may_match_vendor(device: &Device) -> bool {
 }
 
 /// Builds the filter for catalog packages from the job's parameters and the registered machines.
-pub async fn build_package_selection(run: &Run) -> Result<CatalogSelection, JobError> {
+pub async fn build_package_selection(run: &Run) -> Result<DellCatalogImportOptions, JobError> {
     let all = run.bool_param("all", false);
-    Ok(CatalogSelection {
+    Ok(DellCatalogImportOptions {
         machines: if all { Vec::new() } else { poll_inventory_by_model(run).await? },
         models: run.list_param("models"),
         all,
@@ -45,11 +45,11 @@ async fn poll_inventory_by_model(
     for (device, polled) in
         devices.iter().zip(inventory::poll_fleet_firmware(run, &registry, &devices).await?)
     {
-        let Ok(inventory::FirmwareStatus { system, firmware }) = polled else {
+        let Ok(inventory::BmcSystemAndFirmware { system, firmware }) = polled else {
             unread.push(device.target.name.as_str());
             continue;
         };
-        let is = MachineIdentity { serial: None, uuid: None, ..system.is.clone() };
+        let is = HardwareIdentity { serial: None, uuid: None, ..system.is.clone() };
         let model = (system.system_id.clone(), is.model.clone());
         let (_, parts) = by_model.entry(model).or_insert((BmcSystem { is, ..system }, Vec::new()));
         for FirmwareItem { software_id, pci, .. } in firmware.items {

@@ -5,9 +5,9 @@
 //! of the same machine. That update's child jobs need the lock, so holding it would cause a
 //! deadlock. The hold on the machine blocks other device actions instead.
 
-use super::evacuation::{self, STALL_POLLS};
-use super::inventory::{self, FirmwareStatus};
-use super::poll_timer::PollTimer;
+use super::inventory::{self, BmcSystemAndFirmware};
+use super::out_of_service::{self, STALL_POLLS};
+use super::poll_count_timeout::PollTimer;
 use super::preconditions;
 use super::update_options::{self, ACT_PARAMS, DEVICE};
 use crate::devices::action::action_params::DeviceActionParams;
@@ -95,7 +95,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
 }
 
-fn versions_by_target(status: &FirmwareStatus) -> Value {
+fn versions_by_target(status: &BmcSystemAndFirmware) -> Value {
     Value::from_iter(status.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
 }
 
@@ -185,7 +185,7 @@ async fn undo_evacuation_step(
     match (step, &machine.device.entry) {
         (EvacuationStep::Vcenter, entry) if entry.host.is_some() => {
             machine.memoize("connected", wait_for_vcenter_host(machine, false)).await?;
-            evacuation::set_maintenance_mode(machine, "exit", false).await?;
+            out_of_service::set_maintenance_mode(machine, "exit", false).await?;
             machine.memoize("exited", wait_for_vcenter_host(machine, true)).await?;
             Ok(true)
         }
@@ -213,7 +213,7 @@ async fn wait_for_vcenter_host(
 ) -> Result<(), JobError> {
     let wait = PollTimer::new(machine);
     loop {
-        let why = match evacuation::poll_vcenter_host(machine).await? {
+        let why = match out_of_service::poll_vcenter_host(machine).await? {
             Some(Err(failure))
                 if inventory::is_permanent_failure(&failure) || machine.call.is_forced =>
             {

@@ -1,11 +1,11 @@
 //! `firmware_flash`: writes one image to one firmware target of a device.
 
 use super::update_options::{self, DEVICE, LIMIT_S};
-use super::{flash, lookups, preconditions};
+use super::{flash, image_and_plan_lookup, preconditions};
 use crate::Job;
 use tiebeam_core::State;
-use tiebeam_core::device_action::{self, ActionOnDevice, JobDeviceAuthorization};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitsAndDeviceAction};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 
 pub(crate) static JOB: Job = Job {
@@ -39,7 +39,7 @@ pub(crate) static JOB: Job = Job {
                 &update_options::resolve_device(state, params)?.0,
                 params,
             )?;
-            lookups::find_image(state, params).map(drop)
+            image_and_plan_lookup::find_image(state, params).map(drop)
         },
         scope: Some(device_scope),
         // The job's deadline is longer than any allowed `limit_s` parameter. The time limit for
@@ -60,9 +60,14 @@ pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPat
 /// Returns the device that the job affects, with an empty list of permits (delegated rights). No
 /// permit authorizes a direct call of this job. When it runs as a child job, it inherits its
 /// parent's permits.
-fn device_scope(state: &State, _: Principal<'_>, params: &Params) -> JobDeviceAuthorization {
-    let takes_down =
-        |_: &u32| lookups::find_image(state, params).is_ok_and(|image| image.restarts_host());
+fn device_scope(
+    state: &State,
+    _: CallingUserAndTime<'_>,
+    params: &Params,
+) -> JobPermitsAndDeviceAction {
+    let takes_down = |_: &u32| {
+        image_and_plan_lookup::find_image(state, params).is_ok_and(|image| image.restarts_host())
+    };
     let aim =
         update_options::resolve_device(state, params).ok().map(|(_, device)| ActionOnDevice {
             device: device.target.name,
@@ -70,5 +75,5 @@ fn device_scope(state: &State, _: Principal<'_>, params: &Params) -> JobDeviceAu
             restarts: false,
             member: device.entry.node.filter(takes_down),
         });
-    JobDeviceAuthorization { aim, ..JobDeviceAuthorization::default() }
+    JobPermitsAndDeviceAction { aim, ..JobPermitsAndDeviceAction::default() }
 }

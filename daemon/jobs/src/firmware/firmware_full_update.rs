@@ -1,12 +1,12 @@
 //! `firmware_full_update`: takes one machine out of service, and updates its firmware targets in
 //! order.
 
-use super::evacuation;
-use super::plan_format::FirmwarePlanRow;
+use super::out_of_service;
+use super::plan_rows::FirmwarePlanRow;
 use super::update_options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
 use crate::devices::action::device_handle::DeviceActionContext;
+use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
-use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -115,7 +115,7 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         machine.current_job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
     let mut child_options =
         ChildJobOptions { outlives_parent: true, permits, charged_permit: None };
-    let mut stop = Box::pin(evacuation::enter_maintenance(&machine, &rows, &child_options))
+    let mut stop = Box::pin(out_of_service::enter_maintenance(&machine, &rows, &child_options))
         .await
         .err()
         .map(|error| {
@@ -207,7 +207,7 @@ async fn run_flash_child_job(
         "image": row.image,
         "from": row.from,
     });
-    let child = ChildJob {
+    let child = ChildJobRequest {
         job: "firmware_flash",
         params: update_options::child_job_params(machine.run.params(), params),
         key: format!("flash {}", row.target),

@@ -1,6 +1,6 @@
 //! `firmware_image_delete`: deletes a stored firmware image.
 
-use super::{lookups, update_options};
+use super::{image_and_plan_lookup, update_options};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
         locks: |_, _| vec![JobPathLock::write("firmware/images")],
-        state_check: |state, _, params| lookups::find_image(state, params).map(drop),
+        state_check: |state, _, params| image_and_plan_lookup::find_image(state, params).map(drop),
         ..update_options::MODIFY
     },
     run: |run| Box::pin(firmware_image_delete(run)),
@@ -33,9 +33,9 @@ pub(crate) static JOB: Job = Job {
 async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
     let name = shared_params::str_param(run.params(), "image");
     run.last_change_revision(&path(&["firmware"]));
-    lookups::find_image(&run.state(), run.params())?;
-    lookups::check_image_unused(&run, name)?;
-    lookups::check_unused_by_snapshots(&run, name)?;
+    image_and_plan_lookup::find_image(&run.state(), run.params())?;
+    image_and_plan_lookup::check_image_unused(&run, name)?;
+    image_and_plan_lookup::check_unused_by_snapshots(&run, name)?;
     run.remove_config(&path(&["firmware", "images", name]))?;
     Ok(Value::Null)
 }

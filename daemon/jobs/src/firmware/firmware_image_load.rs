@@ -3,7 +3,7 @@
 //! The job holds no lock while it reads the files. If other images were added meanwhile, the job
 //! function is rerun with its memoized results, so two loads of one package create only one image.
 
-use super::{catalog_selection, image_replicas, lookups, update_options};
+use super::{catalog_selection, image_and_plan_lookup, image_replicas, update_options};
 use crate::devices::{probe_requests, shared_params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::{
-    FirmwareImageMetadata, Images, STRING_FIELDS, images_from_config,
+    FirmwareImageMetadata, FirmwareImagesByName, STRING_FIELDS, images_from_config,
 };
 use tiebeam_devices::firmware::image_metadata::normalise_list_fields;
 use tiebeam_devices::firmware::image_store_protocol::{
@@ -97,7 +97,7 @@ fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImport
         ..FirmwareImportRequest::default()
     };
     if let Some((_, fields)) = &load.bare {
-        lookups::check_image_fields_supported(state, fields)?;
+        image_and_plan_lookup::check_image_fields_supported(state, fields)?;
     }
     let is_catalog = from.to_lowercase().trim_end_matches(".gz").ends_with(".xml");
     let reject = |why: &str| Err(RpcError::invalid("from", why));
@@ -228,8 +228,8 @@ fn dry_run_output(loaded: FirmwareImportResult) -> Result<Value, JobError> {
 fn find_duplicate_image<'a>(
     name: &str,
     image: &FirmwareImageMetadata,
-    stored: &'a Images,
-    added: &'a Images,
+    stored: &'a FirmwareImagesByName,
+    added: &'a FirmwareImagesByName,
 ) -> Option<&'a String> {
     let has_file = |other: &FirmwareImageMetadata| other.file.sha256 == image.file.sha256;
     // An image from a vendor's catalog is a duplicate only if both its name and its file match. The
@@ -264,7 +264,7 @@ async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
     let at = path(&["firmware", "images"]);
     run.last_change_revision(&at);
     let stored = images_from_config(&run.state().config);
-    let mut added = Images::new();
+    let mut added = FirmwareImagesByName::new();
     let mut known = Vec::new();
     for (name, mut fields) in found {
         run.str_param("tag").into_iter().for_each(|tag| fields["tags"] = json!([tag]));
@@ -272,7 +272,7 @@ async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
         if let Some(other) = find_duplicate_image(&name, &image, &stored, &added) {
             known.push(other.clone());
         } else if let Err(error) = check_name("name", &name)
-            .and(lookups::check_image_fields_supported(&run.state(), &fields))
+            .and(image_and_plan_lookup::check_image_fields_supported(&run.state(), &fields))
         {
             refused.insert(image.file.name, error.message);
         } else if stored.contains_key(&name) || added.contains_key(&name) {

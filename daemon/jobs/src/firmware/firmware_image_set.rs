@@ -1,6 +1,6 @@
 //! `firmware_image_set`: changes an image's metadata.
 
-use super::{lookups, update_options};
+use super::{image_and_plan_lookup, update_options};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -42,7 +42,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError> {
-    let before = lookups::find_image(state, params)?;
+    let before = image_and_plan_lookup::find_image(state, params)?;
     let old = state.config.redacted_value(&path(&[
         "firmware",
         "images",
@@ -50,7 +50,7 @@ fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError>
     ]));
     let mut fields = merge_patch(old, &params["fields"]);
     normalise_list_fields(&mut fields);
-    lookups::check_image_fields_supported(state, &fields)?;
+    image_and_plan_lookup::check_image_fields_supported(state, &fields)?;
     match FirmwareImageMetadata::parse(&fields)?.file == before.file {
         true => Ok(fields),
         false => Err(RpcError::invalid("fields", "an image keeps its `file`; load another one")),
@@ -61,9 +61,9 @@ async fn firmware_image_set(run: Run) -> Result<Value, JobError> {
     let name = shared_params::str_param(run.params(), "image");
     let fields = merge_image_fields(&run.state(), run.params())?;
     let at = path(&["firmware", "images", name]);
-    lookups::check_image_unused(&run, name)?;
+    image_and_plan_lookup::check_image_unused(&run, name)?;
     if run.get_config(&at).is_some_and(|old| old["version"] != fields["version"]) {
-        lookups::check_unused_by_snapshots(&run, name)?;
+        image_and_plan_lookup::check_unused_by_snapshots(&run, name)?;
     }
     run.set_config(&at, fields)?;
     Ok(Value::Null)

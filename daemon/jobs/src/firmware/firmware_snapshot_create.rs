@@ -1,6 +1,6 @@
 //! `firmware_snapshot_create`: records the installed versions.
 
-use super::{inventory, lookups, plan_format, update_options};
+use super::{image_and_plan_lookup, inventory, plan_rows, update_options};
 use crate::devices::shared_params::{self, DEVICES};
 use crate::error::check_param_range;
 use crate::{Job, JobError, Run};
@@ -67,7 +67,7 @@ struct FirmwareSnapshotRow<'a> {
 async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let name = shared_params::str_param(run.params(), "name");
-    if lookups::firmware_snapshots(&state).contains_key(name) {
+    if image_and_plan_lookup::firmware_snapshots(&state).contains_key(name) {
         return Err(JobError::Conflict(format!("there is a snapshot {name}; take another name")));
     }
     let registry = DeviceRegistry::from_config(&state.config);
@@ -98,7 +98,7 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     if all.is_empty() {
         return Err(JobError::failed("no version could be read; firmware_status says why"));
     }
-    let all = plan_format::merge_identical_rows(all);
+    let all = plan_rows::merge_identical_rows(all);
     let mut targets = BTreeMap::<_, Vec<_>>::new();
     all.iter().for_each(|row| {
         targets.entry(row["target"].as_str().unwrap_or_default()).or_default().push(row)
@@ -108,7 +108,7 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     let snapshot = json!({"taken": taken, "expires": expires, "targets": targets});
     run.set_config(
         &path(&["firmware", "snapshots", name]),
-        plan_format::check_output_size(snapshot)?,
+        plan_rows::check_output_size(snapshot)?,
     )?;
     let unread = hostlist::compress_names(unread);
     if !unread.is_empty() {

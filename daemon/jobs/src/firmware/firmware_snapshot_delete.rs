@@ -1,6 +1,6 @@
 //! `firmware_snapshot_delete`: deletes a firmware snapshot.
 
-use super::{firmware_snapshot_create, lookups, update_options};
+use super::{firmware_snapshot_create, image_and_plan_lookup, update_options};
 use crate::devices::shared_params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -15,14 +15,16 @@ pub(crate) static JOB: Job = Job {
         params: &[Param::mandatory("name", ParamType::Line, "the name of the snapshot")],
         examples: &[r#"{"name": "october"}"#],
         locks: |state, params| (firmware_snapshot_create::JOB.declaration.locks)(state, params),
-        state_check: |state, _, params| lookups::find_snapshot(state, params, "name").map(drop),
+        state_check: |state, _, params| {
+            image_and_plan_lookup::find_snapshot(state, params, "name").map(drop)
+        },
         ..update_options::MODIFY
     },
     run: |run| Box::pin(firmware_snapshot_delete(run)),
 };
 
 async fn firmware_snapshot_delete(run: Run) -> Result<Value, JobError> {
-    lookups::find_snapshot(&run.state(), run.params(), "name")?;
+    image_and_plan_lookup::find_snapshot(&run.state(), run.params(), "name")?;
     run.remove_config(&path(&[
         "firmware",
         "snapshots",

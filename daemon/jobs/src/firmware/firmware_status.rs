@@ -2,7 +2,7 @@
 //! images.
 
 use super::inventory;
-use super::plan_format::{self, ANY_TARGET};
+use super::plan_rows::{self, ANY_TARGET};
 use super::update_options::{self, TAG, TARGETS};
 use crate::devices::access_rights;
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
@@ -70,7 +70,7 @@ async fn firmware_status(run: Run) -> Result<Value, JobError> {
             )),
         }
     }
-    plan_format::check_output_size(json!({"rows": plan_format::merge_identical_rows(all)}))
+    plan_rows::check_output_size(json!({"rows": plan_rows::merge_identical_rows(all)}))
 }
 
 fn build_status_row<'a>(

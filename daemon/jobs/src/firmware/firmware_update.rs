@@ -1,9 +1,9 @@
 //! `firmware_update`: plans an update of many machines, or applies such a plan.
 
-use super::lookups::{self, PLAN_KEY};
-use super::plan_format::FirmwareUpdateReport;
+use super::image_and_plan_lookup::{self, PLAN_KEY};
+use super::plan_rows::FirmwareUpdateReport;
 use super::update_options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
-use super::{plan_format, preconditions, rollout, update_planner};
+use super::{plan_rows, preconditions, rollout, update_planner};
 use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::action::device_handle::{
     DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
@@ -13,8 +13,8 @@ use crate::node_batches;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::device_action::{DAY_US, JobDeviceAuthorization};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::device_action::{DAY_US, JobPermitsAndDeviceAction};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::action_request::DeviceActionRequest;
 use tiebeam_devices::device_config::Device;
@@ -118,7 +118,7 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
 
 fn check_params_against_state(
     state: &State,
-    caller: Principal<'_>,
+    caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
@@ -134,7 +134,7 @@ fn check_params_against_state(
     }
     params
         .get("snapshot")
-        .map(|_| lookups::find_snapshot(state, params, "snapshot"))
+        .map(|_| image_and_plan_lookup::find_snapshot(state, params, "snapshot"))
         .transpose()?;
     params
         .get("tell")
@@ -152,9 +152,9 @@ fn has_no_admin_params(params: &Params) -> bool {
 /// list the devices of an update plan, and creating a plan does not count as a use of a permit.
 fn permit_scope_for_call(
     state: &State,
-    caller: Principal<'_>,
+    caller: CallingUserAndTime<'_>,
     params: &Params,
-) -> JobDeviceAuthorization {
+) -> JobPermitsAndDeviceAction {
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let is_covered = has_no_admin_params(params)
@@ -164,7 +164,7 @@ fn permit_scope_for_call(
     } else {
         Vec::new()
     };
-    JobDeviceAuthorization { permits, ..JobDeviceAuthorization::default() }
+    JobPermitsAndDeviceAction { permits, ..JobPermitsAndDeviceAction::default() }
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
@@ -222,7 +222,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         params.extend(run.params().clone());
         let all = plan.rows_by_device();
         let ready =
-            all.iter().filter(|(_, rows)| rows.iter().any(plan_format::FirmwarePlanRow::is_ready));
+            all.iter().filter(|(_, rows)| rows.iter().any(plan_rows::FirmwarePlanRow::is_ready));
         let permits = rollout::caller_permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
         if permits.is_some_and(|permits| permits.is_empty() || !has_no_admin_params(&params)) {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
@@ -238,7 +238,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
 /// parameters.
 async fn load_plan(run: &Run, id: &str) -> Result<(FirmwareUpdateReport, Params), JobError> {
     let state = run.state();
-    let record = lookups::find_plan_record(run, id)
+    let record = image_and_plan_lookup::find_plan_record(run, id)
         .filter(|plan| run.caller_as_viewer().can_see_job(&plan.user, &plan.job));
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
     let called = run.world().own_job().and_then(|job| job.record.stages.submitted);

@@ -24,21 +24,23 @@ const BATCH_SIZE: usize = 200;
 const WARNINGS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct FirmwareStatus {
+pub struct BmcSystemAndFirmware {
     /// The machine's identity and power state.
     pub system: BmcSystem,
     /// The installed firmware and the BMC's update tasks.
     pub firmware: BmcFirmwareInventory,
 }
 
-impl FirmwareStatus {
-    fn from_report(mut report: DeviceCheckReport) -> Result<FirmwareStatus, DeviceCheckFailure> {
+impl BmcSystemAndFirmware {
+    fn from_report(
+        mut report: DeviceCheckReport,
+    ) -> Result<BmcSystemAndFirmware, DeviceCheckFailure> {
         report.cells.remove(&DeviceCheck::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
         let (system, firmware) = both.ok_or_else(|| {
             DeviceCheckFailureKind::Skipped.into_failure("it has no BMC with Redfish")
         })?;
-        Ok(FirmwareStatus { system, firmware })
+        Ok(BmcSystemAndFirmware { system, firmware })
     }
 
     /// Whether the BMC reports this power state.
@@ -97,8 +99,8 @@ pub fn is_permanent_failure(failure: &DeviceCheckFailure) -> bool {
 pub async fn poll_firmware_status(
     machine: &DeviceActionContext<'_>,
     depth: FirmwarePollDepth,
-) -> Result<Result<FirmwareStatus, DeviceCheckFailure>, JobError> {
-    Ok(FirmwareStatus::from_report(
+) -> Result<Result<BmcSystemAndFirmware, DeviceCheckFailure>, JobError> {
+    Ok(BmcSystemAndFirmware::from_report(
         machine.probe_once(DeviceProbeKind::Firmware(depth), &[DeviceCheck::Bmc]).await?,
     ))
 }
@@ -108,7 +110,7 @@ pub async fn poll_fleet_firmware(
     run: &Run,
     registry: &DeviceRegistry,
     devices: &[Device],
-) -> Result<Vec<Result<FirmwareStatus, String>>, JobError> {
+) -> Result<Vec<Result<BmcSystemAndFirmware, String>>, JobError> {
     let question = DeviceProbeKind::Firmware(FirmwarePollDepth::Full);
     let base = DevicePollRequest {
         timeout_s: question.timeout_s(),
@@ -126,12 +128,12 @@ pub async fn poll_fleet_firmware(
         run.ensure_not_stopped()?;
         let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         statuses.extend(findings.map(|finding| {
-            FirmwareStatus::from_report(finding).map_err(|failure| failure.to_string())
+            BmcSystemAndFirmware::from_report(finding).map_err(|failure| failure.to_string())
         }));
     }
     let mut warnings = BTreeMap::<&str, Vec<&str>>::new();
     for (device, status) in devices.iter().zip(&statuses) {
-        if let Ok(FirmwareStatus {
+        if let Ok(BmcSystemAndFirmware {
             firmware: BmcFirmwareInventory { warning: Some(text), .. },
             ..
         }) = status

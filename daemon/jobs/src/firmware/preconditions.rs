@@ -1,7 +1,7 @@
 //! Checks that decline the update of an entire machine. They run during planning and again before
 //! each image.
 
-use super::inventory::FirmwareStatus;
+use super::inventory::BmcSystemAndFirmware;
 use crate::devices::action::device_handle::DeviceActionContext;
 use crate::devices::{probe_requests, shared_params};
 use crate::{JobError, Run};
@@ -18,7 +18,7 @@ use tiebeam_devices::status_table::DeviceStatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The reason why this BMC cannot currently accept an image.
-pub fn bmc_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option<String> {
+pub fn bmc_refusal_reason(polled: &BmcSystemAndFirmware, params: &Params) -> Option<String> {
     polled
         .firmware
         .obstacle
@@ -28,7 +28,7 @@ pub fn bmc_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option<St
 }
 
 /// Describes the hardware fault that forbids an update or a restart, if there is one.
-pub fn health_refusal_reason(polled: &FirmwareStatus, params: &Params) -> Option<String> {
+pub fn health_refusal_reason(polled: &BmcSystemAndFirmware, params: &Params) -> Option<String> {
     let defect =
         polled.firmware.defect.as_ref().filter(|_| !shared_params::bool_param(params, "unhealthy"));
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))

@@ -1,16 +1,16 @@
 //! Applies a firmware update plan with one child job for each machine, in a sliding window. Cluster
 //! nodes are updated last.
 
-use super::plan_format::{self, FirmwarePlanRow, FirmwareUpdateReport, PlanRows};
+use super::plan_rows::{self, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport};
 use super::shared_bmc;
 use super::update_options::{self, ACT_PARAMS, WEEK_S};
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::device_handle::DeviceActionContext;
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, partition_cluster_nodes_last};
 use crate::devices::action::slurm_drain;
+use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::node_batches::RollingNodeBatchLimits;
-use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{JobError, Run};
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -49,9 +49,9 @@ impl MachineUpdateResult {
     }
 }
 
-struct Rollout<'a> {
+struct FirmwareRollout<'a> {
     run: &'a Run,
-    rows: PlanRows,
+    rows: FirmwarePlanRowsByDevice,
     params: Params,
     registry: &'a DeviceRegistry,
     devices: BTreeMap<String, Device>,
@@ -61,7 +61,7 @@ struct Rollout<'a> {
     term: u64,
 }
 
-type MachineResults = BTreeMap<String, MachineUpdateResult>;
+type FirmwareResultsByMachine = BTreeMap<String, MachineUpdateResult>;
 
 /// The ids of the caller's permits (delegated rights) that cover an update of all these devices.
 /// Returns `None` if the caller needs no permit.
@@ -119,7 +119,7 @@ pub async fn run_rollout(
     let count = others.len() + members.len();
     let carriers = shared_bmc::bmc_updater_by_blade(&devices, &rows);
     let term = run.raft_term();
-    let rollout = Rollout {
+    let rollout = FirmwareRollout {
         run,
         rows,
         params,
@@ -132,18 +132,18 @@ pub async fn run_rollout(
     let at_once = run
         .param("batch")
         .map_or(1, |_| RollingNodeBatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX));
-    let mut outcomes = MachineResults::new();
+    let mut outcomes = FirmwareResultsByMachine::new();
     rollout.update_machines(&others, at_once, &mut outcomes).await?;
     rollout.update_machines(&members, 1, &mut outcomes).await?;
     rollout.build_update_report(plan, &outcomes)
 }
 
-impl Rollout<'_> {
+impl FirmwareRollout<'_> {
     async fn update_machines(
         &self,
         names: &[String],
         at_once: usize,
-        outcomes: &mut MachineResults,
+        outcomes: &mut FirmwareResultsByMachine,
     ) -> Result<(), JobError> {
         let world = self.run.world();
         let failures_max = self.run.int_param("stop_after_failures").unwrap_or(1);
@@ -188,7 +188,12 @@ impl Rollout<'_> {
     }
 
     /// Whether a blade must wait until another machine in `group` has updated their shared BMC.
-    fn must_wait_for_bmc(&self, name: &str, group: &[String], outcomes: &MachineResults) -> bool {
+    fn must_wait_for_bmc(
+        &self,
+        name: &str,
+        group: &[String],
+        outcomes: &FirmwareResultsByMachine,
+    ) -> bool {
         self.bmc_updaters
             .get(name)
             .is_some_and(|other| !outcomes.contains_key(other) && group.contains(other))
@@ -198,7 +203,7 @@ impl Rollout<'_> {
     fn bmc_failure_result(
         &self,
         name: &str,
-        outcomes: &MachineResults,
+        outcomes: &FirmwareResultsByMachine,
     ) -> Option<MachineUpdateResult> {
         let other = self.bmc_updaters.get(name)?;
         let targets = &outcomes.get(other)?.targets;
@@ -235,7 +240,7 @@ impl Rollout<'_> {
             .map(|()| self.run.report_progress(done, self.count, &texts.join("; ")))
     }
 
-    fn build_child_job(&self, name: &String) -> ChildJob {
+    fn build_child_job(&self, name: &String) -> ChildJobRequest {
         let bmc = |name: &String| shared_bmc::bmc_address(&self.devices, name);
         let shares_bmc =
             |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
@@ -251,7 +256,7 @@ impl Rollout<'_> {
                 self::caller_permits(self.run, &[other]).is_some_and(|all| all.contains(id))
             });
         }
-        ChildJob {
+        ChildJobRequest {
             job: CHILD_JOB,
             params: update_options::child_job_params(
                 &self.params,
@@ -346,7 +351,7 @@ impl Rollout<'_> {
     fn build_update_report(
         mut self,
         plan: &FirmwareUpdateReport,
-        outcomes: &MachineResults,
+        outcomes: &FirmwareResultsByMachine,
     ) -> Result<FirmwareUpdateReport, JobError> {
         let mut results = Vec::new();
         for (name, rows) in &mut self.rows {
@@ -387,7 +392,7 @@ impl Rollout<'_> {
         // date.
         let has = |result: FirmwareTargetOutcome| output.counts.contains_key(result.as_str());
         let is_refused = |row: &FirmwarePlanRow| {
-            row.result == FirmwareTargetOutcome::Declined && row.target != plan_format::ANY_TARGET
+            row.result == FirmwareTargetOutcome::Declined && row.target != plan_rows::ANY_TARGET
         };
         let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);
         let is_declined = has(FirmwareTargetOutcome::Declined)

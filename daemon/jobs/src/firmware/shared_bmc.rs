@@ -1,7 +1,7 @@
 //! Handles blades, which are devices that share one BMC. An update plan assigns the shared BMC's
 //! update to a single blade.
 
-use super::plan_format::{FirmwarePlanRow, PlanRows};
+use super::plan_rows::{FirmwarePlanRow, FirmwarePlanRowsByDevice};
 use std::collections::BTreeMap;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::FirmwareComponentKind;
@@ -19,7 +19,7 @@ pub fn updates_shared_bmc(row: &FirmwarePlanRow) -> bool {
 /// Maps each blade to the neighboring blade that is planned to update their shared BMC.
 pub fn bmc_updater_by_blade(
     devices: &BTreeMap<String, Device>,
-    rows: &PlanRows,
+    rows: &FirmwarePlanRowsByDevice,
 ) -> BTreeMap<String, String> {
     let carrying = rows.iter().filter(|(_, rows)| rows.iter().any(updates_shared_bmc));
     let by_bmc = BTreeMap::from_iter(

@@ -1,10 +1,12 @@
 //! Builds a firmware update plan from one poll of the BMCs, with a row for each firmware target of
 //! each device.
 
-use super::inventory::{self, FirmwareStatus};
-use super::plan_format::{self, ANY_TARGET, FirmwarePlanRow, FirmwareUpdateReport, PlanRows};
+use super::inventory::{self, BmcSystemAndFirmware};
+use super::plan_rows::{
+    self, ANY_TARGET, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport,
+};
 use super::update_options::{self, WEEK_S};
-use super::{image_replicas, lookups, preconditions};
+use super::{image_and_plan_lookup, image_replicas, preconditions};
 use crate::devices::{access_rights, probe_requests, shared_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
@@ -13,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::{
-    FirmwareComponentKind, FirmwareImageMetadata, Images, images_from_config,
+    FirmwareComponentKind, FirmwareImageMetadata, FirmwareImagesByName, images_from_config,
 };
 use tiebeam_devices::firmware::image_selection::{FirmwareSelectionOptions, ImageSelector};
 use tiebeam_devices::hostlist::compress_names;
@@ -26,7 +28,7 @@ const FLASH_ESTIMATE_S: u64 = 1080;
 const CLOCK_SKEW_MAX_S: u64 = 300;
 
 /// The versions in a firmware snapshot, by device and firmware target.
-type SnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
+type FirmwareSnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
 
 /// Polls the devices and returns the plan as job output.
 pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
@@ -43,7 +45,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     }
     let statuses = inventory::poll_fleet_firmware(run, &registry, &devices).await?;
     let unmet = preconditions::unmet_requirements(run, &registry, &devices).await?;
-    let mut all = PlanRows::new();
+    let mut all = FirmwarePlanRowsByDevice::new();
     let mut shared = BTreeSet::new();
     // A component that blades share is assigned to the first blade. Sort cluster nodes to the end,
     // because they are updated last and would delay the shared component's update.
@@ -74,15 +76,17 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     warn_of_bmc_risks(run, &devices, &statuses, &all);
     warn_missing_restart(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
-    plan_format::check_output_size(build_plan_report(run, &all))
+    plan_rows::check_output_size(build_plan_report(run, &all))
 }
 
-fn snapshot_versions(run: &Run) -> Result<SnapshotVersions, JobError> {
-    let mut known = SnapshotVersions::new();
-    for row in
-        lookups::snapshot_rows(&lookups::find_snapshot(&run.state(), run.params(), "snapshot")?)
-    {
-        for device in plan_format::row_device_names(row) {
+fn snapshot_versions(run: &Run) -> Result<FirmwareSnapshotVersions, JobError> {
+    let mut known = FirmwareSnapshotVersions::new();
+    for row in image_and_plan_lookup::snapshot_rows(&image_and_plan_lookup::find_snapshot(
+        &run.state(),
+        run.params(),
+        "snapshot",
+    )?) {
+        for device in plan_rows::row_device_names(row) {
             let target = row["target"].as_str().unwrap_or_default().to_owned();
             known.entry(device).or_default().insert(target, row["version"].clone());
         }
@@ -98,8 +102,8 @@ fn declined_row(target: &str, why: &str) -> FirmwarePlanRow {
 
 fn plan_device_rows(
     run: &Run,
-    images: &Images,
-    polled: &FirmwareStatus,
+    images: &FirmwareImagesByName,
+    polled: &BmcSystemAndFirmware,
     known: Option<&BTreeMap<String, Value>>,
 ) -> Result<Vec<FirmwarePlanRow>, String> {
     let request = update_options::image_selection_options(run.params());
@@ -171,8 +175,8 @@ fn choose_row_image(
 /// file and no node serves files.
 pub async fn check_image_files(
     run: &Run,
-    images: &Images,
-    all: &mut PlanRows,
+    images: &FirmwareImagesByName,
+    all: &mut FirmwarePlanRowsByDevice,
 ) -> Result<(), JobError> {
     for (name, image) in images {
         let rows = all
@@ -199,8 +203,8 @@ pub async fn check_image_files(
 fn warn_of_bmc_risks(
     run: &Run,
     devices: &[Device],
-    statuses: &[Result<FirmwareStatus, String>],
-    all: &PlanRows,
+    statuses: &[Result<BmcSystemAndFirmware, String>],
+    all: &FirmwarePlanRowsByDevice,
 ) {
     let mut clocks = Vec::new();
     let mut keys = Vec::new();
@@ -229,10 +233,10 @@ fn warn_of_bmc_risks(
 /// restart.
 fn warn_missing_restart(
     run: &Run,
-    images: &Images,
+    images: &FirmwareImagesByName,
     devices: &[Device],
-    statuses: &[Result<FirmwareStatus, String>],
-    all: &PlanRows,
+    statuses: &[Result<BmcSystemAndFirmware, String>],
+    all: &FirmwarePlanRowsByDevice,
 ) {
     let mut names = BTreeSet::new();
     for (device, seen) in devices.iter().zip(statuses) {
@@ -256,8 +260,8 @@ fn warn_missing_restart(
 async fn warn_of_active_users(
     run: &Run,
     registry: &DeviceRegistry,
-    (devices, images): (&[Device], &Images),
-    all: &PlanRows,
+    (devices, images): (&[Device], &FirmwareImagesByName),
+    all: &FirmwarePlanRowsByDevice,
 ) {
     let restarts = |row: &FirmwarePlanRow| {
         let image = row.image.as_ref().and_then(|name| images.get(name));
@@ -287,7 +291,7 @@ async fn warn_of_active_users(
     }
 }
 
-fn build_plan_report(run: &Run, all: &PlanRows) -> FirmwareUpdateReport {
+fn build_plan_report(run: &Run, all: &FirmwarePlanRowsByDevice) -> FirmwareUpdateReport {
     let mut output = FirmwareUpdateReport::from_rows(all);
     let id = run.job_id();
     let count = |matches: fn(&FirmwarePlanRow) -> bool| {

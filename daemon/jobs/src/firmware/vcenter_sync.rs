@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::check_kind::DeviceCheck;
-use tiebeam_devices::device_config::{Device, MachineIdentity};
+use tiebeam_devices::device_config::{Device, HardwareIdentity};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -91,8 +91,8 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     Ok(tally.to_job_output())
 }
 
-fn matching_devices<'a>(devices: &'a [Device], host: &MachineIdentity) -> Vec<&'a str> {
-    let by = |fact: fn(&MachineIdentity) -> Option<&String>| {
+fn matching_devices<'a>(devices: &'a [Device], host: &HardwareIdentity) -> Vec<&'a str> {
+    let by = |fact: fn(&HardwareIdentity) -> Option<&String>| {
         let is_same = |one: &&Device| {
             fact(&one.entry.is).zip(fact(host)).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
         };

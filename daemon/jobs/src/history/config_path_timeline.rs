@@ -1,8 +1,8 @@
 //! Builds the `what_happened` report for a config path: the jobs that wrote its current and its
 //! previous value.
 
-use super::reader::{ConfigChangeQuery, FoundRecord, HistoryScanCoverage, RecordQuery};
-use super::timeline_request::{TimelineReport, TimelineRequest};
+use super::reader::{ConfigChangeQuery, HistoryScanCoverage, RecordQuery, ScannedHistoryRecord};
+use super::what_happened_context::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::ops::ControlFlow;
 use tiebeam_core::ConfigPath;
@@ -91,7 +91,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
         is_new || self.previous.is_some()
     }
 
-    fn visit_record(&mut self, found: FoundRecord<'_>) -> ControlFlow<()> {
+    fn visit_record(&mut self, found: ScannedHistoryRecord<'_>) -> ControlFlow<()> {
         let mut record = Seen::read(found.canonical);
         record.change = narrowed(&record.change, self.path.as_str());
         let is_later = self.question.until.is_some_and(|until| record.at() > until);

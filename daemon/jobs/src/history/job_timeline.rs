@@ -4,7 +4,7 @@
 use super::node_timeline::offline_event_before;
 use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::reader::HistoryScanCoverage;
-use super::timeline_request::{DEFAULT_PERIOD_US, TimelineReport, TimelineRequest};
+use super::what_happened_context::{DEFAULT_PERIOD_US, TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::collections::BTreeSet;
 use tiebeam_core::membership::MemberLiveness;

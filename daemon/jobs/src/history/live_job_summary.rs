@@ -1,8 +1,8 @@
 //! Describes unfinished jobs for `what_happened`. Such jobs have no history record yet, so they are
 //! read from the replicated state.
 
-use super::timeline_request::TimelineRequest;
 use super::timeline_subject::TimelineSubject;
+use super::what_happened_context::TimelineRequest;
 use tiebeam_core::Job;
 use tiebeam_proto::Kind;
 use tiebeam_proto::record::{JobRecord, Mode};

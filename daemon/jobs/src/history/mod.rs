@@ -7,7 +7,7 @@ mod live_job_summary;
 mod node_timeline;
 mod period_scan;
 pub mod reader;
-mod timeline_request;
 mod timeline_subject;
 mod user_timeline;
 pub mod what_happened;
+mod what_happened_context;

@@ -3,7 +3,7 @@
 
 use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
 use super::reader::{HistoryScanCoverage, RecordQuery};
-use super::timeline_request::{TimelineReport, TimelineRequest};
+use super::what_happened_context::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::time::Time;

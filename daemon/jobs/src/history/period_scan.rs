@@ -3,8 +3,8 @@
 //! Events stay in memory, because outages are reconstructed from them. Of all other records, only
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
-use super::reader::{FoundRecord, HistoryScanCoverage, RecordQuery};
-use super::timeline_request::{TimelineReport, TimelineRequest};
+use super::reader::{HistoryScanCoverage, RecordQuery, ScannedHistoryRecord};
+use super::what_happened_context::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -95,7 +95,7 @@ impl TimelineScanResult {
 impl TimelineRecordCollector<'_> {
     fn visit_record(
         &mut self,
-        found: FoundRecord<'_>,
+        found: ScannedHistoryRecord<'_>,
         listing: &mut impl FnMut(&Seen) -> TimelineRowInclusion,
     ) -> ControlFlow<()> {
         let mut record = Seen::read(found.canonical);

@@ -5,19 +5,19 @@ use crate::JobError;
 use serde_json::Value;
 use std::ops::ControlFlow;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::account_identity::JobViewer;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
 /// Callback for each record of a scan. Returning `Break` ends the scan.
-pub type RecordVisitor<'a> = &'a mut dyn FnMut(FoundRecord<'_>) -> ControlFlow<()>;
+pub type RecordVisitor<'a> = &'a mut dyn FnMut(ScannedHistoryRecord<'_>) -> ControlFlow<()>;
 
 /// A closure that scans the history on behalf of a job, and returns the job's output.
 pub type HistoryReadFn = Box<dyn FnOnce(&dyn HistoryReader) -> Result<Value, JobError> + Send>;
 
 /// A history record that a scan passes to its visitor.
 #[derive(Clone, Copy, Debug)]
-pub struct FoundRecord<'a> {
+pub struct ScannedHistoryRecord<'a> {
     /// The record's index in the history's hash chain. A config change that is not archived yet has
     /// an index above the chain's head.
     pub index: u64,
@@ -44,7 +44,7 @@ pub struct RecordQuery {
     /// Only jobs that involve this node.
     pub node: Option<u32>,
     /// Selects only the jobs that this user owns.
-    pub owner: Option<JobViewer>,
+    pub owner: Option<JobVisibilityScope>,
 }
 
 /// A query for the jobs that changed the configuration at, above or below a path.
@@ -61,7 +61,7 @@ pub struct ConfigChangeQuery {
     /// Changes after this time are skipped.
     pub until: Option<Time>,
     /// Selects only the jobs that this user owns.
-    pub owner: Option<JobViewer>,
+    pub owner: Option<JobVisibilityScope>,
 }
 
 /// The part of the history that a scan covered.

@@ -1,8 +1,8 @@
 //! The parameter `about` of `what_happened`: a path, a node, a device, a user or a job.
 
 use super::reader::RecordQuery;
-use super::timeline_request::TimelineRequest;
 use super::user_timeline;
+use super::what_happened_context::TimelineRequest;
 use crate::JobError;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::path_lock::JobPathLock;

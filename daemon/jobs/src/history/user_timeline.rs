@@ -2,7 +2,7 @@
 //! to their account.
 
 use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::timeline_request::{TimelineReport, TimelineRequest};
+use super::what_happened_context::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;

@@ -1,8 +1,8 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
 use super::period_scan::{TimelineRowInclusion, TimelineScanResult};
-use super::timeline_request::{TimelineReport, TimelineRequest};
 use super::timeline_subject::TimelineSubject;
+use super::what_happened_context::{TimelineReport, TimelineRequest};
 use super::{config_path_timeline, job_timeline, live_job_summary, node_timeline, user_timeline};
 use crate::error::{check_param_range, invalid_param};
 use crate::{Job, JobError};

@@ -3,7 +3,7 @@
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::general_settings::Setting;
+use tiebeam_core::general_settings::ClusterSettingDeclaration;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
@@ -45,12 +45,14 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// The settings that the parameters change.
-fn requested_settings(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
+fn requested_settings(
+    params: &Params,
+) -> Result<Vec<(&'static ClusterSettingDeclaration, Value)>, RpcError> {
     let mut wanted = Vec::new();
     for (name, key) in SETTINGS {
         let Some(value) = params.get(name) else { continue };
-        let setting =
-            Setting::find("history", key).map_err(|e| invalid_param(name, e.to_string()))?;
+        let setting = ClusterSettingDeclaration::find("history", key)
+            .map_err(|e| invalid_param(name, e.to_string()))?;
         if setting.validate_value(value).is_err() {
             return Err(invalid_param(
                 name,
@@ -74,7 +76,7 @@ async fn job_retention(run: Run) -> Result<Value, JobError> {
     }
     let config = run.config();
     let shown = SETTINGS.iter().filter_map(|(name, key)| {
-        let setting = Setting::find("history", key).ok()?;
+        let setting = ClusterSettingDeclaration::find("history", key).ok()?;
         Some(((*name).to_owned(), setting.value_in(&config)))
     });
     Ok(json!(shown.collect::<Map<String, Value>>()))

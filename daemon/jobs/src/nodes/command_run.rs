@@ -7,7 +7,7 @@ use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;
 
@@ -48,14 +48,14 @@ pub(crate) static JOB: Job = Job {
                 ParamType::TextDict,
                 "variables to add to a clean environment, with string values",
             )
-            .with_secrecy(Secrecy::Secret),
+            .with_secrecy(JobParamRedaction::Secret),
             Param::optional(
                 "env_public",
                 ParamType::Lines,
                 "the names of variables in env whose values are not secret",
             ),
             Param::optional("stdin", ParamType::Text, "the standard input of the program")
-                .with_secrecy(Secrecy::Secret),
+                .with_secrecy(JobParamRedaction::Secret),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,

@@ -1,9 +1,9 @@
 //! `debug_collect`: collects a support archive.
 
+use crate::environment_traits::SupportArchiveRequest;
 use crate::error::{check_param_range, invalid_param};
 use crate::node_selector;
 use crate::nodes::journalctl;
-use crate::world_traits::SupportArchiveRequest;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};

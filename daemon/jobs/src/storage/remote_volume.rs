@@ -6,7 +6,9 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy, no_locks};
+use tiebeam_core::job_declaration::{
+    JobDeclaration, JobParamRedaction, Param, ParamType, Params, no_locks,
+};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
@@ -59,7 +61,7 @@ pub(crate) static ADD: Job = Job {
             ),
             Param::optional("username", ParamType::Line, "the access key, for a new credential"),
             Param::optional("password", ParamType::Line, "the secret key, for a new credential")
-                .with_secrecy(Secrecy::Password),
+                .with_secrecy(JobParamRedaction::Password),
             Param::optional(
                 "region",
                 ParamType::Line,

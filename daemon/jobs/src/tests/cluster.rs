@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use tiebeam_core::initial_state::Genesis;
+use tiebeam_core::initial_state::InitialClusterParams;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::raft_proposal::{
-    Body, JobPlan, Proposal, RaftProposalHeader, SingleEntryJobProposal, Submission,
+    Body, JobPlan, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigPath, ConfigTree, State};
 use tiebeam_proto::record::{Change, CommandRecord, JobRecord, RequestFacts, Stages};
@@ -90,7 +90,7 @@ impl Cluster {
     /// Creates a cluster with nodes 11 and 12 in rack a, node 13 in rack b, and the users root and
     /// admin.
     pub fn new() -> Cluster {
-        let genesis = Genesis {
+        let genesis = InitialClusterParams {
             cluster_id: "c1".to_owned(),
             cluster_name: "test".to_owned(),
             node: (11, "n11".to_owned(), "127.0.0.11:20003".to_owned()),
@@ -148,7 +148,7 @@ impl Cluster {
     pub fn prepare(&self, user: &str, job: &Job, params: Value) -> Result<UnappliedPlan, RpcError> {
         let d = &job.declaration;
         let checked = check_params(d, params.as_object().unwrap())?;
-        let submission: Submission = serde_json::from_value(json!({
+        let submission: JobSubmission = serde_json::from_value(json!({
             "name": d.name,
             "kind": d.kind,
             "user": user,

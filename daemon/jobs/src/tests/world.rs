@@ -1,17 +1,17 @@
 //! A fake world for job tests, with scripted command results and an in-memory history.
 
 use crate::CommandRequest;
+use crate::environment_traits::stub;
+use crate::environment_traits::{
+    CertificateInput, CheckedCertificate, ChildJobRequest, DerivedSecret, SealedSecret,
+    SupportArchiveRequest, WrittenSupportArchive,
+};
+use crate::environment_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
 use crate::error::JobError;
 use crate::reader::{
-    ConfigChangeQuery, FoundRecord, HistoryReadFn, HistoryReader, HistoryScanCoverage, RecordQuery,
-    RecordVisitor,
+    ConfigChangeQuery, HistoryReadFn, HistoryReader, HistoryScanCoverage, RecordQuery,
+    RecordVisitor, ScannedHistoryRecord,
 };
-use crate::world_traits::stub;
-use crate::world_traits::{
-    CertificateInput, CheckedCertificate, ChildJob, DebugArchive, DerivedSecret, SealedSecret,
-    SupportArchiveRequest,
-};
-use crate::world_traits::{Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess};
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -23,7 +23,7 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{
-    DeviceCheckReport, DevicePollRequest, DeviceProbeKind, SurveyResult,
+    DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeKind,
 };
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -48,7 +48,7 @@ pub(super) struct FakeWorld {
     /// Scripted child job outcomes by key. All other child jobs succeed.
     pub child_outcomes: Mutex<BTreeMap<String, Result<Outcome, JobError>>>,
     /// Requested child jobs, in order.
-    pub children: Mutex<Vec<ChildJob>>,
+    pub children: Mutex<Vec<ChildJobRequest>>,
     /// Values that the job has memoized, by key.
     pub recorded: Mutex<BTreeMap<String, Value>>,
     /// Records and trees by revision.
@@ -122,7 +122,7 @@ impl HistoryReader for FakeWorld {
                 |change| tiebeam_proto::timeline::answers::touches(change, query.path.as_str());
             let canonical = &serde_json::to_vec(&*record).unwrap();
             if record.change.iter().any(touches)
-                && visit(FoundRecord { index, canonical, off_us: 0 }).is_break()
+                && visit(ScannedHistoryRecord { index, canonical, off_us: 0 }).is_break()
             {
                 break;
             }
@@ -185,7 +185,10 @@ impl stub::StubWorld for FakeWorld {
         Box::pin(ready(Ok(first)))
     }
 
-    fn run_child(&self, child: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+    fn run_child(
+        &self,
+        child: ChildJobRequest,
+    ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
         let scripted = self.child_outcomes.lock().unwrap().get(&child.key).cloned();
         let mut children = self.children.lock().unwrap();
         let at = children.iter().position(|known| known.key == child.key).unwrap_or(children.len());
@@ -341,12 +344,12 @@ impl stub::StubCluster for FakeWorld {
     fn collect_debug(
         &self,
         request: SupportArchiveRequest,
-    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
+    ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>> {
         let silent = self.silent.lock().unwrap();
         let failed = request.nodes.iter().filter(|node| silent.contains(*node));
         let failed = failed.map(|node| (*node, "no answer".to_owned())).collect();
         let file = format!("/debug/{:?}-{:?}", request.from.map(|t| t.0), request.to.map(|t| t.0));
-        Box::pin(ready(Ok(DebugArchive { file, bytes: 7, failed })))
+        Box::pin(ready(Ok(WrittenSupportArchive { file, bytes: 7, failed })))
     }
 }
 
@@ -355,7 +358,7 @@ impl stub::StubDevices for FakeWorld {
         &self,
         _: u32,
         survey: DevicePollRequest,
-    ) -> BoxFuture<'static, SurveyResult> {
+    ) -> BoxFuture<'static, DevicePollResult> {
         self.clock_s.fetch_add(1, Relaxed);
         if survey.question == DeviceProbeKind::Machine {
             return Box::pin(ready(Ok(BTreeMap::new())));

@@ -4,7 +4,9 @@ use crate::error::invalid_param;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal, Secrecy};
+use tiebeam_core::job_declaration::{
+    CallingUserAndTime, JobDeclaration, JobParamRedaction, Param, ParamType, Params,
+};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -21,7 +23,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional("username", ParamType::Name, "the user to check (default: the caller)"),
             // The parameters may contain a password.
             Param::optional("params", ParamType::Dict, "the job's parameters")
-                .with_secrecy(Secrecy::Secret),
+                .with_secrecy(JobParamRedaction::Secret),
         ],
         everyone: true,
         examples: &[
@@ -62,7 +64,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     // Normalise the parameters in the same way as for a real call, because permits (delegated
     // rights) are matched against the normalised form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
-    let principal = Principal { user, ..run.principal() };
+    let principal = CallingUserAndTime { user, ..run.principal() };
     let needs = crate::rights_with_permit_scope(&state, principal, &job.declaration, &admitted);
     Ok(match (state.authorize(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),

@@ -5,7 +5,7 @@ use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_tree::ConfigNode;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the password, or its hash with encode_passwd: false",
             )
-            .with_secrecy(Secrecy::Password),
+            .with_secrecy(JobParamRedaction::Password),
             Param::optional(
                 "login_enabled",
                 ParamType::Bool,

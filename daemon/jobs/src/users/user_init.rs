@@ -8,7 +8,7 @@ use crate::{Job, JobError, Run};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 
 /// The job behind the method `user_init`.
@@ -26,9 +26,9 @@ pub static USER_INIT: Job = Job {
                 ParamType::Line,
                 "the secret that user_create returned",
             )
-            .with_secrecy(Secrecy::Password),
+            .with_secrecy(JobParamRedaction::Password),
             Param::mandatory("password", ParamType::Line, "the new password")
-                .with_secrecy(Secrecy::Password),
+                .with_secrecy(JobParamRedaction::Password),
         ],
         users: &[],
         groups: &[],

@@ -3,7 +3,7 @@
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Secrecy};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -19,7 +19,7 @@ pub(crate) static JOB: Job = Job {
         params: &[
             Param::mandatory("username", ParamType::Name, "the name of the user"),
             Param::mandatory("password", ParamType::Line, "the new password")
-                .with_secrecy(Secrecy::Password),
+                .with_secrecy(JobParamRedaction::Password),
             Param::optional(
                 "encode_passwd",
                 ParamType::Bool,

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity};
+use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tokio::net::UdpSocket;
 
@@ -189,7 +189,7 @@ impl IpmiLoginFailure {
 async fn read_identity(
     conversation: &BmcContext<'_>,
     cipher: u8,
-) -> Result<MachineIdentity, DeviceCheckFailure> {
+) -> Result<HardwareIdentity, DeviceCheckFailure> {
     let guid = run_ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
     let inventory = run_ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
     if guid.timed_out || guid.errors.contains("Unable to establish") {
@@ -207,7 +207,7 @@ async fn read_identity(
     // Most BMCs send the UUID in the byte order of SMBIOS. Decoding it in that order gives the UUID
     // that Linux shows.
     let uuid = uuid::Uuid::from_slice_le(&bytes.collect::<Vec<_>>()).ok();
-    Ok(MachineIdentity {
+    Ok(HardwareIdentity {
         maker: field("Product Manufacturer"),
         model: field("Product Name"),
         serial: field("Product Serial"),

@@ -16,9 +16,9 @@ pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
 const SHORT_PAUSES: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(30)];
 
-type Fingerprint = [u8; 32];
+type BmcCredentialHash = [u8; 32];
 
-fn fingerprint(login: &DeviceCredential, key: &str) -> Fingerprint {
+fn fingerprint(login: &DeviceCredential, key: &str) -> BmcCredentialHash {
     Sha256::digest([&login.user, &login.secret, key].join("\0")).into()
 }
 
@@ -43,7 +43,7 @@ pub struct BmcLoginPacer {
     histories: BTreeMap<(u64, String), BmcLoginAttempts>,
     /// Fingerprint of the last credential that the BMC accepted. Storing the same credential again
     /// gives it a new revision, and the fingerprint shows that it has worked before.
-    accepted: Option<Fingerprint>,
+    accepted: Option<BmcCredentialHash>,
     /// Whether the first credential that this process tries is known to have worked before.
     pub is_first_proven: bool,
     /// The delay after which the last denied login should be retried once within the same

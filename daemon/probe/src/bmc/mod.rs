@@ -24,7 +24,9 @@ use std::time::{Duration, Instant};
 use tiebeam_devices::action_request::{
     BmcFirmwareUpdateRequest, BmcFirmwareUpdateResponse, PowerRequest,
 };
-use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+};
 use tiebeam_devices::device_config::{
     BmcConnectionSettings, BmcProtocol, DeviceTrustPins, ProbeTarget,
 };
@@ -131,7 +133,7 @@ pub async fn resolve_address(
 }
 
 /// Checks that the BMC responds. No password is sent.
-pub async fn check_reachable(bmc: &BmcConnectionSettings) -> Cell {
+pub async fn check_reachable(bmc: &BmcConnectionSettings) -> DeviceCheckResult {
     let address = resolve_address(bmc).await?;
     let limit = Duration::from_secs(bmc.answer_s.unwrap_or(ANSWER_S).into());
     match bmc.kind {

@@ -13,11 +13,11 @@ use tiebeam_devices::action_request::PowerRequest;
 use tiebeam_devices::check_result::{
     self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
 };
-use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity};
+use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
 use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
-use tiebeam_devices::firmware::vendor_profiles::{self, VendorProfileRedfishInputs};
+use tiebeam_devices::firmware::vendor_profiles::{self, VendorDetectionResources};
 use tiebeam_devices::probe_protocol::BmcSystem;
 
 /// The Redfish service root, which is the only path that is the same on every BMC.
@@ -70,7 +70,7 @@ async fn operate_on_system(
         let is_self_test = |step: &String| step.ends_with("Started") && step != "OSBootStarted";
         let step = sanitized_string(&resource["BootProgress"]["LastState"]).filter(is_self_test);
         let none = &Value::Null;
-        let resources = VendorProfileRedfishInputs {
+        let resources = VendorDetectionResources {
             root: none,
             system: &resource,
             service: none,
@@ -238,7 +238,7 @@ fn parse_system(path: &str, resource: &Value) -> BmcSystem {
     };
     BmcSystem {
         system: resource["ChassisType"].is_null().then(|| resource_id(path).to_owned()),
-        is: MachineIdentity {
+        is: HardwareIdentity {
             maker: field("Manufacturer"),
             model: field("Model"),
             serial: field("SerialNumber"),

@@ -56,7 +56,7 @@ impl From<&Value> for RedfishRequestBody {
 }
 
 /// A reconnecting HTTPS connection that accepts only one server key.
-struct PinnedConnection {
+struct KeyPinnedBmcConnection {
     bmc: BmcConnectionSettings,
     address: SocketAddr,
     key: String,
@@ -71,7 +71,7 @@ struct PinnedConnection {
 /// A Redfish client for a BMC whose key is trusted.
 pub struct RedfishClient<'a> {
     pub conversation: BmcContext<'a>,
-    link: PinnedConnection,
+    link: KeyPinnedBmcConnection,
 }
 
 fn http_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
@@ -99,7 +99,7 @@ pub fn location_path(answer: &Response<Value>) -> Option<String> {
     url_path(header_value(answer, LOCATION.as_str())?)
 }
 
-impl PinnedConnection {
+impl KeyPinnedBmcConnection {
     async fn handshake(
         &mut self,
         peer: tls::UntrustedTlsConnection,
@@ -214,7 +214,7 @@ impl Drop for RedfishClient<'_> {
         if link.session.is_some() {
             let (bmc, key) = (link.bmc.clone(), link.key.clone());
             let (login, session) = (link.login.take(), link.session.take());
-            let mut link = PinnedConnection { bmc, key, login, session, open: None, ..*link };
+            let mut link = KeyPinnedBmcConnection { bmc, key, login, session, open: None, ..*link };
             tokio::spawn(async move { link.log_out().await });
         }
     }
@@ -238,7 +238,7 @@ impl<'a> RedfishClient<'a> {
             }
         };
         let bmc = bmc.clone();
-        let mut link = PinnedConnection {
+        let mut link = KeyPinnedBmcConnection {
             bmc,
             address,
             key,

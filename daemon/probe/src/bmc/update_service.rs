@@ -5,7 +5,7 @@ use super::redfish_client::RedfishClient;
 use serde_json::Value;
 use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
-use tiebeam_devices::firmware::vendor_profiles::{self, VendorProfile, VendorProfileRedfishInputs};
+use tiebeam_devices::firmware::vendor_profiles::{self, VendorDetectionResources, VendorProfile};
 
 /// A BMC's update service and related resources. `manager` and `enclosure` are null until they are
 /// read.
@@ -61,9 +61,9 @@ impl<'a> BmcUpdateService<'a> {
         Ok(paths)
     }
 
-    pub fn resources(&self) -> VendorProfileRedfishInputs<'_> {
+    pub fn resources(&self) -> VendorDetectionResources<'_> {
         let BmcUpdateService { root, system, service, manager, enclosure } = self;
-        VendorProfileRedfishInputs { root, system, service, manager, enclosure }
+        VendorDetectionResources { root, system, service, manager, enclosure }
     }
 
     pub fn vendor_profile(&self) -> &'static dyn VendorProfile {

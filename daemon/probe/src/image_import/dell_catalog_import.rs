@@ -11,7 +11,7 @@ use std::path::Path;
 use tiebeam_devices::firmware::dell_catalog::{self, DellPackage, DellPackageChecksum};
 use tiebeam_devices::firmware::image::{FirmwareFileNameSizeHash, FirmwareImageMetadata};
 use tiebeam_devices::firmware::image_store_protocol::{
-    CatalogSelection, DryRunFirmwarePackage, FirmwareImportResult,
+    DellCatalogImportOptions, DryRunFirmwarePackage, FirmwareImportResult,
 };
 use tiebeam_proto::canonical::hex;
 
@@ -44,7 +44,7 @@ pub struct DellCatalog<'a> {
     pub origin: &'a str,
 }
 
-fn is_package_selected(package: &DellPackage, selection: &CatalogSelection) -> bool {
+fn is_package_selected(package: &DellPackage, selection: &DellCatalogImportOptions) -> bool {
     let Ok(FirmwareImageMetadata { fits, .. }) = FirmwareImageMetadata::parse(&package.fields)
     else {
         return false;
@@ -86,7 +86,7 @@ impl DellCatalog<'_> {
 
     pub async fn import_selected_packages(
         &self,
-        selection: &CatalogSelection,
+        selection: &DellCatalogImportOptions,
         loaded: &mut FirmwareImportResult,
     ) -> Result<(), String> {
         let mut count = 0;

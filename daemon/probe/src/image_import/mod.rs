@@ -39,7 +39,7 @@ pub async fn main() -> ExitCode {
         Ok(request) => import_images(&request).await,
         Err(_) => Err("this version cannot read the order".to_owned()),
     };
-    crate::action_output::print_progress(json!(loaded));
+    crate::action_progress::print_progress(json!(loaded));
     ExitCode::SUCCESS
 }
 

@@ -17,7 +17,7 @@ const UNPACKED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
 const LEAD_BYTES: i64 = 96;
 
 /// Maps each file name in a package to the unpacked file, or to the reason why the file is refused.
-pub type PackageEntries = BTreeMap<String, Result<FirmwareFileNameSizeHash, String>>;
+pub type UnpackedFirmwareFiles = BTreeMap<String, Result<FirmwareFileNameSizeHash, String>>;
 
 /// Rejects a name that escapes its directory.
 pub fn check_relative_path(name: &str) -> Result<(), String> {
@@ -28,7 +28,7 @@ pub fn check_relative_path(name: &str) -> Result<(), String> {
 }
 
 /// Extracts every file of a zip or rpm package into the working directory.
-pub fn unpack_package(package: &FirmwareFileNameSizeHash) -> Result<PackageEntries, String> {
+pub fn unpack_package(package: &FirmwareFileNameSizeHash) -> Result<UnpackedFirmwareFiles, String> {
     let unreadable = |error: io::Error| format!("it cannot be unpacked: {error}");
     let mut reader = BufReader::new(std::fs::File::open(&package.sha256).map_err(unreadable)?);
     match reader.fill_buf().map_err(unreadable)? {
@@ -41,7 +41,7 @@ pub fn unpack_package(package: &FirmwareFileNameSizeHash) -> Result<PackageEntri
 }
 
 fn spool_entry(
-    entries: &mut PackageEntries,
+    entries: &mut UnpackedFirmwareFiles,
     name: &str,
     is_plain: bool,
     stated_bytes: u64,
@@ -65,8 +65,8 @@ fn spool_entry(
     duplicate.map_or(Ok(()), |_| Err(io::Error::other("two files have one name")))
 }
 
-fn unpack_zip(reader: BufReader<std::fs::File>) -> io::Result<PackageEntries> {
-    let (mut archive, mut entries) = (zip::ZipArchive::new(reader)?, PackageEntries::new());
+fn unpack_zip(reader: BufReader<std::fs::File>) -> io::Result<UnpackedFirmwareFiles> {
+    let (mut archive, mut entries) = (zip::ZipArchive::new(reader)?, UnpackedFirmwareFiles::new());
     for at in 0..archive.len() {
         let mut entry = archive.by_index(at)?;
         let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
@@ -95,8 +95,8 @@ fn rpm_payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>
     })
 }
 
-fn unpack_cpio(mut archive: Box<dyn Read>) -> io::Result<PackageEntries> {
-    let mut entries = PackageEntries::new();
+fn unpack_cpio(mut archive: Box<dyn Read>) -> io::Result<UnpackedFirmwareFiles> {
+    let mut entries = UnpackedFirmwareFiles::new();
     loop {
         let mut reader = cpio::NewcReader::new(archive)?;
         let (name, kind) =

@@ -4,7 +4,9 @@ use super::{LOGIN_TIMEOUT, shell_quote};
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_devices::check_kind::DeviceCheck;
-use tiebeam_devices::check_result::{self, Cell, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check_result::{
+    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tiebeam_devices::site_program::parse_number;
@@ -24,7 +26,7 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The check results that one ssh login collected, or the reason why the login failed.
-pub type SshFacts = Result<BTreeMap<DeviceCheck, Cell>, DeviceCheckFailure>;
+pub type SshFacts = Result<BTreeMap<DeviceCheck, DeviceCheckResult>, DeviceCheckFailure>;
 
 /// The shell command whose output is the value of `check`.
 fn shell_command_for_check(target: &ProbeTarget, check: &DeviceCheck) -> Option<String> {
@@ -78,7 +80,7 @@ pub async fn collect_facts(
 }
 
 /// Parses a line that consists of an exit status and the command's output.
-fn parse_fact(check: &DeviceCheck, line: &str) -> Cell {
+fn parse_fact(check: &DeviceCheck, line: &str) -> DeviceCheckResult {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
         (DeviceCheck::Ssh, _) | (DeviceCheck::Mount(_), "0") => {

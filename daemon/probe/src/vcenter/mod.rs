@@ -3,10 +3,10 @@
 mod soap_session;
 
 use crate::action_deadline;
-use crate::action_output::{ActCompletion, print_progress};
+use crate::action_progress::{DeviceActionCompletedResult, print_progress};
 use soap_session::{SoapXmlFragment, VcenterSession, object_reference_xml};
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::{DeviceTrustPins, MachineIdentity, ProbeTarget};
+use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity, ProbeTarget};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DeviceCredentials};
 use tiebeam_devices::vcenter::VcenterHost;
 
@@ -40,7 +40,7 @@ pub async fn set_maintenance_mode(
     logins: &DeviceCredentials,
     name: &str,
     enters: bool,
-) -> ActCompletion {
+) -> DeviceActionCompletedResult {
     let mut session = VcenterSession::log_in(target, logins, false).await?;
     let done = async {
         let (id, host) = fetch_host_details(&mut session, name).await?;
@@ -121,10 +121,10 @@ fn parse_host(object: SoapXmlFragment<'_>) -> (String, VcenterHost) {
         .or(tag("ServiceTag"));
     let host = VcenterHost {
         name: name.sanitized_text(),
-        is: MachineIdentity {
+        is: HardwareIdentity {
             uuid: non_empty(system.find_first("uuid")),
             serial,
-            ..MachineIdentity::default()
+            ..HardwareIdentity::default()
         },
         is_connected: connection.0 == "connected",
         is_in_maintenance: maintenance.0 == "true",

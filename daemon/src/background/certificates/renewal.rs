@@ -13,7 +13,7 @@ use crate::cluster::peer::PeerTlsError;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::local::ca::{self, CaError, CertificateAuthority};
-use crate::local::certificate::{CertSubjectIdentity, CertSummary, summaries_from_pem};
+use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, summaries_from_pem};
 use crate::local::node_identity::{self, Identity};
 use crate::local::wall_clock::wall_now;
 use bytes::Bytes;
@@ -40,7 +40,7 @@ const WARN_EVERY: u32 = 2880;
 const HOSTS_MAX: usize = 8;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct RenewalRequest {
+pub struct NodeCertRenewalRequest {
     /// A certificate signing request (PEM), which proves that the node has the private key.
     pub request: String,
     /// Host names, without ports, that the certificate must cover in addition to the node's
@@ -160,7 +160,7 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
     }
     ensure_clock_trusted(engine)?;
     let key = &engine.keys.node_key;
-    let request = RenewalRequest {
+    let request = NodeCertRenewalRequest {
         request: ca::create_csr(key).map_err(NodeCertRenewalError::Certificate)?,
         hosts,
     };
@@ -213,7 +213,7 @@ fn check_ca_not_before(authority: &CertSummary, now: Time) -> Result<(), NodeCer
 pub fn issue_member_certificate(
     engine: &Engine,
     raft_id: u64,
-    request: &RenewalRequest,
+    request: &NodeCertRenewalRequest,
 ) -> Result<String, NodeCertRenewalError> {
     ensure_clock_trusted(engine)?;
     let (public_key, key_hash) =
@@ -271,7 +271,7 @@ pub fn certificate_expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
 /// Requests a certificate for this node from the master, signed by the cluster's CA.
 async fn request_certificate(
     cluster: &ClusterHandle,
-    request: &RenewalRequest,
+    request: &NodeCertRenewalRequest,
 ) -> Result<Bytes, PeerRpcError> {
     let master = cluster.remote_master().ok_or(PeerRpcError::NoPeers)?;
     let body = serde_json::to_vec(request).unwrap_or_default();

@@ -5,7 +5,7 @@
 
 use crate::engine::Engine;
 use crate::local::ca;
-use crate::local::certificate::{self, CertError, CertSummary, CertificateTrustAnchor};
+use crate::local::cert_parsing::{self, CertError, CertSummary, CertificateTrustAnchor};
 use crate::local::keys::{NodeKeyError, NodeKeys};
 use crate::local::secret_wrapper::Secret;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tiebeam_core::config_path::path;
 use tiebeam_core::{State, config_tree, general_settings};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::world_traits::{CertificateInput, CheckedCertificate};
+use tiebeam_jobs::environment_traits::{CertificateInput, CheckedCertificate};
 use tiebeam_proto::report;
 use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 
@@ -118,10 +118,10 @@ type TlsMaterial =
     (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
 
 fn parse_tls_material(serving: &ServedCertificate) -> Result<TlsMaterial, ServedCertificateError> {
-    let chain = certificate::chain_from_pem(&serving.chain, "cert");
-    let authorities = certificate::chain_from_pem(&serving.client_authorities, "ca");
+    let chain = cert_parsing::chain_from_pem(&serving.chain, "cert");
+    let authorities = cert_parsing::chain_from_pem(&serving.client_authorities, "ca");
     let key =
-        certificate::parse_private_key(&serving.key).map_err(ServedCertificateError::Malformed)?;
+        cert_parsing::parse_private_key(&serving.key).map_err(ServedCertificateError::Malformed)?;
     Ok((
         chain.map_err(ServedCertificateError::Malformed)?,
         key,
@@ -248,9 +248,9 @@ pub fn validate_certificate(
         })
     };
     let chain =
-        certificate::build_served_chain(&offer.cert, offer.ca.as_deref()).map_err(refused)?;
+        cert_parsing::build_served_chain(&offer.cert, offer.ca.as_deref()).map_err(refused)?;
     let check =
-        |anchor| certificate::check_server_certificate(&key, &chain, anchor, names, force, now);
+        |anchor| cert_parsing::check_server_certificate(&key, &chain, anchor, names, force, now);
     let anchor = match (offer.verify, &offer.ca) {
         (Some(false), _) => CertificateTrustAnchor::Unchecked,
         (_, Some(ca)) => CertificateTrustAnchor::Authority(ca),
@@ -277,7 +277,7 @@ pub fn validate_certificate(
 /// The warning for a certificate that comes without its issuer's certificate. A certificate issued
 /// by the cluster's CA gets no warning, because clients already have that CA's certificate.
 fn missing_issuer_warning(engine: &Engine, chain: &str, authority: Option<&str>) -> Option<String> {
-    let certificates = certificate::summaries_from_pem(chain).ok()?;
+    let certificates = cert_parsing::summaries_from_pem(chain).ok()?;
     let [leaf] = &certificates[..] else { return None };
     let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
     let is_own = own_ca
@@ -307,7 +307,7 @@ fn certificate_to_json(summary: &CertSummary) -> Value {
 }
 
 fn parse_first_certificate(pem: &str) -> Option<CertSummary> {
-    certificate::summaries_from_pem(pem).ok()?.into_iter().next()
+    cert_parsing::summaries_from_pem(pem).ok()?.into_iter().next()
 }
 
 /// Describes the certificates in use as JSON, without their keys.
@@ -384,7 +384,7 @@ fn uncovered_hosts_warning(state: &State) -> Option<String> {
         Some(host.to_owned())
     };
     let hosts: Vec<String> = state.members.keys().filter_map(address).collect();
-    let missing = certificate::names_missing_from_cert(certificate.as_str()?, &hosts).ok()?;
+    let missing = cert_parsing::names_missing_from_cert(certificate.as_str()?, &hosts).ok()?;
     (!missing.is_empty()).then(|| {
         format!(
             "the certificate `clients` does not cover {}: clients refuse these nodes; run \

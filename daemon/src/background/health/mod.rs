@@ -92,7 +92,7 @@ fn removed_from_cluster_problem(engine: &Engine) -> Option<String> {
 }
 
 /// A health problem that needs an operator's attention.
-pub struct Problem {
+pub struct NodeHealthProblem {
     /// A stable identifier of the problem. The problem's text may change while the problem lasts.
     pub key: &'static str,
     /// A human-readable description of the fault and its remedy.
@@ -115,9 +115,9 @@ pub fn health_report(engine: &Engine) -> Value {
 }
 
 /// This node's problems, except a missing master and wrong clocks.
-pub fn collect_health_problems(engine: &Engine) -> Vec<Problem> {
+pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     let (state, mut problems) = (engine.applied.state(), local_problems(engine));
-    let mut add = |key, text| problems.push(Problem { key, text, is_cluster_wide: true });
+    let mut add = |key, text| problems.push(NodeHealthProblem { key, text, is_cluster_wide: true });
     if engine.is_master() {
         let silent = offline_members_problem(&state, |raft_id| engine.cluster.is_online(raft_id));
         silent.into_iter().for_each(|text| add("silent", text));
@@ -147,9 +147,10 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<Problem> {
 }
 
 /// The problems of this node's disk, history and log.
-fn local_problems(engine: &Engine) -> Vec<Problem> {
+fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     let mut problems = Vec::new();
-    let mut add = |key, text: String| problems.push(Problem { key, text, is_cluster_wide: false });
+    let mut add =
+        |key, text: String| problems.push(NodeHealthProblem { key, text, is_cluster_wide: false });
     if let Some(lasts) = engine.metrics.log_stalls.active_for() {
         let text = format!(
             "the disk under the log has not answered for {} s: look at the drive, the file system \

@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::world_traits::{DebugArchive, SupportArchiveRequest};
+use tiebeam_jobs::environment_traits::{SupportArchiveRequest, WrittenSupportArchive};
 use tiebeam_proto::time::Time;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
-use tiebeamd_store::history::{History, IndexFields};
+use tiebeamd_store::history::{History, HistoryRecordIndexFields};
 
 /// Folder of the archives, below the data folder.
 const FOLDER: &str = "debug";
@@ -40,10 +40,10 @@ const DEFAULT_PERIOD_US: i64 = 24 * 3600 * 1_000_000;
 const ZSTD_LEVEL: i32 = 6;
 
 /// The contents of a node's files, by file name.
-pub type DebugBundle = BTreeMap<String, String>;
+pub type NodeDebugFilesByName = BTreeMap<String, String>;
 
 /// Collects this node's files for the support archive.
-pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> DebugBundle {
+pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> NodeDebugFilesByName {
     let state = engine.applied.state();
     let pretty = |value: Value| format!("{value:#}\n");
     let own = engine.identity.node_id;
@@ -92,7 +92,7 @@ fn records_in_period(history: &History, from: Time, to: Time) -> String {
     for index in (oldest..=history.newest_index()).rev() {
         let (line, is_near) = match history.record(index) {
             Ok(Some(record)) => {
-                let facts = IndexFields::from_json(&record.canonical);
+                let facts = HistoryRecordIndexFields::from_json(&record.canonical);
                 // A master's clock may have been behind, so log order is not always time order, and
                 // one old record does not end the scan. A record without a time was written by a
                 // later daemon version, and counts as recent.
@@ -122,7 +122,7 @@ pub async fn collect_archive(
     engine: &Arc<Engine>,
     job: &str,
     request: SupportArchiveRequest,
-) -> Result<DebugArchive, JobError> {
+) -> Result<WrittenSupportArchive, JobError> {
     let to = request.to.unwrap_or_else(|| engine.proposer.wall_now());
     let from = request.from.unwrap_or(Time(to.0.saturating_sub(DEFAULT_PERIOD_US)));
     let limit = Duration::from_secs(request.timeout_s);
@@ -151,7 +151,7 @@ pub async fn collect_archive(
         }
         Err(_) => return Err(JobError::failed("the archive was not written to its end")),
     };
-    Ok(DebugArchive { file: path.display().to_string(), bytes, failed })
+    Ok(WrittenSupportArchive { file: path.display().to_string(), bytes, failed })
 }
 
 /// Gets one node's files, locally or from the peer. The error describes why that failed.
@@ -161,7 +161,7 @@ async fn collect_node_files(
     from: Time,
     to: Time,
     limit: Duration,
-) -> Result<DebugBundle, String> {
+) -> Result<NodeDebugFilesByName, String> {
     if node == engine.identity.node_id {
         let engine = engine.clone();
         let bundle =
@@ -184,7 +184,7 @@ enum SupportArchiveError {
 
 fn write_archive(
     path: &Path,
-    bundles: &[(u32, DebugBundle)],
+    bundles: &[(u32, NodeDebugFilesByName)],
     records: &str,
     created_at: Time,
 ) -> Result<u64, SupportArchiveError> {
@@ -205,7 +205,7 @@ fn write_archive(
 
 fn write_tar_zst(
     path: &Path,
-    bundles: &[(u32, DebugBundle)],
+    bundles: &[(u32, NodeDebugFilesByName)],
     records: &str,
     created_at: Time,
 ) -> std::io::Result<u64> {
@@ -253,7 +253,7 @@ async fn fetch_peer_files(
     member: u64,
     (from, to): (Time, Time),
     limit: Duration,
-) -> Result<DebugBundle, PeerRpcError> {
+) -> Result<NodeDebugFilesByName, PeerRpcError> {
     let body = cluster
         .request_peer(
             member,
@@ -277,7 +277,8 @@ mod tests {
     #[test]
     fn an_archive_holds_a_folder_per_node_and_five_are_kept() {
         let data = ScratchFolder::new();
-        let bundle = |text: &str| DebugBundle::from([("facts.json".to_owned(), text.to_owned())]);
+        let bundle =
+            |text: &str| NodeDebugFilesByName::from([("facts.json".to_owned(), text.to_owned())]);
         for job in 1..=7 {
             let path = data.path().join(FOLDER).join(format!("debug-11.{job}.tar.zst"));
             let bundles = [(11, bundle("eleven")), (12, bundle("twelve"))];

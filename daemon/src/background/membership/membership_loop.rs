@@ -12,10 +12,10 @@ use crate::cluster::master_succession::{
     master_affinity, nodes_config_path, ranked_successors,
 };
 use crate::cluster::peer_rpc::{self, PeerRpcError};
-use crate::cluster::{ClusterHandle, MemberReport, snapshot_source};
+use crate::cluster::{ClusterHandle, MemberProgressReport, open_snapshot_files};
 use crate::engine::Engine;
 use crate::local::ca;
-use crate::state::raft_thread::ToRaft;
+use crate::state::raft_thread::RaftThreadMessage;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -45,12 +45,12 @@ const TRANSFER_TIMEOUTS: u32 = 10;
 /// The node counts as idle once no entry has been applied for this long.
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 /// Builds this node's current report for the master.
-pub fn build_member_report(engine: &Engine) -> MemberReport {
+pub fn build_member_report(engine: &Engine) -> MemberProgressReport {
     let state = engine.applied.state();
     let (floor, metrics) = (state.chain.floor_index.max(1), engine.history_thread.metrics());
     let history_from = engine.history.contiguous_start_at_or_above(floor);
     let log_stalls = engine.metrics.log_stalls.active_for().is_some();
-    MemberReport {
+    MemberProgressReport {
         term: 0,
         applied: state.applied,
         published: engine.published.revision(),
@@ -82,13 +82,13 @@ pub fn report_after_each_apply(engine: &Arc<Engine>) {
 
 /// On the leader, periodically sends each member's durable history range to all members and to the
 /// local raft thread. A log prefix is compacted only once a majority has its records.
-pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>) {
+pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThreadMessage>) {
     loop {
         if engine.role.borrow().leads {
             let histories = engine.cluster.durable_ranges(build_member_report(&engine));
             engine.cluster.broadcast_durable_ranges(&histories);
             // The send fails only if the node is stopping.
-            let _ = raft.send(ToRaft::DurableRanges(histories.0));
+            let _ = raft.send(RaftThreadMessage::DurableRanges(histories.0));
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -172,7 +172,7 @@ const TASKS: [MembershipTask; 5] = [
 
 struct MembershipReconciler {
     engine: Arc<Engine>,
-    raft: Sender<ToRaft>,
+    raft: Sender<RaftThreadMessage>,
     /// The members at the last refresh of the peer connections.
     members: Vec<(u32, Member)>,
     /// The revision of the `nodes` section at the last refresh of the peer connections.
@@ -182,7 +182,7 @@ struct MembershipReconciler {
 }
 
 /// Runs the membership loop until the node stops.
-pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<ToRaft>) {
+pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMessage>) {
     let mut changes = engine.applied.watch_cluster_changes();
     let (mut role, mut published) = (engine.role.clone(), engine.published.subscribe());
     let mut reconciler = MembershipReconciler {
@@ -225,7 +225,7 @@ impl MembershipReconciler {
             .cluster
             .set_key_number(u64::from(engine.keys.key_number_if_present(&state.shared_key)));
         engine.cluster.send_report(|| build_member_report(engine));
-        engine.cluster.open_snapshots.close_unused(snapshot_source::IDLE_TIMEOUT);
+        engine.cluster.open_snapshots.close_unused(open_snapshot_files::IDLE_TIMEOUT);
         self.candidacy.update_and_maybe_transfer(engine, &state, &self.raft);
         self.balancer.transfer_leadership_if_due(engine, &state);
         self.refresh_peer_connections(&state);
@@ -320,7 +320,12 @@ impl LeaderEligibility {
     /// this node leads only if no member that joined earlier can. A node without its index of
     /// recent records (hot index) cannot look up the newest jobs, so it leads only if there would
     /// otherwise be no master.
-    fn update_and_maybe_transfer(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
+    fn update_and_maybe_transfer(
+        &mut self,
+        engine: &Engine,
+        state: &State,
+        raft: &Sender<RaftThreadMessage>,
+    ) {
         let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
         if engine.role.borrow().leader.is_some() {
             self.master_seen_at = Instant::now();
@@ -332,13 +337,13 @@ impl LeaderEligibility {
         let priority = raft_priority(state, own);
         if priority != self.priority {
             self.priority = priority;
-            let _ = raft.send(ToRaft::Priority(priority));
+            let _ = raft.send(RaftThreadMessage::Priority(priority));
         }
         if able != self.electable {
             self.electable = able;
             tracing::info!(electable = able, "whether this node may lead");
             // The send fails only if the node is stopping.
-            let _ = raft.send(ToRaft::Electable(able));
+            let _ = raft.send(RaftThreadMessage::Electable(able));
         }
         // Rate-limit the attempts, because a leadership transfer blocks all proposals and the
         // successor may fail to take over.
@@ -474,7 +479,7 @@ fn next_membership_step(
 }
 
 /// Whether a learner is configured as a voter and has caught up enough to be promoted.
-fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberReport) -> bool {
+fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberProgressReport) -> bool {
     let role = state.config.redacted_value(&State::node_path(node).child("role"));
     let wanted = role.as_ref().and_then(Value::as_str) == Some("voter");
     wanted && !member.voter && !member.joining && is_caught_up_with_full_history(state, report)
@@ -498,7 +503,7 @@ pub async fn poll_member_facts(engine: Arc<Engine>) {
         }
         engine.members_facts.store(Arc::new(facts));
         engine.cluster.clocks.log_changed_warnings(&engine.applied.state());
-        crate::background::node_notices::report_clock_status(&engine).await;
+        crate::background::clock_and_edit_notices::report_clock_status(&engine).await;
         tokio::select! {
             () = wait_for_next_poll(&engine) => {}
             () = engine.stop.cancelled() => return,
@@ -621,7 +626,7 @@ mod tests {
             joining: false,
             since: 3,
         };
-        let caught_up = MemberReport {
+        let caught_up = MemberProgressReport {
             applied: 4_500,
             history_from: 10,
             history_to: 3_990,
@@ -629,9 +634,9 @@ mod tests {
         };
         assert!(is_promotable(&state, 12, &member, &caught_up));
         for lacks in [
-            MemberReport { applied: 3_000, ..caught_up },
-            MemberReport { history_from: 11, ..caught_up },
-            MemberReport { history_to: 100, ..caught_up },
+            MemberProgressReport { applied: 3_000, ..caught_up },
+            MemberProgressReport { history_from: 11, ..caught_up },
+            MemberProgressReport { history_to: 100, ..caught_up },
         ] {
             assert!(!is_promotable(&state, 12, &member, &lacks), "{lacks:?}");
         }

@@ -12,7 +12,7 @@ use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::exit_fatally;
-use crate::state::raft_thread::ToRaft;
+use crate::state::raft_thread::RaftThreadMessage;
 use bytes::Bytes;
 use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -81,7 +81,7 @@ impl SnapshotInstallError {
 pub async fn fetch_snapshots(
     cluster: Arc<ClusterHandle>,
     data: PathBuf,
-    raft: Sender<ToRaft>,
+    raft: Sender<RaftThreadMessage>,
     stop: CancellationToken,
 ) {
     let mut stall = SnapshotDownloadStall::default();
@@ -98,7 +98,7 @@ pub async fn fetch_snapshots(
                 tracing::info!(index = position.index, "a snapshot is here");
                 cluster.snapshot_offers.clear(position);
                 // The send fails only if the node is stopping.
-                let _ = raft.send(ToRaft::Fetched { position, state: Box::new(state) });
+                let _ = raft.send(RaftThreadMessage::Fetched { position, state: Box::new(state) });
                 continue;
             }
             Err(SnapshotInstallError::Superseded) => continue,
@@ -121,7 +121,7 @@ pub async fn fetch_snapshots(
                     _ => {
                         stall = SnapshotDownloadStall::default();
                         cluster.snapshot_offers.clear(position);
-                        let _ = raft.send(ToRaft::SnapshotMissing(position));
+                        let _ = raft.send(RaftThreadMessage::SnapshotMissing(position));
                         continue;
                     }
                 }

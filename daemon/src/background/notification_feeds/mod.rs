@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tiebeam_core::feed_cursor::{FeedCursorMoved, SECTION};
+use tiebeam_core::feed_cursor::{AdvanceFeedCursorProposal, SECTION};
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_proto::report;
 use tokio_util::task::AbortOnDropHandle;
@@ -65,7 +65,7 @@ pub async fn run_feeds(engine: Arc<Engine>) {
         }
         if cursor_saved_at.elapsed() >= CURSOR_EVERY {
             cursor_saved_at = Instant::now();
-            let all = running.iter().map(|(feed, one)| FeedCursorMoved {
+            let all = running.iter().map(|(feed, one)| AdvanceFeedCursorProposal {
                 feed: feed.clone(),
                 cursor: one.sent.load(Relaxed),
             });

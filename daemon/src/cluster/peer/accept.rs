@@ -7,7 +7,7 @@
 use super::cert_verifier::{PeerCertRejection, PeerCertVerifier};
 use super::connection_state::PeerLink;
 use super::io_thread::RuntimeMovableTcpStream;
-use super::wire_format::{self, ConnectionPurpose, Greeting, GreetingError};
+use super::wire_format::{self, ConnectionPurpose, PeerConnectionPreamble, PeerPreambleError};
 use super::{PeersInner, dial, frame_stream, request_transport};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ enum PeerAcceptError {
     Greeting {
         node: u32,
         #[source]
-        source: GreetingError,
+        source: PeerPreambleError,
     },
 }
 
@@ -131,11 +131,11 @@ async fn accept_handshake(
     if let Some(found) = &verified.validity_problem {
         shared.warn_cert_dates_invalid(&link, found);
     }
-    let mut greeting = [0; Greeting::BYTES];
+    let mut greeting = [0; PeerConnectionPreamble::BYTES];
     stream.read_exact(&mut greeting).await.map_err(PeerAcceptError::Greet)?;
-    let theirs = Greeting::from_bytes(greeting)
+    let theirs = PeerConnectionPreamble::from_bytes(greeting)
         .map_err(|source| PeerAcceptError::Greeting { node, source })?;
-    let mine = Greeting { format: wire_format::FORMAT, ..theirs };
+    let mine = PeerConnectionPreamble { format: wire_format::FORMAT, ..theirs };
     stream.write_all(&mine.to_bytes()).await.map_err(PeerAcceptError::Greet)?;
     stream.flush().await.map_err(PeerAcceptError::Greet)?;
     link.set_wire_format(theirs.format);

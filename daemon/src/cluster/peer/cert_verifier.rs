@@ -9,7 +9,7 @@
 use super::connection_state::is_same_key;
 use super::tls::PeerTlsMaterial;
 use super::{PeerDirectory, PeersInner};
-use crate::local::certificate::{CertError, CertSubjectIdentity, CertSummary};
+use crate::local::cert_parsing::{CertError, CertSubjectIdentity, CertSummary};
 use crate::local::node_cert_checks;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

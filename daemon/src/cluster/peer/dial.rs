@@ -7,7 +7,7 @@
 use super::PeersInner;
 use super::cert_verifier::PeerCertVerifier;
 use super::connection_state::PeerLink;
-use super::wire_format::{self, ConnectionPurpose, Greeting, GreetingError};
+use super::wire_format::{self, ConnectionPurpose, PeerConnectionPreamble, PeerPreambleError};
 use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
 use std::io;
@@ -57,7 +57,7 @@ pub enum DialError {
     Greeting {
         address: String,
         #[source]
-        source: GreetingError,
+        source: PeerPreambleError,
     },
     #[error("the node has no address")]
     NoAddress,
@@ -155,12 +155,12 @@ async fn exchange_greetings(
     address: &str,
 ) -> Result<(), DialError> {
     let refused = |source| DialError::Refused { address: address.to_owned(), source };
-    let mine = Greeting { purpose, format: wire_format::FORMAT };
+    let mine = PeerConnectionPreamble { purpose, format: wire_format::FORMAT };
     stream.write_all(&mine.to_bytes()).await.map_err(refused)?;
     stream.flush().await.map_err(refused)?;
-    let mut answer = [0; Greeting::BYTES];
+    let mut answer = [0; PeerConnectionPreamble::BYTES];
     stream.read_exact(&mut answer).await.map_err(refused)?;
-    let theirs = Greeting::from_bytes(answer)
+    let theirs = PeerConnectionPreamble::from_bytes(answer)
         .map_err(|source| DialError::Greeting { address: address.to_owned(), source })?;
     link.set_wire_format(theirs.format);
     Ok(())

@@ -16,12 +16,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A running lookup and the address that it resolves.
-type PendingLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
+type PendingDnsLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
 
 /// Resolves and caches the address of one member.
 #[derive(Debug, Default)]
 pub struct PeerDnsResolver {
-    pending: tokio::sync::Mutex<Option<PendingLookup>>,
+    pending: tokio::sync::Mutex<Option<PendingDnsLookup>>,
     last_good: std::sync::Mutex<Option<(String, SocketAddr)>>,
 }
 

@@ -6,7 +6,7 @@
 //! reads no files.
 
 use super::cert_verifier::PeerCertVerifier;
-use crate::local::certificate::{self, CertError};
+use crate::local::cert_parsing::{self, CertError};
 use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwap;
 use rustls::client::Resumption;
@@ -83,15 +83,15 @@ impl PeerTlsMaterial {
         key: &Secret<String>,
         authority: &str,
     ) -> Result<PeerTlsMaterial, PeerTlsError> {
-        let chain = certificate::chain_from_pem(certificate, "cert");
+        let chain = cert_parsing::chain_from_pem(certificate, "cert");
         let chain = chain.map_err(PeerTlsError::Certificate)?;
-        let key = certificate::certified_key(key, chain).map_err(PeerTlsError::Certificate)?;
+        let key = cert_parsing::certified_key(key, chain).map_err(PeerTlsError::Certificate)?;
         let mut roots = RootCertStore::empty();
-        let authority = certificate::chain_from_pem(authority, "ca");
+        let authority = cert_parsing::chain_from_pem(authority, "ca");
         for certificate in authority.map_err(PeerTlsError::Authority)? {
             roots.add(certificate).map_err(PeerTlsError::Trust)?;
         }
-        let mut provider = certificate::crypto_provider();
+        let mut provider = cert_parsing::crypto_provider();
         // Prefer the cipher that is fastest on the target machines. AES-128 is strong enough.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,

@@ -45,7 +45,7 @@ impl ConnectionPurpose {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Greeting {
+pub struct PeerConnectionPreamble {
     pub purpose: ConnectionPurpose,
     /// The sender's format number.
     pub format: u16,
@@ -53,7 +53,7 @@ pub struct Greeting {
 
 /// A greeting that this version does not support.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum GreetingError {
+pub enum PeerPreambleError {
     /// The peer requested an unknown kind of connection. The value is the byte that names the kind.
     #[error("it wants a connection of kind {0}, which this version does not have")]
     Purpose(u8),
@@ -62,12 +62,12 @@ pub enum GreetingError {
     Version(u8),
 }
 
-impl Greeting {
+impl PeerConnectionPreamble {
     /// The length of an encoded greeting, in bytes.
     pub const BYTES: usize = 4;
 
     /// Encodes the greeting.
-    pub fn to_bytes(self) -> [u8; Greeting::BYTES] {
+    pub fn to_bytes(self) -> [u8; PeerConnectionPreamble::BYTES] {
         let [high, low] = self.format.to_be_bytes();
         [self.purpose.greeting_byte(), VERSION, high, low]
     }
@@ -75,19 +75,21 @@ impl Greeting {
     /// Decodes the peer's greeting.
     ///
     /// # Errors
-    /// [`GreetingError`]. The version is checked first, because it determines the meaning of the
-    /// other bytes.
-    pub fn from_bytes(bytes: [u8; Greeting::BYTES]) -> Result<Greeting, GreetingError> {
+    /// [`PeerPreambleError`]. The version is checked first, because it determines the meaning of
+    /// the other bytes.
+    pub fn from_bytes(
+        bytes: [u8; PeerConnectionPreamble::BYTES],
+    ) -> Result<PeerConnectionPreamble, PeerPreambleError> {
         let [letter, version, high, low] = bytes;
         if version != VERSION {
-            return Err(GreetingError::Version(version));
+            return Err(PeerPreambleError::Version(version));
         }
         let purpose = match letter {
             b'R' => ConnectionPurpose::Stream,
             b'H' => ConnectionPurpose::Requests,
-            other => return Err(GreetingError::Purpose(other)),
+            other => return Err(PeerPreambleError::Purpose(other)),
         };
-        Ok(Greeting { purpose, format: u16::from_be_bytes([high, low]) })
+        Ok(PeerConnectionPreamble { purpose, format: u16::from_be_bytes([high, low]) })
     }
 }
 
@@ -110,12 +112,21 @@ mod tests {
     #[test]
     fn greetings_and_headers_round_trip() {
         for purpose in [ConnectionPurpose::Stream, ConnectionPurpose::Requests] {
-            let greeting = Greeting { purpose, format: 0x1234 };
-            assert_eq!(Greeting::from_bytes(greeting.to_bytes()), Ok(greeting));
+            let greeting = PeerConnectionPreamble { purpose, format: 0x1234 };
+            assert_eq!(PeerConnectionPreamble::from_bytes(greeting.to_bytes()), Ok(greeting));
         }
-        assert_eq!(Greeting::from_bytes(*b"R\x01\x00\x07").map(|read| read.format), Ok(7));
-        assert_eq!(Greeting::from_bytes(*b"X\x01\x00\x01"), Err(GreetingError::Purpose(b'X')));
-        assert_eq!(Greeting::from_bytes(*b"X\x02\x00\x01"), Err(GreetingError::Version(2)));
+        assert_eq!(
+            PeerConnectionPreamble::from_bytes(*b"R\x01\x00\x07").map(|read| read.format),
+            Ok(7)
+        );
+        assert_eq!(
+            PeerConnectionPreamble::from_bytes(*b"X\x01\x00\x01"),
+            Err(PeerPreambleError::Purpose(b'X'))
+        );
+        assert_eq!(
+            PeerConnectionPreamble::from_bytes(*b"X\x02\x00\x01"),
+            Err(PeerPreambleError::Version(2))
+        );
         assert_eq!(encode_header(9, 258), [0, 0, 1, 2, 9]);
         assert_eq!(decode_header(&[0, 0, 1, 2, 9, 77]), Some((258, 9)));
         assert_eq!(decode_header(&[0, 0, 1, 2]), None);

@@ -59,7 +59,7 @@ pub struct Settings {
 #[serde(deny_unknown_fields, default)]
 pub struct RpcSettings {
     /// Whether a follower redirects or forwards calls that are meant for the master.
-    pub on_follower: OnFollower,
+    pub on_follower: FollowerCallPolicy,
     /// Origins from which a browser may call.
     pub origins: Vec<String>,
     /// Allowed values of the `Host` header, in addition to the members' own names.
@@ -69,7 +69,7 @@ pub struct RpcSettings {
 /// Value of `rpc.on_follower`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum OnFollower {
+pub enum FollowerCallPolicy {
     /// Answer `302` with the master's address.
     #[default]
     Redirect,

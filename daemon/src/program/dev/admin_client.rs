@@ -62,7 +62,7 @@ impl DevClusterAdminClient {
                 .map_err(|error| DevAdminCallError::Read(path.to_owned(), error))
         };
         let authority = || DevAdminCallError::Authority(ca.to_owned());
-        let summaries = crate::local::certificate::summaries_from_pem(&read(ca)?);
+        let summaries = crate::local::cert_parsing::summaries_from_pem(&read(ca)?);
         let summaries = summaries.map_err(|_| authority())?;
         let pin = summaries.first().and_then(|one| CaPin::from_fingerprint(&one.fingerprint));
         let password = Secret::new(read(file)?);

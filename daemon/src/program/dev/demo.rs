@@ -4,7 +4,7 @@
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::node_process::DevClusterStopSignals;
 use super::simulator::{self, DeviceSimulatorProcess, SimulatedMachinesInfo};
-use super::{DevError, io_error};
+use super::{DevClusterError, io_error};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::IpAddr;
@@ -43,16 +43,16 @@ impl DevDemoEnvironment {
         cluster_directory: &Path,
         first_node: IpAddr,
         signals: &mut DevClusterStopSignals,
-    ) -> Result<DevDemoEnvironment, DevError> {
+    ) -> Result<DevDemoEnvironment, DevClusterError> {
         let directory = cluster_directory.join("demo");
-        durable_file::ensure_dir(&directory, 0o700).map_err(DevError::Write)?;
+        durable_file::ensure_dir(&directory, 0o700).map_err(DevClusterError::Write)?;
         // Store the subnet in a file and reuse it, so that the registered devices keep their
         // addresses even if `--listen` changes.
         let network_file = directory.join("network");
         let network =
             std::fs::read_to_string(&network_file).unwrap_or_else(|_| simulator_subnet(first_node));
         durable_file::replace_atomically(&network_file, network.as_bytes(), 0o600)
-            .map_err(DevError::Write)?;
+            .map_err(DevClusterError::Write)?;
         let mut simulation = None;
         if simulator::is_python_installed() {
             simulation = Some(DeviceSimulatorProcess::start_simulated_machines(
@@ -72,7 +72,7 @@ impl DevDemoEnvironment {
 
     /// Configures a node to serve firmware images, unless its settings file already has an `images`
     /// section.
-    pub fn enable_image_server(&self, id: u32, data: &Path) -> Result<(), DevError> {
+    pub fn enable_image_server(&self, id: u32, data: &Path) -> Result<(), DevClusterError> {
         let file = data.join(crate::local::settings::FILE);
         let settings = std::fs::read_to_string(&file).unwrap_or_default();
         if self.simulation.is_none() || settings.lines().any(|line| line.starts_with("images:")) {
@@ -88,16 +88,18 @@ impl DevDemoEnvironment {
 
     /// Runs the jobs that create the demo's config values and devices. Marker files keep a restart
     /// from creating them again.
-    pub async fn populate(&self, client: &DevClusterAdminClient) -> Result<(), DevError> {
+    pub async fn populate(&self, client: &DevClusterAdminClient) -> Result<(), DevClusterError> {
         let marker = self.directory.join("has-values");
         if !marker.exists() {
-            add_sample_config(client).await.map_err(DevError::Call)?;
-            durable_file::replace_atomically(&marker, b"", 0o600).map_err(DevError::Write)?;
+            add_sample_config(client).await.map_err(DevClusterError::Call)?;
+            durable_file::replace_atomically(&marker, b"", 0o600)
+                .map_err(DevClusterError::Write)?;
         }
         let marker = self.directory.join("has-machines");
         if let Some(machines) = self.machines().filter(|_| !marker.exists()) {
-            register_simulated_machines(client, machines).await.map_err(DevError::Call)?;
-            durable_file::replace_atomically(&marker, b"", 0o600).map_err(DevError::Write)?;
+            register_simulated_machines(client, machines).await.map_err(DevClusterError::Call)?;
+            durable_file::replace_atomically(&marker, b"", 0o600)
+                .map_err(DevClusterError::Write)?;
         }
         Ok(())
     }

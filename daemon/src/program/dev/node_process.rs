@@ -1,6 +1,6 @@
 //! Starts, monitors and stops the node processes of `dev`, by process id.
 
-use super::{DevError, POLL_INTERVAL, io_error};
+use super::{DevClusterError, POLL_INTERVAL, io_error};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeSet;
@@ -37,7 +37,7 @@ impl Drop for NodeProcess {
 }
 
 /// Returns a command that runs the current executable.
-pub fn tiebeamd_command() -> Result<Command, DevError> {
+pub fn tiebeamd_command() -> Result<Command, DevClusterError> {
     std::env::current_exe().map(Command::new).map_err(io_error("find this program"))
 }
 
@@ -50,7 +50,7 @@ pub struct DevClusterStopSignals {
 
 impl DevClusterStopSignals {
     /// Installs the signal handlers.
-    pub fn install() -> Result<DevClusterStopSignals, DevError> {
+    pub fn install() -> Result<DevClusterStopSignals, DevClusterError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(io_error("start a runtime"))?;
         let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt()];
@@ -65,18 +65,21 @@ impl DevClusterStopSignals {
     }
 
     /// Runs `work` to completion, unless a stop signal arrives first.
-    pub fn run_unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Result<T, DevError> {
+    pub fn run_unless_stopped<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, DevClusterError> {
         let DevClusterStopSignals { runtime, handlers: followed } = self;
         runtime.block_on(async {
             tokio::select! {
-                () = wait_for_signal(followed) => Err(DevError::Stopped),
+                () = wait_for_signal(followed) => Err(DevClusterError::Stopped),
                 done = work => Ok(done),
             }
         })
     }
 
     /// Sleeps, unless a stop signal arrives first.
-    pub fn sleep_unless_stopped(&mut self, moment: Duration) -> Result<(), DevError> {
+    pub fn sleep_unless_stopped(&mut self, moment: Duration) -> Result<(), DevClusterError> {
         self.run_unless_stopped(async { tokio::time::sleep(moment).await })
     }
 
@@ -86,7 +89,7 @@ impl DevClusterStopSignals {
         &mut self,
         command: Command,
         signal: Option<Signal>,
-    ) -> Result<(ExitStatus, bool), DevError> {
+    ) -> Result<(ExitStatus, bool), DevClusterError> {
         let DevClusterStopSignals { runtime, handlers: followed } = self;
         runtime.block_on(async {
             let mut command = tokio::process::Command::from(command);
@@ -147,11 +150,11 @@ impl NodeProcess {
         address: String,
         log: PathBuf,
         console: Option<&std::path::Path>,
-    ) -> Result<NodeProcess, DevError> {
+    ) -> Result<NodeProcess, DevClusterError> {
         if UnixStream::connect(data.join(crate::program::run::SOCKET)).is_ok() {
             // A daemon already uses this data directory. If a second one were started, the old one
             // would answer in its place, and both would write to the same log file.
-            return Err(DevError::AlreadyRunning(data));
+            return Err(DevClusterError::AlreadyRunning(data));
         }
         let mut options = std::fs::File::options();
         let file = options.write(true).create(true).truncate(true).mode(0o600).open(&log);
@@ -180,7 +183,7 @@ impl NodeProcess {
     pub fn wait_until_ready(
         &mut self,
         signals: &mut DevClusterStopSignals,
-    ) -> Result<(), DevError> {
+    ) -> Result<(), DevClusterError> {
         let until = Instant::now() + READY_WAIT;
         let socket = self.data.join(crate::program::run::SOCKET);
         while Instant::now() < until {
@@ -194,10 +197,10 @@ impl NodeProcess {
                 break;
             }
         }
-        Err(DevError::NotReady(self.log.clone()))
+        Err(DevClusterError::NotReady(self.log.clone()))
     }
 
-    fn exit_status(&mut self) -> Result<Option<ExitStatus>, DevError> {
+    fn exit_status(&mut self) -> Result<Option<ExitStatus>, DevClusterError> {
         self.child.try_wait().map_err(io_error("watch a node"))
     }
 
@@ -213,7 +216,7 @@ impl NodeProcess {
 pub fn wait_for_shutdown(
     nodes: &mut [NodeProcess],
     signals: &mut DevClusterStopSignals,
-) -> Result<ExitCode, DevError> {
+) -> Result<ExitCode, DevClusterError> {
     let mut ended = BTreeSet::new();
     while !nodes.iter().all(|node| ended.contains(&node.id) && !node.has_listening_daemon()) {
         if signals.sleep_unless_stopped(Duration::from_millis(200)).is_err() {
@@ -307,7 +310,7 @@ mod tests {
         let mut node = NodeProcess { id: 11, child, data, address: String::new(), log };
         kill(Pid::this(), Signal::SIGTERM).expect("a signal");
         let ended = node.wait_until_ready(&mut signals);
-        assert!(matches!(ended, Err(DevError::Stopped)), "{ended:?}");
+        assert!(matches!(ended, Err(DevClusterError::Stopped)), "{ended:?}");
         drop(node);
         assert!(kill(pid, None).is_err(), "it is stopped");
     }

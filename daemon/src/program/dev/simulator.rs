@@ -2,7 +2,7 @@
 //! process. The package is embedded so that an installed `tiebeamd` needs no checkout.
 
 use super::node_process::DevClusterStopSignals;
-use super::{DevError, POLL_INTERVAL, io_error};
+use super::{DevClusterError, POLL_INTERVAL, io_error};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::fs::File;
@@ -61,7 +61,7 @@ impl DeviceSimulatorProcess {
         directory: &Path,
         network: &str,
         signals: &mut DevClusterStopSignals,
-    ) -> Result<(DeviceSimulatorProcess, SimulatedMachinesInfo), DevError> {
+    ) -> Result<(DeviceSimulatorProcess, SimulatedMachinesInfo), DevClusterError> {
         extract_python_sources(&directory.join(PACKAGE))?;
         ensure_bmc_certificate(&directory.join("bmc.pem"))?;
         let description_file = directory.join("description.json");
@@ -88,7 +88,7 @@ impl DeviceSimulatorProcess {
             signals.sleep_unless_stopped(POLL_INTERVAL)?;
         }
         let log = std::fs::read_to_string(&log_file).unwrap_or_default();
-        Err(DevError::Simulator(log.lines().last().unwrap_or("no response").to_owned()))
+        Err(DevClusterError::Simulator(log.lines().last().unwrap_or("no response").to_owned()))
     }
 
     fn is_running(&mut self) -> bool {
@@ -110,8 +110,8 @@ impl Drop for DeviceSimulatorProcess {
     }
 }
 
-fn extract_python_sources(package: &Path) -> Result<(), DevError> {
-    durable_file::ensure_dir(package, 0o700).map_err(DevError::Write)?;
+fn extract_python_sources(package: &Path) -> Result<(), DevClusterError> {
+    durable_file::ensure_dir(package, 0o700).map_err(DevClusterError::Write)?;
     for (name, text) in SOURCES {
         std::fs::write(package.join(name), text).map_err(io_error("write the simulator"))?;
     }
@@ -120,12 +120,12 @@ fn extract_python_sources(package: &Path) -> Result<(), DevError> {
 
 /// Creates the simulated BMCs' TLS certificate. An existing certificate is kept, because the
 /// cluster has pinned its key.
-fn ensure_bmc_certificate(file: &Path) -> Result<(), DevError> {
+fn ensure_bmc_certificate(file: &Path) -> Result<(), DevClusterError> {
     if file.exists() {
         return Ok(());
     }
     let certified = rcgen::generate_simple_self_signed(["bmc".to_owned()])
-        .map_err(|error| DevError::Simulator(error.to_string()))?;
+        .map_err(|error| DevClusterError::Simulator(error.to_string()))?;
     let pem = certified.cert.pem() + &certified.signing_key.serialize_pem();
-    durable_file::replace_atomically(file, pem.as_bytes(), 0o600).map_err(DevError::Write)
+    durable_file::replace_atomically(file, pem.as_bytes(), 0o600).map_err(DevClusterError::Write)
 }

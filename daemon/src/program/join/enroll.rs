@@ -6,7 +6,7 @@
 
 use super::pinned_https::{self, CaPinnedPostRequest, JoinDialError};
 use crate::local::ca::{self, CaError};
-use crate::local::certificate::{CertSubjectIdentity, CertSummary, chain_from_pem};
+use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, chain_from_pem};
 use crate::local::hardening::{self, DataDirLock, HardeningError};
 use crate::local::keys::{self, NodeKeyError, NodeKeys};
 use crate::local::node_identity::{self, Identity, IdentityError};

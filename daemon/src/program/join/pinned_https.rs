@@ -5,7 +5,7 @@
 //! sent before the chain is verified. `tiebeamd join` uses the connection to join, and `tiebeamd
 //! dev` to run its setup jobs.
 
-use crate::local::certificate::{CertSummary, crypto_provider};
+use crate::local::cert_parsing::{CertSummary, crypto_provider};
 use crate::local::node_cert_checks;
 use crate::service::joining::token::CaPin;
 use bytes::Bytes;
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
     use crate::local::ca;
     use crate::local::ca::tests::{CLUSTER, NOW, Pki};
-    use crate::local::certificate::chain_from_pem;
+    use crate::local::cert_parsing::chain_from_pem;
 
     fn is_accepted(pin: &CaPin, chain: &[CertificateDer<'static>]) -> bool {
         let name = ServerName::try_from("127.0.0.99").expect("a name");

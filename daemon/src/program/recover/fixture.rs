@@ -6,8 +6,8 @@ use crate::program::offline_state::OfflineRaftStorage;
 use serde_json::json;
 use std::path::Path;
 use tiebeam_core::raft_proposal::{
-    Body, CommitJobsProposal, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader,
-    SingleEntryJobProposal, Submission,
+    Body, CommitJobsProposal, JobPlan, JobSubmission, PlannedStateWrite, Proposal,
+    RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{State, fixture};
 use tiebeam_proto::chain::Head;
@@ -39,7 +39,7 @@ pub(crate) async fn init_single_node_dir() -> ScratchFolder {
 
 /// Builds a proposal in which admin sets the config path `app/n<index>`.
 pub(crate) fn config_set_proposal(state: &State, index: u64) -> Proposal {
-    let submission = Submission { master: 12, term: 3, ..fixture::config_set_submission(state) };
+    let submission = JobSubmission { master: 12, term: 3, ..fixture::config_set_submission(state) };
     let write = PlannedStateWrite::Set { path: format!("app/n{index}"), value: json!(index) };
     let plan =
         JobPlan { error: None, writes: vec![write], ..JobPlan::unsuccessful(1, Outcome::Ok, "") };

@@ -30,7 +30,7 @@ use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
 use tiebeam_core::apply::cluster_recovery::{ClusterIncarnationCause, ClusterRecoveryParams};
-use tiebeam_core::config_tree::TreeError;
+use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
 use tiebeam_replica::LogPosition;
@@ -110,7 +110,7 @@ pub enum ClusterRecoveryError {
     Certificates(#[source] CaError),
     /// The configuration rejects the change.
     #[error("the configuration cannot be changed")]
-    Config(#[source] TreeError),
+    Config(#[source] ConfigTreeError),
     /// The history cannot be written.
     #[error("the history cannot be written")]
     History(#[source] HistoryError),
@@ -142,7 +142,7 @@ pub struct ClusterRecoveryResult {
 }
 
 /// A hook that runs between two steps. Tests use it to interrupt the recovery.
-type StepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), ClusterRecoveryError>;
+type RecoveryStepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), ClusterRecoveryError>;
 
 /// Makes this node the only member of its cluster, and raises the cluster's incarnation
 /// (generation) number.
@@ -160,7 +160,7 @@ pub fn become_only_voter(
 
 fn run_only_voter_recovery(
     options: &RecoverOnlyVoterOptions,
-    hook: StepHook<'_>,
+    hook: RecoveryStepHook<'_>,
 ) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
     let data = &options.data;
     let identity = Identity::read_for_recovery(data).map_err(ClusterRecoveryError::Identity)?;
@@ -232,7 +232,7 @@ fn finish_recovery(
     data: &Path,
     identity: Identity,
     state: State,
-    hook: StepHook<'_>,
+    hook: RecoveryStepHook<'_>,
 ) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
     identity.rewrite(data).map_err(ClusterRecoveryError::Identity)?;
     hook("recover.identity.after")?;
@@ -446,7 +446,7 @@ fn write_recovery_snapshot(
     data: &Path,
     identity: &Identity,
     state: &State,
-    hook: StepHook<'_>,
+    hook: RecoveryStepHook<'_>,
 ) -> Result<(), ClusterRecoveryError> {
     let position = LogPosition { index: state.applied, term: state.term };
     let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };

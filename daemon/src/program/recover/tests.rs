@@ -77,7 +77,7 @@ fn assert_recovered(folder: &ScratchFolder, steps: &str) {
     assert_eq!((report.problem_count, &report.gaps), (0, &Vec::new()), "{steps}: {report:?}");
     assert_eq!(report.head, chain::to_text(&state.chain.head), "{steps}");
     let certificate = ca::read_certificate(data, ca::NODE_CERTIFICATE).unwrap();
-    let summary = crate::local::certificate::summaries_from_pem(&certificate).unwrap().remove(0);
+    let summary = crate::local::cert_parsing::summaries_from_pem(&certificate).unwrap().remove(0);
     assert!(summary.sans.iter().any(|san| san.ends_with("/node/11/2")), "{:?}", summary.sans);
     assert!(
         NodeKeys::load(data).unwrap().cluster.newest_key_number() > 1,

@@ -5,7 +5,7 @@ use super::job_lifecycle::audit_job_read;
 use super::{MethodAccess, RpcMethodDeclaration, caller_name};
 use crate::background::output_replication::replicate::{self, CommandOutputReadError};
 use crate::engine::Engine;
-use crate::pipeline::{job_result, live_output};
+use crate::pipeline::{live_output, result_for_caller};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ async fn job_output(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let (record, _) =
-        job_result::visible_job_record(&engine, caller_name(&call), a.required_string(0)?)?;
+        result_for_caller::visible_job_record(&engine, caller_name(&call), a.required_string(0)?)?;
     audit_job_read(&engine, &call, &record);
     let command = find_command(&engine, &record, a.required_string(1)?)?;
     let from = match a.value_at(2) {

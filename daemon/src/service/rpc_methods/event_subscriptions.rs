@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::apply_effects::{ClusterEventBody, Event};
 use tiebeam_proto::RpcError;
-use tiebeamd_front::service_trait::{Events, RpcCallContext, RpcMethodPlacement};
+use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement, SubscriberEventStream};
 use tokio::sync::watch;
 
 pub(super) const SUBSCRIBE: RpcMethodDeclaration = RpcMethodDeclaration {
@@ -97,7 +97,7 @@ fn next_event_page(
         let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {
             return true;
         };
-        let ancestors = super::child_jobs::ancestor_ids(engine, &job);
+        let ancestors = super::parent_child_fields::ancestor_ids(engine, &job);
         ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
         filter.matches_any_job(&[job]) || filter.matches_any_job(&ancestors)
     });
@@ -127,7 +127,11 @@ impl EventWatcher {
 
 /// Streams the events after the filter's `since` cursor, or only new events if the filter has no
 /// cursor.
-fn event_stream(engine: Arc<Engine>, user: String, filter: SubscriptionFilter) -> Events {
+fn event_stream(
+    engine: Arc<Engine>,
+    user: String,
+    filter: SubscriptionFilter,
+) -> SubscriberEventStream {
     let at = initial_cursor(&engine, &filter);
     let start = (engine, user, filter, at, VecDeque::<Value>::new());
     Box::pin(stream::unfold(start, |(engine, user, filter, mut at, mut ready)| async move {
@@ -157,7 +161,7 @@ pub fn open_subscription(
     engine: Arc<Engine>,
     user: String,
     filter: &Value,
-) -> Result<Events, RpcError> {
+) -> Result<SubscriberEventStream, RpcError> {
     Ok(event_stream(engine, user, SubscriptionFilter::parse(filter)?))
 }
 

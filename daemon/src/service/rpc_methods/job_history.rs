@@ -2,7 +2,7 @@
 //! the first page. A filter such as `{stage: executed}` lists only live jobs.
 
 use super::arguments::RpcArguments;
-use super::child_jobs::add_parent_fields;
+use super::parent_child_fields::add_parent_fields;
 use super::{MethodAccess, RpcMethodDeclaration, caller_name};
 use crate::engine::Engine;
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ async fn job_history(
         // A child job has the same user as its parent and ends after the parent began. The history
         // indexes can filter by both user and time.
         let (parent, _) =
-            crate::pipeline::job_result::visible_job_record(&engine, &user, parent_id)?;
+            crate::pipeline::result_for_caller::visible_job_record(&engine, &user, parent_id)?;
         request.filter.user.get_or_insert_with(|| parent.user.to_string());
         request.filter.since = request.filter.since.max(parent.stages.submitted);
         let last = parent.stages.finished.map(|end| match parent.outcome {

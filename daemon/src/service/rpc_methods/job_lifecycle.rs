@@ -2,13 +2,13 @@
 
 use super::arguments::RpcArguments;
 use super::{
-    MethodAccess, RpcMethodDeclaration, caller_name, child_jobs, command_output,
+    MethodAccess, RpcMethodDeclaration, caller_name, command_output, parent_child_fields,
     until_revoked_or_isolated,
 };
 use crate::cluster::MemberWaitCountGuard;
 use crate::engine::Engine;
 use crate::engine::unrecorded_read_results;
-use crate::pipeline::{job_result, live_output, submit};
+use crate::pipeline::{live_output, result_for_caller, submit};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,7 +191,8 @@ async fn wait_for_committed_result(
     call: &RpcCallContext,
     record: &JobRecord,
 ) -> ResultObject {
-    let mut answer = job_result::job_result_for_user(engine, caller_name(call), record, true);
+    let mut answer =
+        result_for_caller::job_result_for_user(engine, caller_name(call), record, true);
     if record.result.result_revision.is_none() {
         return answer;
     }
@@ -200,7 +201,7 @@ async fn wait_for_committed_result(
         // not apply it in time.
         let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
         return reloaded.map_or(answer, |record| {
-            job_result::job_result_for_user(engine, caller_name(call), &record, true)
+            result_for_caller::job_result_for_user(engine, caller_name(call), &record, true)
         });
     };
     match engine.cluster.wait_committed(index).await {
@@ -233,7 +234,7 @@ fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
 /// The key distinguishes the account from a deleted account of the same name.
 fn result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
     let user = caller_name(call);
-    let created = tiebeam_core::account_identity::account_creation_revision(
+    let created = tiebeam_core::user_name_reuse::account_creation_revision(
         &engine.applied.state().config,
         user,
     );
@@ -278,7 +279,7 @@ async fn job_wait(
     if unrecorded_read_results::is_volatile_id(id) {
         return cached_volatile_result(&engine, &call, id).map(|_| json!(true));
     }
-    let (_, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    let (_, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
     if ended && is_change_committed(&engine, id) {
         return Ok(json!(true));
     }
@@ -313,7 +314,7 @@ fn job_finished(
     if unrecorded_read_results::is_volatile_id(id) {
         return cached_volatile_result(engine, call, id).map(|_| json!(true));
     }
-    let (_, ended) = job_result::visible_job_record(engine, caller_name(call), id)?;
+    let (_, ended) = result_for_caller::visible_job_record(engine, caller_name(call), id)?;
     Ok(json!(ended && is_change_committed(engine, id)))
 }
 
@@ -326,7 +327,7 @@ async fn job_result(
     if unrecorded_read_results::is_volatile_id(id) {
         return result_to_json(cached_volatile_result(&engine, &call, id)?);
     }
-    let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    let (record, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     result_to_json(match ended && is_change_committed(&engine, id) {
         true => wait_for_committed_result(&engine, &call, &record).await,
@@ -353,14 +354,15 @@ async fn job_info(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
-    let (mut record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    let (mut record, ended) =
+        result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     let ended = ended && is_change_committed(&engine, id);
     if ended && pending_change_index(&engine, id).is_some() {
         // The job's caller was already told that the change is committed. Wait until the job is
         // archived, so that the returned record also shows the change as committed.
         wait_for_archived_record(&engine, id).await;
-        record = job_result::visible_job_record(&engine, caller_name(&call), id)?.0;
+        record = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?.0;
     }
     let mut info = json!(*record);
     let state = engine.applied.state();
@@ -384,8 +386,8 @@ async fn job_info(
             info["live"] = Value::Object(live);
         }
     }
-    child_jobs::add_parent_fields(&mut info, &record);
-    let children = child_jobs::live_child_summaries(&engine, &state, id);
+    parent_child_fields::add_parent_fields(&mut info, &record);
+    let children = parent_child_fields::live_child_summaries(&engine, &state, id);
     if !children.is_empty() {
         info["parts"] = json!(children);
     }
@@ -402,7 +404,7 @@ async fn job_cancel(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
-    let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    let (record, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
     let state = engine.applied.state();
     let user = caller_name(&call);
     // An auditor may read every job's record, but may not cancel other users' jobs.
@@ -447,7 +449,7 @@ async fn job_file(
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
     let id = a.required_string(0)?;
-    let (record, ended) = job_result::visible_job_record(&engine, caller_name(&call), id)?;
+    let (record, ended) = result_for_caller::visible_job_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     if ended {
         // If the wait times out, the job's YAML file is returned without its hash chain link.

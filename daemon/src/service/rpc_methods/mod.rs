@@ -4,13 +4,13 @@
 //! here and a row to the security table in the tests. The tests fail without that second row.
 
 pub mod arguments;
-mod child_jobs;
 mod command_output;
 mod event_subscriptions;
 mod job_catalogue;
 mod job_history;
 mod job_lifecycle;
 mod login;
+mod parent_child_fields;
 mod web_console;
 
 use crate::engine::{Engine, login_validity};

@@ -86,7 +86,7 @@ impl LeaderLearnerPair {
     }
 
     /// Runs one iteration of the thread's loop.
-    fn step_thread(&mut self, work: ToRaft) {
+    fn step_thread(&mut self, work: RaftThreadMessage) {
         self.thread.handle_message(work);
         self.thread.process_ready();
     }
@@ -108,7 +108,7 @@ impl LeaderLearnerPair {
                     RaftNodeOutput::Send(messages) => {
                         for message in messages {
                             let bytes = Bytes::from(message.encode());
-                            self.step_thread(ToRaft::Message { from: LEADER, bytes });
+                            self.step_thread(RaftThreadMessage::Message { from: LEADER, bytes });
                         }
                     }
                     _ => {}
@@ -126,7 +126,7 @@ impl LeaderLearnerPair {
         let mut groups = Vec::new();
         while let Ok(work) = self.for_log.try_recv() {
             if let LogWriterMessage::Append(group) = work {
-                self.step_thread(ToRaft::Persisted(group.number));
+                self.step_thread(RaftThreadMessage::Persisted(group.number));
                 groups.push(group);
             }
         }
@@ -141,10 +141,10 @@ impl LeaderLearnerPair {
 
     /// Persists the pending writes of the thread's node and applies its committed entries.
     fn persist_and_apply(&mut self) {
-        self.step_thread(ToRaft::Electable(true));
+        self.step_thread(RaftThreadMessage::Electable(true));
         while !self.flush_log().is_empty() {}
         let applied = self.thread.node.status().commit;
-        self.step_thread(ToRaft::Applied(applied));
+        self.step_thread(RaftThreadMessage::Applied(applied));
     }
 
     /// Delivers a message from the learner to the thread's node, which must be the leader.
@@ -155,7 +155,7 @@ impl LeaderLearnerPair {
         message.term = self.thread.node.status().role.term;
         (message.index, message.reject) = (index, reject);
         let bytes = protobuf::Message::write_to_bytes(&message).unwrap();
-        self.step_thread(ToRaft::Message { from: LEARNER, bytes: bytes.into() });
+        self.step_thread(RaftThreadMessage::Message { from: LEARNER, bytes: bytes.into() });
     }
 
     /// Returns whether the thread's node is waiting for the learner to install a snapshot.
@@ -193,16 +193,16 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
 
     let other = LogPosition { index: SNAPSHOT.index - 1, ..SNAPSHOT };
     let state = || Box::new(State { applied: SNAPSHOT.index, ..State::default() });
-    pair.step_thread(ToRaft::Fetched { position: other, state: state() });
+    pair.step_thread(RaftThreadMessage::Fetched { position: other, state: state() });
     assert!(pair.flush_log().is_empty(), "another snapshot is not the one");
 
-    pair.step_thread(ToRaft::Fetched { position: mark, state: state() });
+    pair.step_thread(RaftThreadMessage::Fetched { position: mark, state: state() });
     assert!(matches!(pair.for_apply.try_recv(), Ok(ApplyThreadMessage::Install(_))));
     let groups = pair.flush_log();
     assert_eq!(groups.first().and_then(|group| group.reset), Some(SNAPSHOT), "it begins anew");
     assert!(groups.windows(2).all(|pair| pair[0].number < pair[1].number), "in order");
     // After the install, replication continues normally.
-    pair.step_thread(ToRaft::Applied(SNAPSHOT.index));
+    pair.step_thread(RaftThreadMessage::Applied(SNAPSHOT.index));
     pair.step_leader(RaftNodeInput::Tick);
     pair.step_leader(RaftNodeInput::Propose { ticket: 2, payload: "three".into() });
     for _ in 0..10 {
@@ -224,14 +224,14 @@ fn a_node_answers_its_leader_while_fetching_a_snapshot() {
             let RaftNodeOutput::Send(messages) = output else { continue };
             for message in messages {
                 let bytes = Bytes::from(message.encode());
-                pair.step_thread(ToRaft::Message { from: LEADER, bytes });
+                pair.step_thread(RaftThreadMessage::Message { from: LEADER, bytes });
             }
         }
     }
     assert!(!pair.outbox.sent.lock().unwrap().is_empty());
     // If no peer has the snapshot, the offer is dropped. The next offer is then accepted, even from
     // the same leader.
-    pair.step_thread(ToRaft::SnapshotMissing(mark));
+    pair.step_thread(RaftThreadMessage::SnapshotMissing(mark));
     assert!(pair.thread.offer.is_none());
 }
 
@@ -243,10 +243,10 @@ fn replication_resumes_after_a_member_installs_an_older_snapshot() {
     pair.drive_leader();
     pair.receive_from_learner(MessageType::MsgAppendResponse, SNAPSHOT.index, true);
     assert!(pair.is_awaiting_snapshot(), "it lacks what the log begins behind");
-    pair.step_thread(ToRaft::Unreachable(LEARNER));
+    pair.step_thread(RaftThreadMessage::Unreachable(LEARNER));
     assert!(!pair.thread.offered.is_empty(), "entries stay for it");
     let replica::RaftNodeStatus { last: mark, membership, .. } = pair.thread.node.status();
-    pair.step_thread(ToRaft::Snapshotted { position: mark, membership, record: 0 });
+    pair.step_thread(RaftThreadMessage::Snapshotted { position: mark, membership, record: 0 });
     pair.receive_from_learner(MessageType::MsgHeartbeatResponse, 0, false);
     assert!(pair.is_awaiting_snapshot(), "it is offered the newer one");
     pair.receive_from_learner(MessageType::MsgAppendResponse, SNAPSHOT.index, false);
@@ -269,12 +269,12 @@ fn new_snapshots_do_not_compact_entries_that_a_lagging_member_needs() {
     let mut pair = LeaderLearnerPair::new();
     pair.drive_leader();
     let held = DurableHistoryRange { from: 0, to: u64::MAX };
-    pair.step_thread(ToRaft::DurableRanges([(LEADER, held), (LEARNER, held)].into()));
+    pair.step_thread(RaftThreadMessage::DurableRanges([(LEADER, held), (LEARNER, held)].into()));
     for ticket in 1..=2 {
         pair.thread.node.receive_input(RaftNodeInput::Propose { ticket, payload: "one".into() });
         pair.persist_and_apply();
         let replica::RaftNodeStatus { last: mark, membership, .. } = pair.thread.node.status();
-        pair.step_thread(ToRaft::Snapshotted { position: mark, membership, record: 0 });
+        pair.step_thread(RaftThreadMessage::Snapshotted { position: mark, membership, record: 0 });
     }
     assert_eq!(pair.thread.node.status().floor, SNAPSHOT);
 }
@@ -328,7 +328,7 @@ fn an_impossible_conf_change_is_reported_as_stale() {
         let body = Body::Raise(RaiseFeatureLevel { level: 1 });
         let proposal = Arc::new(Proposal { header, body });
         let proposed = PendingProposal { payload, proposal, reply, change };
-        pair.step_thread(ToRaft::Request(LocalRaftRequest::Propose(Box::new(proposed))));
+        pair.step_thread(RaftThreadMessage::Request(LocalRaftRequest::Propose(Box::new(proposed))));
         answer.try_recv().unwrap()
     };
     let there = RaftMemberChange::AddLearner(LEARNER);

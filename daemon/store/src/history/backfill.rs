@@ -21,10 +21,12 @@
 //! node.
 
 use super::block_format::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
-use super::lookup::HistoryShared;
+use super::lookup::HistorySharedState;
 use super::record_batch::RecordBatch;
-use super::segment::{HistoryBlockLocation, HistorySegment, HistorySegmentExtent, segment_path};
 use super::segment_index_writer::sync_folder;
+use super::segment_reader::{
+    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, segment_path,
+};
 use super::segment_set::SegmentSet;
 use super::segment_writer::{list_folder, remove_if_exists};
 use super::write_queue::HistoryWriterCommand;
@@ -137,7 +139,7 @@ impl HistoryWriterHandle {
 impl FetchedGapBatches {
     fn add_batch(
         &mut self,
-        shared: &HistoryShared,
+        shared: &HistorySharedState,
         batch: &RecordBatch,
     ) -> Result<BackfillOutcome, HistoryError> {
         let Some(wanted) = self.merge_batches_and_find_gap(shared)? else {
@@ -241,7 +243,7 @@ impl FetchedGapBatches {
     /// longer needed.
     fn merge_batches_and_find_gap(
         &mut self,
-        shared: &HistoryShared,
+        shared: &HistorySharedState,
     ) -> Result<Option<MissingHistoryRange>, HistoryError> {
         loop {
             let gaps = shared.gaps(shared.floor().max(1));

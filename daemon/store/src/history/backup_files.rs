@@ -3,7 +3,7 @@
 //! This module only reads, and is safe next to a running daemon. Segments are append-only, and each
 //! file is held open, so it stays readable if it is deleted or replaced in the meantime.
 
-use super::segment::{index_path, segment_path};
+use super::segment_reader::{index_path, segment_path};
 use super::{HistoryError, segment_scan, segment_writer};
 use std::fs::File;
 use std::path::Path;

@@ -5,7 +5,7 @@
 //! unsealed block is in the hot index. A sealed segment's index file has one summary for about
 //! every 512 records. This module does no I/O, and decoding invalid bytes returns `None`.
 
-use super::index_fields::{HistoryRecordKindAndJob, IndexFields, JobId};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
 use std::collections::BTreeMap;
 use tiebeam_proto::{Kind, Outcome};
 
@@ -101,7 +101,7 @@ impl<T: Ord + Clone> DictionaryEncoder<T> {
 /// Encodes the index fields of consecutive records, starting at index `first`, as a block summary.
 pub(super) fn encode_summary<'a>(
     first: u64,
-    facts: impl ExactSizeIterator<Item = &'a IndexFields>,
+    facts: impl ExactSizeIterator<Item = &'a HistoryRecordIndexFields>,
 ) -> Vec<u8> {
     let count = facts.len() as u64;
     let (mut names, mut users) =
@@ -163,7 +163,7 @@ impl<'a> BlockSummary<'a> {
     }
 
     /// Decodes the index fields of every record, oldest first.
-    pub(super) fn decode_rows(&self) -> Option<Vec<IndexFields>> {
+    pub(super) fn decode_rows(&self) -> Option<Vec<HistoryRecordIndexFields>> {
         let mut reader = VarintReader(self.rows);
         let (mut before, mut sequence) = (0i64, 0i64);
         (0..self.count).map(|_| self.decode_row(&mut reader, &mut before, &mut sequence)).collect()
@@ -174,7 +174,7 @@ impl<'a> BlockSummary<'a> {
         reader: &mut VarintReader<'a>,
         before: &mut i64,
         sequence: &mut i64,
-    ) -> Option<IndexFields> {
+    ) -> Option<HistoryRecordIndexFields> {
         let (flags, rest) = reader.0.split_first()?;
         reader.0 = rest;
         let mut id = JobId::default();
@@ -203,7 +203,7 @@ impl<'a> BlockSummary<'a> {
         } else {
             (name, String::new())
         };
-        Some(IndexFields {
+        Some(HistoryRecordIndexFields {
             subject,
             event,
             clock_offset_us: 0,
@@ -227,7 +227,7 @@ impl<'a> BlockSummary<'a> {
 }
 
 /// Packs a record's subject type, job kind, outcome and committed flag into one byte.
-fn encode_flags(facts: &IndexFields) -> u8 {
+fn encode_flags(facts: &HistoryRecordIndexFields) -> u8 {
     let subject = match facts.subject {
         HistoryRecordKindAndJob::Job(_) => 0,
         HistoryRecordKindAndJob::Addendum(_) => 1,
@@ -257,7 +257,7 @@ mod tests {
         let mut facts = Vec::new();
         for (at, outcome) in Outcome::ALL.into_iter().enumerate() {
             let id = JobId { node: 11, sequence: u64::MAX - at as u64 * 3 };
-            facts.push(IndexFields {
+            facts.push(HistoryRecordIndexFields {
                 subject: if at == 3 {
                     HistoryRecordKindAndJob::Addendum(id)
                 } else {
@@ -273,16 +273,21 @@ mod tests {
                 ended: i64::MAX - at as i64,
                 revision: (at > 2).then_some(at as u64),
                 note: "é".repeat(at),
-                ..IndexFields::default()
+                ..HistoryRecordIndexFields::default()
             });
         }
-        facts.push(IndexFields {
+        facts.push(HistoryRecordIndexFields {
             subject: HistoryRecordKindAndJob::Audit,
-            ..IndexFields::default()
+            ..HistoryRecordIndexFields::default()
         });
-        facts
-            .push(IndexFields { subject: HistoryRecordKindAndJob::Tree, ..IndexFields::default() });
-        facts.push(IndexFields { event: "started".into(), ..IndexFields::default() });
+        facts.push(HistoryRecordIndexFields {
+            subject: HistoryRecordKindAndJob::Tree,
+            ..HistoryRecordIndexFields::default()
+        });
+        facts.push(HistoryRecordIndexFields {
+            event: "started".into(),
+            ..HistoryRecordIndexFields::default()
+        });
         let bytes = encode_summary(40, facts.iter());
         let summary = BlockSummary::parse_header(&bytes).unwrap();
         assert_eq!((summary.first, summary.count), (40, 10));
@@ -292,7 +297,10 @@ mod tests {
 
     #[test]
     fn truncated_summary_decodes_to_none() {
-        let facts = [IndexFields { name: "x".repeat(50), ..IndexFields::default() }];
+        let facts = [HistoryRecordIndexFields {
+            name: "x".repeat(50),
+            ..HistoryRecordIndexFields::default()
+        }];
         let intact = encode_summary(1, facts.iter());
         for cut in 0..intact.len() {
             let read = BlockSummary::parse_header(&intact[..cut])

@@ -13,9 +13,9 @@ use super::hot_index::{
     HistoryKeyValueIndex, HotIndexError, HotIndexRowSlot, IndexBatch, SledHotIndex, addendum_key,
     decode_shared_row, encode_shared_row, summary_key, trailing_u64, watermark_key,
 };
-use super::index_fields::{HistoryRecordKindAndJob, IndexFields};
-use super::segment::HistorySegment;
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::segment_index_writer;
+use super::segment_reader::HistorySegment;
 use super::segment_writer::HistorySegmentWriter;
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,7 +150,7 @@ impl OpenedHotIndex {
     }
 
     /// Inserts the rows of one block atomically.
-    pub(super) fn index_block<F: Borrow<IndexFields>>(
+    pub(super) fn index_block<F: Borrow<HistoryRecordIndexFields>>(
         &mut self,
         block: &RecordBlock,
         fields: &[F],
@@ -232,7 +232,7 @@ impl OpenedHotIndex {
 
 /// The positions in the hot index at which a record's index is stored: one for its job id and one
 /// for its revision, if it has them. Each position is part of a row that several records share.
-fn row_slots(fields: &IndexFields) -> impl Iterator<Item = HotIndexRowSlot> {
+fn row_slots(fields: &HistoryRecordIndexFields) -> impl Iterator<Item = HotIndexRowSlot> {
     fields
         .job_id()
         .map(HotIndexRowSlot::for_job)
@@ -246,10 +246,14 @@ fn encode_applied_watermark(hash: Hash, index: u64) -> Vec<u8> {
 }
 
 /// The index fields of each record in a block.
-pub(super) fn block_index_fields(block: &RecordBlock) -> Vec<IndexFields> {
+pub(super) fn block_index_fields(block: &RecordBlock) -> Vec<HistoryRecordIndexFields> {
     block
         .records()
-        .map(|stored| stored.canonical.map_or_else(IndexFields::default, IndexFields::from_json))
+        .map(|stored| {
+            stored
+                .canonical
+                .map_or_else(HistoryRecordIndexFields::default, HistoryRecordIndexFields::from_json)
+        })
         .collect()
 }
 

@@ -62,7 +62,7 @@ pub enum HistoryRecordKindAndJob {
 
 /// The fields of a record that searches match and listings show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct IndexFields {
+pub struct HistoryRecordIndexFields {
     pub subject: HistoryRecordKindAndJob,
     pub kind: Option<Kind>,
     pub outcome: Option<Outcome>,
@@ -90,7 +90,7 @@ pub struct IndexFields {
 }
 
 #[derive(Deserialize)]
-struct RecordFields {
+struct ParsedHistoryRecordFields {
     job: Option<String>,
     addendum: Option<String>,
     audit: Option<String>,
@@ -139,21 +139,23 @@ struct IndexedJobResultFields {
     result_revision: Option<u64>,
 }
 
-impl IndexFields {
+impl HistoryRecordIndexFields {
     /// Parses the index fields from a record's canonical JSON.
-    pub fn from_json(canonical: &[u8]) -> IndexFields {
+    pub fn from_json(canonical: &[u8]) -> HistoryRecordIndexFields {
         // Validating UTF-8 once is cheaper than letting the parser validate each string.
         let parsed =
             std::str::from_utf8(canonical).ok().and_then(|text| serde_json::from_str(text).ok());
-        parsed.map(IndexFields::from_parsed).unwrap_or_default()
+        parsed.map(HistoryRecordIndexFields::from_parsed).unwrap_or_default()
     }
 
     /// Extracts the index fields from a parsed record.
-    pub fn from_value(record: &Value) -> IndexFields {
-        RecordFields::deserialize(record).map(IndexFields::from_parsed).unwrap_or_default()
+    pub fn from_value(record: &Value) -> HistoryRecordIndexFields {
+        ParsedHistoryRecordFields::deserialize(record)
+            .map(HistoryRecordIndexFields::from_parsed)
+            .unwrap_or_default()
     }
 
-    fn from_parsed(parsed: RecordFields) -> IndexFields {
+    fn from_parsed(parsed: ParsedHistoryRecordFields) -> HistoryRecordIndexFields {
         let stages = parsed.stages.as_ref();
         let committed = stages.and_then(|stages| stages.committed);
         let time = parsed.time.unwrap_or_default();
@@ -163,7 +165,7 @@ impl IndexFields {
         nodes.extend(parsed.scheduling.map(|scheduling| scheduling.master));
         nodes.sort_unstable();
         nodes.dedup();
-        IndexFields {
+        HistoryRecordIndexFields {
             subject: match &parsed.tree {
                 Some(_) => HistoryRecordKindAndJob::Tree,
                 None => {
@@ -193,7 +195,7 @@ impl IndexFields {
 
     /// Extracts the index fields from a typed job record, so that applying a raft entry need not
     /// parse JSON.
-    pub fn from_job(record: &JobRecord) -> IndexFields {
+    pub fn from_job(record: &JobRecord) -> HistoryRecordIndexFields {
         let stages = &record.stages;
         let begun = stages.submitted.unwrap_or_default();
         let ended = stages.committed.or(stages.finished).unwrap_or(begun);
@@ -201,7 +203,7 @@ impl IndexFields {
         nodes.push(record.scheduling.master);
         nodes.sort_unstable();
         nodes.dedup();
-        IndexFields {
+        HistoryRecordIndexFields {
             subject: classify_record(Some(&record.job), None, false),
             kind: Some(record.kind),
             outcome: record.outcome,
@@ -213,7 +215,7 @@ impl IndexFields {
             ended: ended.0,
             revision: record.result.result_revision,
             note: truncate_note(record.reason.clone().unwrap_or_default()),
-            ..IndexFields::default()
+            ..HistoryRecordIndexFields::default()
         }
     }
 
@@ -250,9 +252,14 @@ impl IndexFields {
 
     /// Creates placeholder index fields for a pruned record. The record is only known to describe a
     /// read-only job that ended at or after `since_us`.
-    pub(super) fn for_pruned_record(since_us: i64) -> IndexFields {
+    pub(super) fn for_pruned_record(since_us: i64) -> HistoryRecordIndexFields {
         let kind = Some(Kind::Read);
-        IndexFields { kind, begun: since_us, ended: since_us, ..IndexFields::default() }
+        HistoryRecordIndexFields {
+            kind,
+            begun: since_us,
+            ended: since_us,
+            ..HistoryRecordIndexFields::default()
+        }
     }
 
     /// Whether this is the record of a read job. Only these records are pruned.
@@ -364,16 +371,25 @@ mod tests {
             job["reason"] = json!("é".repeat(number as usize * 3));
             let record: JobRecord = serde_json::from_value(job).unwrap();
             let canonical = tiebeam_proto::canonical::of_sorted(&record);
-            assert_eq!(IndexFields::from_job(&record), IndexFields::from_json(&canonical));
+            assert_eq!(
+                HistoryRecordIndexFields::from_job(&record),
+                HistoryRecordIndexFields::from_json(&canonical)
+            );
         }
     }
 
     #[test]
     fn any_bytes_yield_index_fields() {
-        assert_eq!(IndexFields::from_json(b"\xff"), IndexFields::default());
-        assert_eq!(IndexFields::from_json(b"{\"name\":7}").subject, HistoryRecordKindAndJob::Other);
+        assert_eq!(
+            HistoryRecordIndexFields::from_json(b"\xff"),
+            HistoryRecordIndexFields::default()
+        );
+        assert_eq!(
+            HistoryRecordIndexFields::from_json(b"{\"name\":7}").subject,
+            HistoryRecordKindAndJob::Other
+        );
         let long = format!("{{\"addendum\":\"1.2\",\"note\":\"{}\"}}", "é".repeat(100));
-        let fields = IndexFields::from_json(long.as_bytes());
+        let fields = HistoryRecordIndexFields::from_json(long.as_bytes());
         assert_eq!(
             fields.subject,
             HistoryRecordKindAndJob::Addendum(JobId { node: 1, sequence: 2 })

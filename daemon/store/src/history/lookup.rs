@@ -13,10 +13,10 @@ use super::hot_index::{
     decode_revision, decode_shared_row, trailing_u64, watermark_key,
 };
 use super::hot_indexer::OpenedHotIndex;
-use super::index_fields::{IndexFields, JobId};
+use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::read_job_pruning::ReadJobPruneBounds;
-use super::segment::HistorySegment;
 use super::segment_index::IndexSection;
+use super::segment_reader::HistorySegment;
 use super::segment_set::SegmentSet;
 use super::verify::{
     HistoryDigestChainBounds, HistoryVerifyCursor, HistoryVerifyReport, verify_with_lock,
@@ -43,7 +43,7 @@ const LINK_BYTES: usize = 100;
 /// Maximum records that one page of [`History::revision_page`] scans. Each costs a block read.
 const REVISIONS_SCANNED_MAX: usize = 2_000;
 
-pub(super) struct HistoryShared {
+pub(super) struct HistorySharedState {
     pub(super) segment_set: Arc<SegmentSet>,
     pub(super) hot: RwLock<Option<OpenedHotIndex>>,
     pub(super) queue: HistoryWriteQueue,
@@ -77,10 +77,10 @@ pub struct ChainedRecord {
 
 impl ChainedRecord {
     /// The record's index fields, which are partial for a pruned record.
-    pub fn index_fields(&self) -> IndexFields {
+    pub fn index_fields(&self) -> HistoryRecordIndexFields {
         self.canonical.as_ref().map_or_else(
-            || IndexFields::for_pruned_record(self.since_us),
-            |c| IndexFields::from_json(c),
+            || HistoryRecordIndexFields::for_pruned_record(self.since_us),
+            |c| HistoryRecordIndexFields::from_json(c),
         )
     }
 }
@@ -88,7 +88,7 @@ impl ChainedRecord {
 /// Reads the history; cheap to clone.
 #[derive(Clone)]
 pub struct History {
-    pub(super) shared: Arc<HistoryShared>,
+    pub(super) shared: Arc<HistorySharedState>,
 }
 
 /// A page of records that created revisions, newest first.
@@ -112,7 +112,7 @@ struct ChangedPathField {
 }
 
 impl History {
-    pub(super) fn new(shared: Arc<HistoryShared>) -> History {
+    pub(super) fn new(shared: Arc<HistorySharedState>) -> History {
         History { shared }
     }
 
@@ -287,8 +287,9 @@ impl History {
             }
             below = revision.checked_sub(1);
             if let Some(record) = self.record(index)? {
-                let is_recent = since
-                    .is_none_or(|since| IndexFields::from_json(&record.canonical).ended >= since.0);
+                let is_recent = since.is_none_or(|since| {
+                    HistoryRecordIndexFields::from_json(&record.canonical).ended >= since.0
+                });
                 if is_recent && path.is_none_or(|path| changes_path(&record.canonical, path)) {
                     page.records.push((revision, record));
                 }

@@ -6,13 +6,13 @@
 //! yield the same gaps. Readers and the backfill use this module.
 
 use super::HistoryError;
-use super::lookup::{History, HistoryShared};
+use super::lookup::{History, HistorySharedState};
 use super::segment_writer::HistorySegmentWriter;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
-impl HistoryShared {
+impl HistorySharedState {
     /// The hash chain head to which the history last jumped, leaving a gap. Installing a snapshot
     /// causes such a jump.
     fn last_skip_ahead_chain_head(&self) -> Option<Head> {

@@ -13,11 +13,13 @@
 
 use super::HistoryError;
 use super::block_format::{RECORD_OVERHEAD, RecordBlock, RecordBody, StoredRecord, ZSTD_LEVEL};
-use super::index_fields::IndexFields;
-use super::lookup::HistoryShared;
-use super::segment::{HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path};
+use super::index_fields::HistoryRecordIndexFields;
+use super::lookup::HistorySharedState;
 use super::segment_index::SegmentIndex;
 use super::segment_index_writer::{self, sync_folder};
+use super::segment_reader::{
+    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path,
+};
 use super::segment_set::SegmentSet;
 use super::segment_writer::remove_if_exists;
 use super::write_queue::HistoryWriterCommand;
@@ -76,7 +78,7 @@ impl ReadJobPruneBounds {
 
     pub(super) fn is_hidden(&self, record: &Archived) -> bool {
         record.link.index < self.hidden_below()
-            && IndexFields::from_json(&record.canonical).is_read_job()
+            && HistoryRecordIndexFields::from_json(&record.canonical).is_read_job()
     }
 }
 
@@ -115,7 +117,7 @@ impl HistoryWriterHandle {
 
 /// Wakes the history thread to check for work. If the thread has stopped, the work is done after
 /// the daemon restarts.
-fn wake_writer(shared: &HistoryShared) {
+fn wake_writer(shared: &HistorySharedState) {
     let _ = shared.queue.push_command(HistoryWriterCommand::Wake);
 }
 
@@ -300,8 +302,9 @@ impl PrunedBlockBuilder {
         if self.records.is_empty() {
             (self.first, self.previous) = (stored.index, stored.previous);
         }
-        let retained =
-            stored.canonical.filter(|canonical| !IndexFields::from_json(canonical).is_read_job());
+        let retained = stored
+            .canonical
+            .filter(|canonical| !HistoryRecordIndexFields::from_json(canonical).is_read_job());
         self.bytes += RECORD_OVERHEAD + retained.map_or(0, <[u8]>::len);
         let pruned_digest =
             || stored.digest.or_else(|| stored.canonical.filter(|_| digests).map(digest));

@@ -11,9 +11,9 @@
 //! record. State decides the floor, the oldest record to retain. This module only proposes one.
 
 use super::HistoryError;
-use super::lookup::{History, HistoryShared};
-use super::segment::{HistorySegment, index_path};
+use super::lookup::{History, HistorySharedState};
 use super::segment_index_writer::sync_folder;
+use super::segment_reader::{HistorySegment, index_path};
 use super::segment_set::SegmentSet;
 use super::segment_writer::{HistorySegmentWriter, remove_if_exists};
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ pub(super) fn remove_orphan_index_files(
         .try_for_each(|path| remove_if_exists(path))
 }
 
-impl HistoryShared {
+impl HistorySharedState {
     /// The retention floor: the index of the oldest record that the cluster retains.
     pub(super) fn floor(&self) -> u64 {
         self.floor.load(Relaxed)

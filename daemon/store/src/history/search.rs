@@ -10,12 +10,12 @@
 use super::HistoryError;
 use super::block_summary::BlockSummary;
 use super::hot_index::{HotIndexError, summary_key};
-use super::index_fields::{IndexFields, JobId};
+use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::lookup::History;
 use super::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
-use super::segment::HistorySegment;
 use super::segment_index::{SegmentIndex, record_runs_with_term};
 use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
+use super::segment_reader::HistorySegment;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -45,13 +45,13 @@ pub struct SearchPage {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HistorySearchIndexPage {
     /// The indexes and index fields of the records, newest first.
-    pub records: Vec<(u64, IndexFields)>,
+    pub records: Vec<(u64, HistoryRecordIndexFields)>,
     /// The record at which the next page starts, or `None` on the last page.
     pub next: Option<u64>,
 }
 
 /// The state of a backward scan through the chain.
-struct SearchScan<'a> {
+struct HistorySearchState<'a> {
     filter: &'a HistoryFilter,
     visible_to: Option<&'a str>,
     limit: usize,
@@ -62,11 +62,11 @@ struct SearchScan<'a> {
     reads_below: u64,
     /// The next record to scan.
     next: u64,
-    found: Vec<(u64, IndexFields)>,
+    found: Vec<(u64, HistoryRecordIndexFields)>,
 }
 
 /// `Break` when the search page is full or its work budget is spent.
-type Flow = ControlFlow<()>;
+type SearchControlFlow = ControlFlow<()>;
 
 impl History {
     /// Returns one page of search results. `visible_to` restricts the results to that user's own
@@ -107,7 +107,7 @@ impl History {
         newest: u64,
         limit: usize,
     ) -> Result<HistorySearchIndexPage, HistoryError> {
-        let mut walk = SearchScan {
+        let mut walk = HistorySearchState {
             filter,
             visible_to,
             limit: limit.clamp(1, PAGE_RECORDS_MAX),
@@ -127,7 +127,10 @@ impl History {
     }
 
     /// Scans only the few records that the filter's job id or revision identifies.
-    fn search_by_id(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
+    fn search_by_id(
+        &self,
+        walk: &mut HistorySearchState<'_>,
+    ) -> Result<SearchControlFlow, HistoryError> {
         let mut records = Vec::new();
         if let Some(id) = &walk.filter.job {
             records.extend(self.job_record(id)?);
@@ -138,7 +141,7 @@ impl History {
         records.sort_by_key(|record| std::cmp::Reverse(record.link.index));
         let wanted_job = walk.filter.job.as_deref().and_then(JobId::parse);
         for record in records {
-            let fields = IndexFields::from_json(&record.canonical);
+            let fields = HistoryRecordIndexFields::from_json(&record.canonical);
             if (wanted_job.is_none() || wanted_job == fields.related_job_id())
                 && walk.visit_record(record.link.index, &fields).is_break()
             {
@@ -148,7 +151,10 @@ impl History {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn search_all_records(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
+    fn search_all_records(
+        &self,
+        walk: &mut HistorySearchState<'_>,
+    ) -> Result<SearchControlFlow, HistoryError> {
         for (index, fields) in self.shared.queue.index_fields_up_to(walk.next) {
             if walk.visit_record(index, &fields).is_break() {
                 return Ok(ControlFlow::Break(()));
@@ -174,9 +180,9 @@ impl History {
 
     fn search_unsealed_segment(
         &self,
-        walk: &mut SearchScan<'_>,
+        walk: &mut HistorySearchState<'_>,
         segment: &Arc<HistorySegment>,
-    ) -> Result<Flow, HistoryError> {
+    ) -> Result<SearchControlFlow, HistoryError> {
         loop {
             let (from, to) = (summary_key(segment.first), summary_key(walk.next));
             let rows = match self
@@ -206,10 +212,10 @@ impl History {
 }
 
 fn search_sealed_segment(
-    walk: &mut SearchScan<'_>,
+    walk: &mut HistorySearchState<'_>,
     segment: &Arc<HistorySegment>,
     sealed: &SegmentIndex,
-) -> Result<Flow, HistoryError> {
+) -> Result<SearchControlFlow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
     if !walk.filter.overlaps_time_range(sealed.footer.times) || walk.next < segment.first {
         return Ok(walk.check_budget());
@@ -254,8 +260,8 @@ fn search_sealed_segment(
     Ok(ControlFlow::Continue(()))
 }
 
-impl SearchScan<'_> {
-    fn check_budget(&self) -> Flow {
+impl HistorySearchState<'_> {
+    fn check_budget(&self) -> SearchControlFlow {
         if self.budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
@@ -264,7 +270,7 @@ impl SearchScan<'_> {
         &mut self,
         bytes: &[u8],
         path: &std::path::Path,
-    ) -> Result<Flow, HistoryError> {
+    ) -> Result<SearchControlFlow, HistoryError> {
         let corrupt = || HistoryError::damaged(path, 0, "an outline of it does not read");
         let summary = BlockSummary::parse_header(bytes).ok_or_else(corrupt)?;
         self.budget = self.budget.saturating_sub(4);
@@ -289,7 +295,7 @@ impl SearchScan<'_> {
     }
 
     /// Adds the record to the page if it matches, and advances to the preceding record.
-    fn visit_record(&mut self, index: u64, fields: &IndexFields) -> Flow {
+    fn visit_record(&mut self, index: u64, fields: &HistoryRecordIndexFields) -> SearchControlFlow {
         if index > self.next {
             return ControlFlow::Continue(());
         }

@@ -2,7 +2,7 @@
 //! block summaries.
 
 use super::block_summary::BlockSummary;
-use super::index_fields::{HistoryRecordKindAndJob, IndexFields};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::search::PAGE_RECORDS_MAX;
 use super::segment_index_writer::encode_term;
 use serde_json::Value;
@@ -27,7 +27,7 @@ pub enum HistoryRecordTypeFilter {
 }
 
 impl HistoryRecordTypeFilter {
-    fn includes(self, facts: &IndexFields) -> bool {
+    fn includes(self, facts: &HistoryRecordIndexFields) -> bool {
         match (self, facts.subject) {
             (HistoryRecordTypeFilter::Listed, subject) => subject != HistoryRecordKindAndJob::Other,
             (HistoryRecordTypeFilter::Notable, HistoryRecordKindAndJob::Other) => {
@@ -195,7 +195,11 @@ fn invalid_value_error(key: &str, form: &str) -> RpcError {
 }
 
 impl HistoryFilter {
-    pub(super) fn matches(&self, facts: &IndexFields, visible_to: Option<&str>) -> bool {
+    pub(super) fn matches(
+        &self,
+        facts: &HistoryRecordIndexFields,
+        visible_to: Option<&str>,
+    ) -> bool {
         let own = |user: &str| {
             facts.user == user && facts.job_id().is_some_and(|id| id.sequence >= self.first_own_job)
         };

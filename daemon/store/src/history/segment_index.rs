@@ -14,7 +14,7 @@
 use super::HistoryError;
 use super::block_summary::VarintReader;
 use super::index_fields::JobId;
-use super::segment::HistoryBlockLocation;
+use super::segment_reader::HistoryBlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

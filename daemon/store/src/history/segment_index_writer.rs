@@ -6,11 +6,11 @@
 
 use super::HistoryError;
 use super::block_summary;
-use super::index_fields::{HistoryRecordKindAndJob, IndexFields};
-use super::segment::{HistoryBlockLocation, HistorySegment, index_path};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob};
 use super::segment_index::{
     HistoryIndexSectionSpan, IndexFooter, IndexSection, SECTIONS, SegmentIndex,
 };
+use super::segment_reader::{HistoryBlockLocation, HistorySegment, index_path};
 use crate::durable_file;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -154,7 +154,7 @@ fn write_record_group_summaries(
     put: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
 ) -> Result<(), HistoryError> {
     let file = segment.open()?;
-    let mut run: Vec<IndexFields> = Vec::with_capacity(RUN_RECORDS);
+    let mut run: Vec<HistoryRecordIndexFields> = Vec::with_capacity(RUN_RECORDS);
     let mut first = segment.first;
     for (at, location) in locations.iter().enumerate() {
         if stop.load(Ordering::Relaxed) {
@@ -176,9 +176,11 @@ fn write_record_group_summaries(
 impl HistorySegmentIndexBuilder {
     /// Extracts a record's index fields and counts read jobs. A pruned record gets the time of the
     /// preceding record.
-    fn extract_fields(&mut self, canonical: Option<&[u8]>) -> IndexFields {
-        let fields = canonical
-            .map_or_else(|| IndexFields::for_pruned_record(self.newest_us), IndexFields::from_json);
+    fn extract_fields(&mut self, canonical: Option<&[u8]>) -> HistoryRecordIndexFields {
+        let fields = canonical.map_or_else(
+            || HistoryRecordIndexFields::for_pruned_record(self.newest_us),
+            HistoryRecordIndexFields::from_json,
+        );
         if fields.ended > 0 {
             self.newest_us = fields.ended;
         }
@@ -187,7 +189,7 @@ impl HistorySegmentIndexBuilder {
     }
 
     /// Indexes a run of consecutive records and returns the run's encoded summary.
-    fn index_record_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
+    fn index_record_run(&mut self, first: u64, run: &[HistoryRecordIndexFields]) -> Vec<u8> {
         for (index, fields) in (first..).zip(run) {
             match fields.subject {
                 HistoryRecordKindAndJob::Job(id) => self.jobs.push((id.node, id.sequence, index)),
@@ -284,7 +286,7 @@ fn encode_job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
 }
 
 /// The search terms of a record. Each term is a letter for the field, followed by the value.
-fn search_terms(fields: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
+fn search_terms(fields: &HistoryRecordIndexFields) -> impl Iterator<Item = Vec<u8>> {
     let text =
         |field: u8, text: &str| (!text.is_empty()).then(|| encode_term(field, text.as_bytes()));
     let outcome = fields.outcome.map(|outcome| encode_term(b'o', outcome.name().as_bytes()));

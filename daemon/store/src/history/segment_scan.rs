@@ -7,7 +7,7 @@
 
 use super::HistoryError;
 use super::block_format::{BlockHeader, FORMATS, HEADER_BYTES, MAGIC, RecordBlock};
-use super::segment::HistoryBlockLocation;
+use super::segment_reader::HistoryBlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;

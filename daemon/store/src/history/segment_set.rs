@@ -6,7 +6,7 @@
 
 use super::HistoryError;
 use super::block_format::RecordBlock;
-use super::segment::HistorySegment;
+use super::segment_reader::HistorySegment;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};

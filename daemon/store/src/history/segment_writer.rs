@@ -11,11 +11,11 @@
 use super::HistoryError;
 use super::block_format::{RecordBlock, ZSTD_LEVEL};
 use super::retention;
-use super::segment::{
-    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path, segment_path,
-};
 use super::segment_index::SegmentIndex;
 use super::segment_index_writer::sync_folder;
+use super::segment_reader::{
+    HistoryBlockLocation, HistorySegment, HistorySegmentExtent, index_path, segment_path,
+};
 use super::segment_scan;
 use super::segment_set::SegmentSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -5,8 +5,8 @@
 //! with the next segment. Unreadable records do not count as verified.
 
 use super::block_format::{RecordBlock, StoredRecord};
-use super::segment::{HistorySegment, HistorySegmentExtent, index_path, segment_path};
 use super::segment_index::SegmentIndex;
+use super::segment_reader::{HistorySegment, HistorySegmentExtent, index_path, segment_path};
 use super::segment_scan;
 use super::{HistoryError, segment_writer};
 use serde::Serialize;

@@ -5,7 +5,7 @@
 //! faster than the disk blocks. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
-use super::index_fields::{HistoryRecordKindAndJob, IndexFields, JobId};
+use super::index_fields::{HistoryRecordIndexFields, HistoryRecordKindAndJob, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -23,17 +23,17 @@ const PENDING_BYTES_MAX: usize = 32 << 20;
 const LINGER: Duration = Duration::from_millis(20);
 
 /// A callback that runs after a sync and receives the index of the last durable record.
-pub(super) type SyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
+pub(super) type HistorySyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
 
 /// A command for the history thread.
 pub(super) enum HistoryWriterCommand {
     /// Runs the callback once all records up to this index are durable.
-    SyncTo(u64, SyncCallback),
+    SyncTo(u64, HistorySyncCallback),
     /// Stores a named progress marker (watermark) in the hot index.
     SetWatermark(String, u64),
     /// Skips the history ahead, so that the next record follows this hash chain head. Then runs the
     /// callback.
-    SkipTo(Head, SyncCallback),
+    SkipTo(Head, HistorySyncCallback),
     /// Removes the segments that lie entirely below this record.
     DropBelow(u64),
     /// Wakes the thread to check for work, for example after the sealing thread has finished.
@@ -44,7 +44,7 @@ pub(super) enum HistoryWriterCommand {
 #[derive(Clone)]
 pub(super) struct PendingRecord {
     pub(super) record: Archived,
-    pub(super) fields: Arc<IndexFields>,
+    pub(super) fields: Arc<HistoryRecordIndexFields>,
 }
 
 #[derive(Default)]
@@ -89,7 +89,7 @@ impl HistoryWriteQueue {
     pub(super) fn push_record(
         &self,
         record: Archived,
-        fields: IndexFields,
+        fields: HistoryRecordIndexFields,
     ) -> Result<(), HistoryError> {
         let fields = Arc::new(fields);
         let mut inner = self.lock();
@@ -213,7 +213,10 @@ impl HistoryWriteQueue {
     }
 
     /// The index fields of all queued records up to `last`, newest first.
-    pub(super) fn index_fields_up_to(&self, last: u64) -> Vec<(u64, Arc<IndexFields>)> {
+    pub(super) fn index_fields_up_to(
+        &self,
+        last: u64,
+    ) -> Vec<(u64, Arc<HistoryRecordIndexFields>)> {
         let inner = self.lock();
         let range = inner.pending.range(..=last).rev();
         range.map(|(index, pending)| (*index, Arc::clone(&pending.fields))).collect()

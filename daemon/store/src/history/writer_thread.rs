@@ -12,13 +12,13 @@ use super::backfill::FetchedGapBatches;
 use super::block_format::RecordBlock;
 use super::hot_index::{HotIndexError, IndexBatch, drop_failed_index, watermark_key};
 use super::hot_indexer::{self, OpenedHotIndex};
-use super::index_fields::IndexFields;
-use super::lookup::{History, HistoryShared};
+use super::index_fields::HistoryRecordIndexFields;
+use super::lookup::{History, HistorySharedState};
 use super::read_job_pruning::{self, ReadJobPruneBounds};
-use super::segment::HistorySegment;
+use super::segment_reader::HistorySegment;
 use super::segment_writer::{HistoryOpenReport, HistorySegmentWriter, RecordToAppend};
 use super::write_queue::{
-    HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWork, SyncCallback,
+    HistorySyncCallback, HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWork,
 };
 use super::{HistoryError, HistoryOptions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -100,7 +100,7 @@ pub struct RunningHistory {
 /// Sends records and commands to the history thread.
 #[derive(Clone)]
 pub struct HistoryWriterHandle {
-    pub(super) shared: Arc<HistoryShared>,
+    pub(super) shared: Arc<HistorySharedState>,
 }
 
 impl RunningHistory {
@@ -120,7 +120,7 @@ impl RunningHistory {
         opened.index_rebuilt = hot.as_ref().and_then(|hot| hot.rebuild_reason.clone());
         let index_tried = hot.is_none().then(Instant::now);
         let skipped = segments.head.filter(|_| opened.missing.is_some());
-        let shared = Arc::new(HistoryShared {
+        let shared = Arc::new(HistorySharedState {
             backfill: Mutex::new(FetchedGapBatches::load_saved_batches(
                 &segments.segment_set,
                 options.segment_bytes,
@@ -183,7 +183,7 @@ impl HistoryWriterHandle {
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread has ended.
     pub fn archive(&self, record: Archived) -> Result<(), HistoryError> {
-        let fields = IndexFields::from_json(&record.canonical);
+        let fields = HistoryRecordIndexFields::from_json(&record.canonical);
         self.shared.queue.push_record(record, fields)
     }
 
@@ -193,7 +193,7 @@ impl HistoryWriterHandle {
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread has ended.
     pub fn archive_job(&self, record: Archived, job: &JobRecord) -> Result<(), HistoryError> {
-        self.shared.queue.push_record(record, IndexFields::from_job(job))
+        self.shared.queue.push_record(record, HistoryRecordIndexFields::from_job(job))
     }
 
     /// Blocks until all records up to `index` are durable, and returns the last durable index. Also
@@ -221,7 +221,7 @@ impl HistoryWriterHandle {
     pub fn skip_to(&self, head: Head) -> Result<(), HistoryError> {
         self.sync_to(self.shared.newest_index().unwrap_or(0))?;
         let (sender, receiver) = mpsc::sync_channel(1);
-        let then: SyncCallback = Box::new(move |result| drop(sender.send(result)));
+        let then: HistorySyncCallback = Box::new(move |result| drop(sender.send(result)));
         if let Err((_, error)) =
             self.shared.queue.push_command(HistoryWriterCommand::SkipTo(head, then))
         {
@@ -232,7 +232,7 @@ impl HistoryWriterHandle {
     }
 
     /// Calls `then` on the history thread once all records up to `index` are durable.
-    pub fn on_synced(&self, index: u64, then: SyncCallback) {
+    pub fn on_synced(&self, index: u64, then: HistorySyncCallback) {
         if let Err((HistoryWriterCommand::SyncTo(_, then), error)) =
             self.shared.queue.push_command(HistoryWriterCommand::SyncTo(index, then))
         {
@@ -281,13 +281,13 @@ enum HistorySegmentTaskKind {
 }
 
 /// A record index, and the callback to run once that record is durable.
-type Waiter = (u64, SyncCallback);
+type HistorySyncWaiter = (u64, HistorySyncCallback);
 
 struct HistoryWriter {
-    shared: Arc<HistoryShared>,
+    shared: Arc<HistorySharedState>,
     segments: HistorySegmentWriter,
     index_folder: PathBuf,
-    waiters: Vec<Waiter>,
+    waiters: Vec<HistorySyncWaiter>,
     /// The thread that seals or prunes a segment. At most one runs at a time.
     sealing: Option<JoinHandle<(HistorySegmentTaskKind, Result<(), HistoryError>)>>,
     /// The sealing and pruning tasks that failed, each with the index of its segment's first
@@ -419,7 +419,7 @@ impl HistoryWriter {
     fn append(
         &mut self,
         entries: &[RecordToAppend],
-        fields: &[Arc<super::IndexFields>],
+        fields: &[Arc<super::HistoryRecordIndexFields>],
     ) -> Result<(), HistoryError> {
         let before = self.segments.open_segment_size();
         let block = self.append_retrying_on_full_disk(entries)?;
@@ -512,7 +512,8 @@ impl HistoryWriter {
             metrics.durable.store(written, Relaxed);
         }
         let waiters = std::mem::take(&mut self.waiters).into_iter();
-        let (due, later): (Vec<Waiter>, _) = waiters.partition(|(index, _)| *index <= written);
+        let (due, later): (Vec<HistorySyncWaiter>, _) =
+            waiters.partition(|(index, _)| *index <= written);
         self.waiters = later;
         due.into_iter().for_each(|(_, then)| then(Ok(written)));
         Ok(())
@@ -564,15 +565,15 @@ fn index_or_disabled(
 /// Commands, grouped by purpose.
 #[derive(Default)]
 struct GroupedHistoryWriterCommands {
-    waiters: Vec<Waiter>,
+    waiters: Vec<HistorySyncWaiter>,
     marks: Vec<(String, u64)>,
-    skips: Vec<(Head, SyncCallback)>,
+    skips: Vec<(Head, HistorySyncCallback)>,
     drop_below: u64,
 }
 
 impl GroupedHistoryWriterCommands {
     /// The callbacks of all `SyncTo` and `SkipTo` commands, which wait for a result.
-    fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+    fn into_waiters(self) -> impl Iterator<Item = HistorySyncWaiter> {
         let skips = self.skips.into_iter().map(|(head, then)| (head.index, then));
         self.waiters.into_iter().chain(skips)
     }
@@ -594,7 +595,7 @@ fn group_commands_by_kind(commands: Vec<HistoryWriterCommand>) -> GroupedHistory
     grouped
 }
 
-impl HistoryShared {
+impl HistorySharedState {
     /// The index of the newest queued or written record.
     pub(super) fn newest_index(&self) -> Option<u64> {
         // Read the queue before `written`. The writer updates `written` before it removes a record

@@ -8,7 +8,7 @@
 
 use super::day_directories::{create_private_dir, day_dirs, day_path};
 use super::digest_chain_file::DigestChainFileTail;
-use crate::history::{ChainedRecord, IndexFields};
+use crate::history::{ChainedRecord, HistoryRecordIndexFields};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -197,7 +197,7 @@ fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option
 }
 
 /// Formats a record's line. The line of a pruned read record has no job id.
-fn format_line(link: &ChainLink, fields: &IndexFields) -> String {
+fn format_line(link: &ChainLink, fields: &HistoryRecordIndexFields) -> String {
     let line = ChainLine {
         index: link.index,
         kind: fields.chain_line_kind().to_owned(),

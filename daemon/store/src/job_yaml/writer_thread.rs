@@ -20,13 +20,13 @@
 //! remain. A record is removed from the history only after its line is written, because the job's
 //! id for the line comes from the record.
 
-use super::bounds_file::JobFileBoundsFile;
+use super::bounds_file::JobFileRangeManifest;
 use super::day_directories::{JobFileDir, JobFileLimits, day_dirs, list_job_files, remove_day};
 use super::hash_chain_file::{HashChainFileWriter, expired_days};
 use super::render;
 use crate::history::{
-    ChainedRecord, History, HistoryError, HistoryRecordKindAndJob, HistoryWriterHandle,
-    IndexFields, JobId,
+    ChainedRecord, History, HistoryError, HistoryRecordIndexFields, HistoryRecordKindAndJob,
+    HistoryWriterHandle, JobId,
 };
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -208,7 +208,7 @@ struct JobFileWorker<'a> {
     options: JobFileWriterOptions,
     metrics: &'a JobFileMetrics,
     folder: JobFileDir,
-    bounds: JobFileBoundsFile,
+    bounds: JobFileRangeManifest,
     lines: HashChainFileWriter,
     backlog: JobFileBacklog,
     /// The newest record that has been added to the backlog.
@@ -301,7 +301,7 @@ impl<'a> JobFileWorker<'a> {
             options.handle.allow_pruning_to(lines.upto.min(reads_removed_to));
         }
         Ok(JobFileWorker {
-            bounds: JobFileBoundsFile::open(&options.folder, known),
+            bounds: JobFileRangeManifest::open(&options.folder, known),
             options,
             metrics,
             folder,
@@ -486,7 +486,10 @@ impl<'a> JobFileWorker<'a> {
         self.write_bounds()?;
         let (links, to) = self.read_links(self.reads_removed_to + 1, to)?;
         let mut removed = 0;
-        for fields in links.iter().map(ChainedRecord::index_fields).filter(IndexFields::is_read_job)
+        for fields in links
+            .iter()
+            .map(ChainedRecord::index_fields)
+            .filter(HistoryRecordIndexFields::is_read_job)
         {
             let Some(id) = fields.job_id() else { continue };
             removed += u64::from(self.folder.remove(id, Time(fields.begun).date())?);
@@ -537,9 +540,9 @@ impl<'a> JobFileWorker<'a> {
         let parsed = render::parse_record(&record.canonical);
         // A record may be nested too deeply to parse as a `Value`.
         let fields = if parsed.is_null() {
-            IndexFields::from_json(&record.canonical)
+            HistoryRecordIndexFields::from_json(&record.canonical)
         } else {
-            IndexFields::from_value(&parsed)
+            HistoryRecordIndexFields::from_value(&parsed)
         };
         match fields.subject {
             HistoryRecordKindAndJob::Job(id) => {
@@ -557,7 +560,7 @@ impl<'a> JobFileWorker<'a> {
         id: JobId,
         record: &Value,
         link: &ChainLink,
-        fields: &IndexFields,
+        fields: &HistoryRecordIndexFields,
     ) -> io::Result<()> {
         let addenda = self.options.history.job_addenda(&id.to_string()).map_err(io_error)?;
         let path = self.folder.job_path(id, Time(fields.begun).date());
@@ -572,7 +575,7 @@ impl<'a> JobFileWorker<'a> {
         let Some(record) = history.job_record(&id.to_string()).map_err(io_error)? else {
             return Ok(());
         };
-        let fields = IndexFields::from_json(&record.canonical);
+        let fields = HistoryRecordIndexFields::from_json(&record.canonical);
         if self.folder.job_path(id, Time(fields.begun).date()).exists() {
             self.write_job_file(
                 id,

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use tiebeam_core::apply_effects::{ApplyResult, ClusterEventBody, RaftApplyEffect};
 use tiebeam_core::config_path::path;
-use tiebeam_core::raft_proposal::{Body, Proposal, Submission};
+use tiebeam_core::raft_proposal::{Body, JobSubmission, Proposal};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::chain;
@@ -40,7 +40,7 @@ impl Applied<'_> {
         })
     }
 
-    fn submission(&self) -> Option<&Submission> {
+    fn submission(&self) -> Option<&JobSubmission> {
         match &self.proposal?.body {
             Body::Submit(submission) => Some(submission),
             Body::RunOnce(run) => Some(&run.submission),

@@ -11,8 +11,8 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::fixture::{self, single_node_state};
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_core::raft_proposal::{
-    Body, CancelJobProposal, JobPlan, PlannedStateWrite, Proposal, RaftProposalHeader,
-    RequiredRights, SingleEntryJobProposal, Submission,
+    Body, CancelJobProposal, JobPlan, JobSubmission, PlannedStateWrite, Proposal,
+    RaftProposalHeader, RequiredRights, SingleEntryJobProposal,
 };
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, CommandRecord, RequestFacts, Stages};
@@ -23,10 +23,10 @@ use tiebeam_replica::membership::Membership;
 use tiebeam_replica::raft_node::RaftHaltReason;
 use tiebeam_replica::{EntryKind, RaftLogEntry};
 
-fn submission(state: &State, name: &str) -> Submission {
+fn submission(state: &State, name: &str) -> JobSubmission {
     let request =
         Arc::new(RequestFacts { request_id: Some("r1".into()), ..RequestFacts::default() });
-    Submission { name: name.into(), request, ..fixture::config_set_submission(state) }
+    JobSubmission { name: name.into(), request, ..fixture::config_set_submission(state) }
 }
 
 /// A job that writes `value` to `app/x`, which is no register.

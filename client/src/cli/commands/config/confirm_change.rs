@@ -8,9 +8,9 @@ use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::OutputSettings;
+use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::prompt;
-use crate::cli::output::screen::OutputSettings;
-use crate::cli::output::screen::print_stderr;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use super::{params_without_nulls, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::screen::{OutputSettings, TextColour};
+use crate::cli::output::output_settings::{OutputSettings, TextColour};
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use crate::cli::args::job_params;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::screen::OutputSettings;
+use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use tiebeam_proto::ResultObject;
@@ -42,7 +42,7 @@ impl ConfigSetCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let given = job_params::parse_value("VALUE", &self.value)?;
         session.print_warnings(given.ambiguous_number_warnings(&[]));
-        let mut parameters = job_params::Parameters::from([("value".to_owned(), given)]);
+        let mut parameters = job_params::CliJobParamsByName::from([("value".to_owned(), given)]);
         file_placeholders::expand_file_placeholders(
             &mut parameters,
             &mut CachingArgumentFileReader::default(),

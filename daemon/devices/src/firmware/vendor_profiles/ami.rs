@@ -1,7 +1,7 @@
 //! The profile for AMI's MegaRAC, as found in Gigabyte's servers. It is based on HPE's Firmware
 //! Action Service.
 
-use super::{VendorProfile, VendorProfileRedfishInputs};
+use super::{VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use serde_json::Value;
 struct AmiVendorProfile;
 
 pub fn detect_ami_profile(
-    resources: VendorProfileRedfishInputs<'_>,
+    resources: VendorDetectionResources<'_>,
 ) -> Option<&'static dyn VendorProfile> {
     let is_ami = resources.is_made_by("Ami") || resources.has_oem_extension("AMIUpdateService");
     is_ami.then_some(&AmiVendorProfile)

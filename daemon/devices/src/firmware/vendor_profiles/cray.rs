@@ -1,21 +1,21 @@
 //! The profile for HPE Cray EX controllers. They use plain Redfish. Their image metadata is written
 //! for HPE's Firmware Action Service, which has its own names for maker and model.
 
-use super::{VendorProfile, VendorProfileRedfishInputs};
+use super::{VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
-use crate::device_config::MachineIdentity;
+use crate::device_config::HardwareIdentity;
 use crate::probe_protocol::BmcSystem;
 
-struct Cray;
+struct CrayVendorProfile;
 
 pub fn detect_cray_profile(
-    resources: VendorProfileRedfishInputs<'_>,
+    resources: VendorDetectionResources<'_>,
 ) -> Option<&'static dyn VendorProfile> {
     let maker = resources.enclosure["Manufacturer"].as_str()?;
-    (maker.starts_with("HPE") || maker.starts_with("Cray")).then_some(&Cray)
+    (maker.starts_with("HPE") || maker.starts_with("Cray")).then_some(&CrayVendorProfile)
 }
 
-impl VendorProfile for Cray {
+impl VendorProfile for CrayVendorProfile {
     fn name(&self) -> &'static str {
         "HPE Cray EX"
     }
@@ -24,14 +24,14 @@ impl VendorProfile for Cray {
     /// is "cray", and the model is that of the enclosure.
     fn add_oem_system_details(
         &self,
-        resources: VendorProfileRedfishInputs<'_>,
+        resources: VendorDetectionResources<'_>,
         system: &mut BmcSystem,
     ) {
         let model = sanitized_string(&resources.enclosure["Model"]);
-        system.alias = Some(MachineIdentity {
+        system.alias = Some(HardwareIdentity {
             maker: Some("cray".to_owned()),
             model,
-            ..MachineIdentity::default()
+            ..HardwareIdentity::default()
         });
     }
 }

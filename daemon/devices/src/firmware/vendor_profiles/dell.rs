@@ -1,7 +1,7 @@
 //! The profile for Dell's iDRAC 8, 9 and 10, based on Dell's iDRAC-Redfish-Scripting and Ansible
 //! modules.
 
-use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
+use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::FirmwareItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
@@ -21,7 +21,7 @@ enum IdracGeneration {
 pub const IDRAC_9: &dyn VendorProfile = &IdracGeneration::V9;
 
 pub fn detect_idrac_profile(
-    resources: VendorProfileRedfishInputs<'_>,
+    resources: VendorDetectionResources<'_>,
 ) -> Option<&'static dyn VendorProfile> {
     if !resources.is_made_by("Dell") && !resources.has_manufacturer_prefix("Dell") {
         return None;
@@ -51,7 +51,7 @@ impl VendorProfile for IdracGeneration {
 
     fn add_oem_system_details(
         &self,
-        resources: VendorProfileRedfishInputs<'_>,
+        resources: VendorDetectionResources<'_>,
         system: &mut BmcSystem,
     ) {
         let id = resources.system["Oem"]["Dell"]["DellSystem"]["SystemID"].as_u64();
@@ -163,7 +163,7 @@ impl VendorProfile for IdracGeneration {
         Some(task)
     }
 
-    fn job_collection_paths(&self, resources: VendorProfileRedfishInputs<'_>) -> Vec<String> {
+    fn job_collection_paths(&self, resources: VendorDetectionResources<'_>) -> Vec<String> {
         let service = sanitized_string(&resources.root["JobService"]["@odata.id"]);
         let manager = resources.manager_path();
         let below = |base: &Option<String>, name: &str| {
@@ -177,7 +177,7 @@ impl VendorProfile for IdracGeneration {
     /// iDRAC 8 clears its queue only by WS-Management.
     fn clear_queue_request(
         &self,
-        resources: VendorProfileRedfishInputs<'_>,
+        resources: VendorDetectionResources<'_>,
         force: bool,
     ) -> Option<(String, Value)> {
         let manager = resources.manager_path().filter(|_| *self != IdracGeneration::V8)?;

@@ -1,23 +1,23 @@
 //! The profile for HPE's iLO 5 and later, based on HPE's ilorest and its API reference.
 
-use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
+use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::device_selector::json_array_strings;
 use crate::firmware::bmc_inventory::FirmwareItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::{Value, json};
 
-struct Ilo;
+struct IloVendorProfile;
 
 /// Recognises iLO by its OEM extension. HPE Cray EX controllers have the same manufacturer but lack
 /// the extension.
 pub fn detect_ilo_profile(
-    resources: VendorProfileRedfishInputs<'_>,
+    resources: VendorDetectionResources<'_>,
 ) -> Option<&'static dyn VendorProfile> {
-    resources.has_oem_extension("Hpe").then_some(&Ilo)
+    resources.has_oem_extension("Hpe").then_some(&IloVendorProfile)
 }
 
-impl VendorProfile for Ilo {
+impl VendorProfile for IloVendorProfile {
     fn name(&self) -> &'static str {
         "HPE iLO"
     }

@@ -1,18 +1,18 @@
 //! The profile for Lenovo's XClarity Controller, based on its REST API guide and
 //! python-redfish-lenovo.
 
-use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
+use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use serde_json::{Value, json};
 
-struct Xcc;
+struct XccVendorProfile;
 
 pub fn detect_xcc_profile(
-    resources: VendorProfileRedfishInputs<'_>,
+    resources: VendorDetectionResources<'_>,
 ) -> Option<&'static dyn VendorProfile> {
-    resources.is_made_by("Lenovo").then_some(&Xcc)
+    resources.is_made_by("Lenovo").then_some(&XccVendorProfile)
 }
 
-impl VendorProfile for Xcc {
+impl VendorProfile for XccVendorProfile {
     fn name(&self) -> &'static str {
         "Lenovo XCC"
     }

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 /// The Redfish resources from which a BMC's vendor is detected. A resource that was not read is
 /// null.
 #[derive(Clone, Copy)]
-pub struct VendorProfileRedfishInputs<'a> {
+pub struct VendorDetectionResources<'a> {
     /// The service root.
     pub root: &'a Value,
     /// The Redfish `ComputerSystem` resource of this device.
@@ -37,7 +37,7 @@ pub struct VendorProfileRedfishInputs<'a> {
     pub enclosure: &'a Value,
 }
 
-impl VendorProfileRedfishInputs<'_> {
+impl VendorDetectionResources<'_> {
     /// Whether the service root names this vendor, or a resource has the vendor's OEM extension.
     fn is_made_by(&self, maker: &str) -> bool {
         let is_vendor = self.root["Vendor"].as_str().is_some_and(|v| v.eq_ignore_ascii_case(maker));
@@ -63,7 +63,7 @@ impl VendorProfileRedfishInputs<'_> {
 #[derive(Clone, Copy)]
 pub struct FirmwareTransferInputs<'a> {
     /// The BMC's resources.
-    pub resources: VendorProfileRedfishInputs<'a>,
+    pub resources: VendorDetectionResources<'a>,
     /// The Redfish path of the firmware component that the image updates.
     pub item_path: &'a str,
     /// The Redfish resource of the firmware component that the image updates.
@@ -88,7 +88,7 @@ pub trait VendorProfile: Sync {
     /// Adds the details from the vendor's OEM extensions to `system`.
     fn add_oem_system_details(
         &self,
-        _resources: VendorProfileRedfishInputs<'_>,
+        _resources: VendorDetectionResources<'_>,
         _system: &mut BmcSystem,
     ) {
     }
@@ -153,14 +153,14 @@ pub trait VendorProfile: Sync {
 
     /// The paths of the Redfish job collections to search once a task has disappeared. These
     /// collections still list the matching BMC job under the task's id.
-    fn job_collection_paths(&self, _resources: VendorProfileRedfishInputs<'_>) -> Vec<String> {
+    fn job_collection_paths(&self, _resources: VendorDetectionResources<'_>) -> Vec<String> {
         Vec::new()
     }
 
     /// The path and body of the Redfish action that deletes all jobs in the BMC's queue.
     fn clear_queue_request(
         &self,
-        _resources: VendorProfileRedfishInputs<'_>,
+        _resources: VendorDetectionResources<'_>,
         _force: bool,
     ) -> Option<(String, Value)> {
         None
@@ -190,7 +190,7 @@ impl VendorProfile for GenericRedfishProfile {
 }
 
 /// Detects a BMC's vendor and returns its profile.
-pub fn detect_profile(resources: VendorProfileRedfishInputs<'_>) -> &'static dyn VendorProfile {
+pub fn detect_profile(resources: VendorDetectionResources<'_>) -> &'static dyn VendorProfile {
     // Other vendors also ship AMI's firmware, so AMI is detected before those vendors.
     let tests = [
         dell::detect_idrac_profile,

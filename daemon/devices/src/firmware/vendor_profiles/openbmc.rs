@@ -1,27 +1,27 @@
 //! The profile for OpenBMC, based on bmcweb's `update_service.hpp`.
 
-use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
+use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use crate::firmware::bmc_inventory::resource_id;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::{Value, json};
 
-struct OpenBmc;
+struct OpenBmcVendorProfile;
 
-pub const PROFILE: &dyn VendorProfile = &OpenBmc;
+pub const PROFILE: &dyn VendorProfile = &OpenBmcVendorProfile;
 
 pub fn detect_openbmc_profile(
-    resources: VendorProfileRedfishInputs<'_>,
+    resources: VendorDetectionResources<'_>,
 ) -> Option<&'static dyn VendorProfile> {
     let is_bmcweb = resources.manager["Model"] == "OpenBmc"
         || resources.manager_path().is_some_and(|path| resource_id(&path) == "bmc");
-    is_bmcweb.then_some(&OpenBmc)
+    is_bmcweb.then_some(&OpenBmcVendorProfile)
 }
 
 fn is_bmc_image(item: &Value) -> bool {
     item["Description"] == "BMC image"
 }
 
-impl VendorProfile for OpenBmc {
+impl VendorProfile for OpenBmcVendorProfile {
     fn name(&self) -> &'static str {
         "OpenBMC"
     }

@@ -1,7 +1,7 @@
 //! The profile for Supermicro's X12 and later, based on its Redfish guide, bmclib and NVIDIA's
 //! libredfish.
 
-use super::{FirmwareTransferInputs, VendorProfile, VendorProfileRedfishInputs};
+use super::{FirmwareTransferInputs, VendorDetectionResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::firmware::bmc_inventory::{FirmwareItem, resource_id};
 use serde_json::{Value, json};
@@ -9,17 +9,17 @@ use serde_json::{Value, json};
 /// The id prefixes of firmware copies that the BMC lists but maintains by itself.
 const COPY_PREFIXES: [&str; 3] = ["Backup_", "Golden_", "Staging_"];
 
-struct Supermicro;
+struct SupermicroVendorProfile;
 
 pub fn detect_supermicro_profile(
-    resources: VendorProfileRedfishInputs<'_>,
+    resources: VendorDetectionResources<'_>,
 ) -> Option<&'static dyn VendorProfile> {
     let is_own =
         resources.is_made_by("Supermicro") || resources.has_manufacturer_prefix("Supermicro");
-    is_own.then_some(&Supermicro)
+    is_own.then_some(&SupermicroVendorProfile)
 }
 
-impl VendorProfile for Supermicro {
+impl VendorProfile for SupermicroVendorProfile {
     fn name(&self) -> &'static str {
         "Supermicro"
     }

@@ -5,9 +5,9 @@ const ITEMS: &str = "/redfish/v1/UpdateService/FirmwareInventory";
 
 fn with_profile<T>(
     all: &Value,
-    ask: impl FnOnce(&'static dyn VendorProfile, VendorProfileRedfishInputs<'_>) -> T,
+    ask: impl FnOnce(&'static dyn VendorProfile, VendorDetectionResources<'_>) -> T,
 ) -> T {
-    let resources = VendorProfileRedfishInputs {
+    let resources = VendorDetectionResources {
         root: &all["root"],
         system: &all["system"],
         service: &all["service"],

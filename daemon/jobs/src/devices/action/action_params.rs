@@ -5,8 +5,8 @@ use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::shared_params;
 use crate::error::check_param_range;
 use crate::node_batches::{self, RollingNodeBatchLimits};
-use tiebeam_core::device_action::{self, ActionOnDevice, JobDeviceAuthorization};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params, Principal};
+use tiebeam_core::device_action::{self, ActionOnDevice, JobPermitsAndDeviceAction};
+use tiebeam_core::job_declaration::{CallingUserAndTime, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::action_request::PowerRequest;
@@ -215,15 +215,15 @@ fn device_action_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
 pub(crate) fn action_permit_scope(
     job: &str,
     state: &State,
-    caller: Principal<'_>,
+    caller: CallingUserAndTime<'_>,
     params: &Params,
-) -> JobDeviceAuthorization {
+) -> JobPermitsAndDeviceAction {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
     // A caller without permits (delegated rights) gets no authorization here, unless the caller may
     // issue permits or the call names one device. Such a call may be a child job, which always
     // targets one device and inherits its parent job's permits.
     if !has_permit && !state.may_issue_permits(caller.user) && !is_single_device(params) {
-        return JobDeviceAuthorization::default();
+        return JobPermitsAndDeviceAction::default();
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
@@ -231,7 +231,7 @@ pub(crate) fn action_permit_scope(
     let Some((call, devices)) =
         call.zip(shared_params::selected_devices(&rights.filter_visible(registry), params).ok())
     else {
-        return JobDeviceAuthorization::default();
+        return JobPermitsAndDeviceAction::default();
     };
     let aim =
         devices.first().filter(|_| is_single_device(params)).map(|Device { entry, target }| {
@@ -242,12 +242,12 @@ pub(crate) fn action_permit_scope(
                 member: entry.node.filter(|_| call.is_disruptive()),
             }
         });
-    JobDeviceAuthorization { permits: call.covering_permits(&rights, &devices), aim, paid: None }
+    JobPermitsAndDeviceAction { permits: call.covering_permits(&rights, &devices), aim, paid: None }
 }
 
 fn check_devices_support_action(
     state: &State,
-    caller: Principal<'_>,
+    caller: CallingUserAndTime<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);

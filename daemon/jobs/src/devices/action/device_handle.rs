@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::device_action::{DeviceRequestPolicy, EXPIRED};
+use tiebeam_core::device_action::{DeviceCommandFlags, EXPIRED};
 use tiebeam_devices::action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
 use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure};
@@ -31,14 +31,14 @@ pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 /// The policy for a request to the device itself. Nothing is sent after the request's deadline. The
 /// request counts as an action on the device, so the job's first such request consumes one use of a
 /// permit.
-pub(crate) const DEVICE_POLICY: DeviceRequestPolicy =
-    DeviceRequestPolicy { expires: true, counts: true, restores: false };
+pub(crate) const DEVICE_POLICY: DeviceCommandFlags =
+    DeviceCommandFlags { expires: true, counts: true, restores: false };
 /// The policy for a request to another system, such as a workload scheduler or a ticket system.
-pub(crate) const EXTERNAL_POLICY: DeviceRequestPolicy =
-    DeviceRequestPolicy { counts: false, ..DEVICE_POLICY };
+pub(crate) const EXTERNAL_POLICY: DeviceCommandFlags =
+    DeviceCommandFlags { counts: false, ..DEVICE_POLICY };
 /// The policy for a request that reverts an earlier step of the job.
-pub(crate) const RESTORE_POLICY: DeviceRequestPolicy =
-    DeviceRequestPolicy { restores: true, ..EXTERNAL_POLICY };
+pub(crate) const RESTORE_POLICY: DeviceCommandFlags =
+    DeviceCommandFlags { restores: true, ..EXTERNAL_POLICY };
 
 /// The extent to which a request reached the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -265,7 +265,7 @@ impl<'a> DeviceActionContext<'a> {
     pub async fn send_at_most_once(
         &self,
         key: &str,
-        (step, policy): (DeviceActionRequest, DeviceRequestPolicy),
+        (step, policy): (DeviceActionRequest, DeviceCommandFlags),
         choose: impl Future<Output = Result<u32, JobError>>,
     ) -> Result<DeviceRequestResult, JobError> {
         let job = self.current_job()?;
@@ -287,7 +287,7 @@ impl<'a> DeviceActionContext<'a> {
         {
             policy
         } else {
-            DeviceRequestPolicy::default()
+            DeviceCommandFlags::default()
         };
         match self
             .run

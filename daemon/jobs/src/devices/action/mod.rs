@@ -9,8 +9,8 @@
 //! that affects a decision is therefore memoized, and the keys of memoized values and commands must
 //! stay stable across versions.
 
-mod action_output;
 pub(crate) mod action_params;
+mod action_result;
 pub(crate) mod device_handle;
 mod dry_run;
 pub(crate) mod multi_device;
@@ -25,8 +25,8 @@ pub(crate) use preconditions::restart_limit_reason;
 
 use super::{access_rights, shared_params as device_params};
 use crate::{JobError, Run};
-use action_output::DeviceActionOutput;
 use action_params::{DeviceActionKind, DeviceActionParams};
+use action_result::DeviceActionOutput;
 use device_handle::DeviceActionContext;
 use serde_json::{Value, json};
 use tiebeam_devices::registry::DeviceRegistry;

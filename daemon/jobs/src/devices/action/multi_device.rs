@@ -2,8 +2,8 @@
 //! Devices that are cluster nodes go last.
 
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
+use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::node_batches::RollingNodeBatchLimits;
-use crate::world_traits::{ChildJob, ChildJobOptions};
 use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ pub(crate) fn partition_cluster_nodes_last(
     devices.into_iter().partition(|device| rank(device).is_none())
 }
 
-struct MultiDeviceRun<'a> {
+struct MultiDeviceActionRunner<'a> {
     run: &'a Run,
     call: &'a DeviceActionParams,
     count: usize,
@@ -109,7 +109,7 @@ pub(crate) async fn run_on_many_devices(
     {
         failures_max = LARGE_RESTART_LIMIT.1;
     }
-    let mut fleet = MultiDeviceRun { run, call, count, failures_max, results: Vec::new() };
+    let mut fleet = MultiDeviceActionRunner { run, call, count, failures_max, results: Vec::new() };
     fleet
         .run_children_concurrently(
             &others,
@@ -120,7 +120,7 @@ pub(crate) async fn run_on_many_devices(
     fleet.merge_results(others.iter().chain(&members))
 }
 
-impl<'a> MultiDeviceRun<'a> {
+impl<'a> MultiDeviceActionRunner<'a> {
     async fn run_children_concurrently(
         &mut self,
         names: &'a [String],
@@ -216,7 +216,7 @@ async fn run_child_job<'a>(
     let mut params = run.params().clone();
     params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
     params.insert("devices".to_owned(), json!([name]));
-    let child = ChildJob {
+    let child = ChildJobRequest {
         job: call.job,
         params,
         key: name.to_owned(),

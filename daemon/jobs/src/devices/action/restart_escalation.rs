@@ -1,7 +1,7 @@
 //! Restarts a machine by trying increasingly forceful methods (escalation steps) until the machine
 //! is up again. Each step polls the machine, sends a restart request and watches the result.
 
-use super::action_output::DeviceActionOutput;
+use super::action_result::DeviceActionOutput;
 use super::device_handle::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, EXTERNAL_POLICY, RESTORE_POLICY,
 };
@@ -27,7 +27,7 @@ struct DeviceRestartAttempt {
 
 /// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
 /// status.
-type WatchResult = (DeviceRestartOutcome, MachineStatus, u64);
+type RestartOutcomeAndStatus = (DeviceRestartOutcome, MachineStatus, u64);
 
 struct DeviceRestartEscalation<'a> {
     machine: &'a DeviceActionContext<'a>,
@@ -191,7 +191,7 @@ impl DeviceRestartEscalation<'_> {
     async fn watch_and_restore_power(
         &mut self,
         attempt: &DeviceRestartAttempt,
-    ) -> Result<WatchResult, JobError> {
+    ) -> Result<RestartOutcomeAndStatus, JobError> {
         let machine = self.machine;
         let key = &attempt.key;
         let DeviceActionRequest::Cycle { feeds, .. } = &attempt.step else {
@@ -295,7 +295,7 @@ impl DeviceRestartAttempt {
         &self,
         machine: &DeviceActionContext<'_>,
         nth: u32,
-    ) -> Result<WatchResult, JobError> {
+    ) -> Result<RestartOutcomeAndStatus, JobError> {
         if self.sent == DeviceRequestDelivery::Complete
             && matches!(self.step, DeviceActionRequest::Cycle { .. })
         {

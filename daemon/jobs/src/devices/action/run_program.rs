@@ -1,13 +1,13 @@
 //! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
-use super::action_output::DeviceActionOutput;
+use super::action_result::DeviceActionOutput;
 use super::device_handle::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery};
 use super::preconditions;
 use crate::JobError;
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
-use tiebeam_core::device_action::DeviceRequestPolicy;
+use tiebeam_core::device_action::DeviceCommandFlags;
 use tiebeam_devices::action_request::DeviceActionRequest;
 use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
@@ -30,7 +30,7 @@ pub(super) async fn run_device_program(
     // not assume that the program has ended just because the request's deadline has passed.
     let request = (
         DeviceActionRequest::Program { program, words: BTreeMap::new() },
-        DeviceRequestPolicy { expires: false, ..DEVICE_POLICY },
+        DeviceCommandFlags { expires: false, ..DEVICE_POLICY },
     );
     let answer = machine
         .send_at_most_once("run", request, preconditions::check_before_send(machine))

@@ -1,7 +1,7 @@
 //! Sets a device's power state. Success is decided by reading the state afterwards, never by the
 //! BMC's response.
 
-use super::action_output::DeviceActionOutput;
+use super::action_result::DeviceActionOutput;
 use super::device_handle::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDelivery, RESTORE_POLICY,
     failed_check_to_job_error,
@@ -11,7 +11,7 @@ use crate::JobError;
 use serde_json::{Value, json};
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
 use tiebeam_devices::check_kind::DeviceCheck;
-use tiebeam_devices::check_result::Cell;
+use tiebeam_devices::check_result::DeviceCheckResult;
 use tiebeam_devices::probe_protocol::DeviceProbeKind;
 
 /// Maximum number of requests for one power change, because busy BMCs drop some.
@@ -106,7 +106,7 @@ async fn wait_for_power_state(
     machine: &DeviceActionContext<'_>,
     to: PowerRequest,
     wait_s: u64,
-) -> Result<(u32, Cell), JobError> {
+) -> Result<(u32, DeviceCheckResult), JobError> {
     let began_s = machine.now_s();
     loop {
         let mut report = machine.probe_once(DeviceProbeKind::Checks, &[DeviceCheck::Power]).await?;

@@ -1,10 +1,10 @@
 //! Confirms a firmware update: the machine is up again, and three polls report the same version.
 
-use super::super::evacuation;
-use super::super::inventory::FirmwareStatus;
-use super::super::poll_timer::PollTimer;
-use super::operation::FirmwareFlashState;
+use super::super::inventory::BmcSystemAndFirmware;
+use super::super::out_of_service;
+use super::super::poll_count_timeout::PollTimer;
 use super::restart;
+use super::shared_state::FirmwareFlashState;
 use crate::JobError;
 use crate::devices::action::quorum_guard;
 use tiebeam_devices::action_request::{DeviceActionRequest, PowerRequest};
@@ -14,7 +14,7 @@ use tiebeam_devices::firmware::flash_outcome::{
 };
 
 /// The running version and the BMC's last message. `None` if the machine stays powered off.
-type VersionReading = Option<(ObservedFirmwareVersion, Option<String>)>;
+type PolledFirmwareVersion = Option<(ObservedFirmwareVersion, Option<String>)>;
 
 /// Waits until the machine runs the image, and returns the version that it reports.
 pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<String, JobError> {
@@ -54,7 +54,7 @@ pub async fn wait_for_vcenter_reconnect(
     let wait = operation.start_poll_timer();
     let connected = async {
         while !wait.has_lasted_s(machine.device.entry.boot_timeout_s())
-            && !evacuation::poll_vcenter_host(machine)
+            && !out_of_service::poll_vcenter_host(machine)
                 .await?
                 .is_some_and(|host| host.is_ok_and(|host| host.is_connected))
         {
@@ -77,7 +77,7 @@ fn should_be_powered_on(operation: &FirmwareFlashState<'_>) -> bool {
 /// a new boot id proves a restart.
 async fn unconfirmed_reason(
     operation: &FirmwareFlashState<'_>,
-    polled: &FirmwareStatus,
+    polled: &BmcSystemAndFirmware,
 ) -> Result<Option<String>, JobError> {
     if should_be_powered_on(operation) && !polled.has_power_state("on") {
         return Ok(Some("its power is not on".to_owned()));
@@ -118,7 +118,7 @@ fn check_node_downtime(
 async fn poll_stable_version(
     operation: &FirmwareFlashState<'_>,
     may_power_on: bool,
-) -> Result<VersionReading, JobError> {
+) -> Result<PolledFirmwareVersion, JobError> {
     let wait = operation.start_poll_timer();
     let mut powered = operation.start_poll_timer();
     let mut downtime = operation.start_poll_timer();

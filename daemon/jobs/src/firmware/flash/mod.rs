@@ -1,27 +1,27 @@
 //! Flashes one image to one firmware target, using short BMC requests with polls between them.
 //!
 //! The steps are `preflight`, `write_image` (the BMC writes the image), `restart` (if needed) and
-//! `confirm_version`. `operation` holds the state that the steps share.
+//! `confirm_version`. `shared_state` holds the state that the steps share.
 
 mod confirm_version;
-mod operation;
 mod preflight;
 mod restart;
+mod shared_state;
 mod write_image;
 
-pub use operation::parse_update_response;
 pub use preflight::poll_full_inventory;
+pub use shared_state::parse_update_response;
 
-use super::lookups;
+use super::image_and_plan_lookup;
 use super::update_options::{self, ACT_PARAMS};
 use crate::devices::action::device_handle::{
     DeviceActionContext, DeviceRequestDelivery, GAVE_UP_KEY, RESTORE_POLICY,
 };
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
-use operation::FirmwareFlashState;
 use serde::Serialize;
 use serde_json::{Value, json};
+use shared_state::FirmwareFlashState;
 use tiebeam_devices::action_request::{BmcFirmwareUpdateRequest, DeviceActionRequest};
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -48,7 +48,7 @@ struct FirmwareWriteAttempts {
 /// The job function of `firmware_flash`.
 pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
     let (mut registry, device) = update_options::resolve_device(&run.state(), run.params())?;
-    let image = lookups::find_image(&run.state(), run.params())?;
+    let image = image_and_plan_lookup::find_image(&run.state(), run.params())?;
     if image.required_restart() == FirmwareRestartKind::Outlet {
         registry = DeviceRegistry::from_config(&run.state().config).retain_pdu_neighbors(&device);
     }
@@ -147,7 +147,7 @@ async fn abort_flash(
         // The probe process sends the DELETE only if the BMC task is waiting for a restart. Any
         // HTTP status in the response therefore proves that the BMC holds the image and will write
         // it at the next restart.
-        let receipt = operation::parse_update_response(&answer);
+        let receipt = shared_state::parse_update_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }
     Ok(JobError::Indeterminate(match is_staged {

@@ -1,7 +1,7 @@
 //! Checks before flashing: polls the BMC, and declines an image that must not be written.
 
-use super::super::inventory::{self, FirmwareStatus};
-use super::super::poll_timer::PollTimer;
+use super::super::inventory::{self, BmcSystemAndFirmware};
+use super::super::poll_count_timeout::PollTimer;
 use super::super::{preconditions, update_options};
 use crate::JobError;
 use crate::devices::action::device_handle::DeviceActionContext;
@@ -21,7 +21,7 @@ use tiebeam_devices::probe_protocol::DeviceProbeKind;
 /// The machine's state before the update. It is persisted, so the fields must stay compatible.
 #[derive(Serialize, Deserialize)]
 pub struct DeviceStateBeforeFlash {
-    pub seen: FirmwareStatus,
+    pub seen: BmcSystemAndFirmware,
     /// The inventory item of the firmware target to update.
     pub item: FirmwareItem,
     /// The machine's status, including whether an ssh login works and the boot id.
@@ -31,7 +31,7 @@ pub struct DeviceStateBeforeFlash {
 /// Reads the full inventory. An unresponsive BMC is retried for a limited time.
 pub async fn poll_full_inventory(
     machine: &DeviceActionContext<'_>,
-) -> Result<FirmwareStatus, JobError> {
+) -> Result<BmcSystemAndFirmware, JobError> {
     let mut failure_timer = None;
     loop {
         let failure =
@@ -89,7 +89,7 @@ pub async fn run_preflight_checks(
 }
 
 fn find_firmware_target<'a>(
-    polled: &'a FirmwareStatus,
+    polled: &'a BmcSystemAndFirmware,
     target: &str,
 ) -> Result<&'a FirmwareItem, String> {
     let named = Vec::from_iter(

@@ -1,9 +1,9 @@
 //! Restarts a machine or its BMC to activate new firmware. The restart never escalates to a harder
 //! reset, which could cut the power during a write.
 
-use super::super::inventory::{self, FirmwareStatus};
+use super::super::inventory::{self, BmcSystemAndFirmware};
 use super::super::preconditions;
-use super::operation::{FirmwareFlashState, parse_update_response};
+use super::shared_state::{FirmwareFlashState, parse_update_response};
 use super::write_image;
 use crate::JobError;
 use crate::devices::action::device_handle::{
@@ -195,7 +195,7 @@ async fn wait_until_restart_ready(
 /// Fails if the BMC's task has failed while the job was waiting for the restart.
 fn check_task_failure(
     operation: &FirmwareFlashState<'_>,
-    polled: &FirmwareStatus,
+    polled: &BmcSystemAndFirmware,
 ) -> Result<(), JobError> {
     let is_own = |task: &&BmcTask| match task.is_service_state {
         true => !operation.before.seen.firmware.tasks.contains(task),

@@ -3,8 +3,8 @@
 //! way, so an upload is repeated only if the BMC certainly did not accept it.
 
 use super::super::image_replicas;
-use super::super::poll_timer::PollTimer;
-use super::operation::{FirmwareFlashState, parse_update_response};
+use super::super::poll_count_timeout::PollTimer;
+use super::shared_state::{FirmwareFlashState, parse_update_response};
 use crate::JobError;
 use crate::devices::action::device_handle::{DEVICE_POLICY, DeviceRequestDelivery};
 use crate::devices::probe_requests;
@@ -20,7 +20,7 @@ use tiebeam_devices::firmware::flash_outcome::{
 };
 use tiebeam_devices::firmware::image::FirmwareRestartKind;
 use tiebeam_devices::firmware::image_store_protocol::{
-    FirmwareDownloadUrlParts, FirmwareImageStoreRequest, ImageServedExtent, ImageTransferId,
+    FirmwareDownloadUrlParts, FirmwareImageStoreRequest, ImageDownloadCompleteness, ImageTransferId,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
@@ -276,7 +276,7 @@ impl SentFirmwareWrite {
     async fn close_transfer(
         &self,
         operation: &FirmwareFlashState<'_>,
-    ) -> Result<Option<ImageServedExtent>, JobError> {
+    ) -> Result<Option<ImageDownloadCompleteness>, JobError> {
         let Some(FirmwareDownloadUrlParts { node, .. }) = self.offer else {
             return Ok(Some(upload_transfer_state(self.response.status)));
         };
@@ -385,7 +385,7 @@ impl SentFirmwareWrite {
     async fn query_download_progress(
         &self,
         operation: &FirmwareFlashState<'_>,
-    ) -> Option<ImageServedExtent> {
+    ) -> Option<ImageDownloadCompleteness> {
         let node = self.offer.as_ref()?.node;
         image_replicas::send_image_store_request(
             operation.machine.run,
@@ -401,10 +401,10 @@ impl SentFirmwareWrite {
     fn decide_outcome(
         &self,
         own_task: Option<&BmcTask>,
-        served: Option<ImageServedExtent>,
+        served: Option<ImageDownloadCompleteness>,
         quiet: PollTimer<'_>,
     ) -> Option<FirmwareWriteOutcome> {
-        let patience = if served == Some(ImageServedExtent::Nothing) {
+        let patience = if served == Some(ImageDownloadCompleteness::Nothing) {
             FETCH_POLLS
         } else {
             UNRESPONSIVE_POLLS
@@ -413,13 +413,15 @@ impl SentFirmwareWrite {
             (Some(task), _) if task.phase == BmcTaskPhase::Failed => FirmwareWriteOutcome::Failed(
                 format!("the BMC says: {}{}", task.said, self.transfer_error_suffix(served)),
             ),
-            (Some(_), Some(ImageServedExtent::Whole) | None) => FirmwareWriteOutcome::Yes,
+            (Some(_), Some(ImageDownloadCompleteness::Whole) | None) => FirmwareWriteOutcome::Yes,
             // A BMC may use range requests to download only its own part of a multi-model file.
-            (Some(task), Some(ImageServedExtent::Part)) if task.phase == BmcTaskPhase::Done => {
+            (Some(task), Some(ImageDownloadCompleteness::Part))
+                if task.phase == BmcTaskPhase::Done =>
+            {
                 FirmwareWriteOutcome::Yes
             }
             _ if !quiet.has_lasted_polls(patience) => return None,
-            (None, Some(ImageServedExtent::Whole) | None) => FirmwareWriteOutcome::Yes,
+            (None, Some(ImageDownloadCompleteness::Whole) | None) => FirmwareWriteOutcome::Yes,
             // An unfinished task counts as written even without a complete download, because some
             // BMCs download the image only during the restart.
             (Some(task), _) if task.is_unfinished() => FirmwareWriteOutcome::Yes,
@@ -431,12 +433,15 @@ impl SentFirmwareWrite {
         })
     }
 
-    fn transfer_error_suffix(&self, served: Option<ImageServedExtent>) -> String {
+    fn transfer_error_suffix(&self, served: Option<ImageDownloadCompleteness>) -> String {
         match (served, &self.offer) {
-            (Some(ImageServedExtent::Nothing), Some(FirmwareDownloadUrlParts { address, .. })) => {
+            (
+                Some(ImageDownloadCompleteness::Nothing),
+                Some(FirmwareDownloadUrlParts { address, .. }),
+            ) => {
                 format!("; nothing was ever asked for at {address}")
             }
-            (Some(ImageServedExtent::Part), _) => "; the fetch broke off".to_owned(),
+            (Some(ImageDownloadCompleteness::Part), _) => "; the fetch broke off".to_owned(),
             _ => String::new(),
         }
     }

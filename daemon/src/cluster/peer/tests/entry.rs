@@ -23,7 +23,7 @@ async fn is_admitted(
     if stream.write_all(greeting).await.is_err() {
         return false;
     }
-    let mut answer = [0; wire_format::Greeting::BYTES];
+    let mut answer = [0; wire_format::PeerConnectionPreamble::BYTES];
     stream.read_exact(&mut answer).await.is_ok()
 }
 
@@ -85,8 +85,8 @@ async fn peers_connect_on_the_client_port_and_survive_its_drain() {
     let (one, two) = (site.new_member(1, 1), site.new_member(2, 1));
     let known = [one.peer_address(), two.peer_address()];
     let chain =
-        crate::local::certificate::chain_from_pem(&one.certificate, "cert").expect("a chain");
-    let key = crate::local::certificate::parse_private_key(&one.key).expect("a key");
+        crate::local::cert_parsing::chain_from_pem(&one.certificate, "cert").expect("a chain");
+    let key = crate::local::cert_parsing::parse_private_key(&one.key).expect("a key");
     let tls = ClientListenerTlsConfig::new(chain, key, &[], ClientCertMode::None).expect("a pair");
     let listener = TcpListener::bind(one.address).await.expect("the port");
     let one = RunningPeer::without_listener(&site, one, &known);

@@ -137,9 +137,10 @@ async fn a_silent_stream_is_closed() {
     let mut silent = connect_raw(&site, node.seed.address, Some((&two.certificate, &two.key)))
         .await
         .expect("TLS");
-    let greeting = wire_format::Greeting { purpose: ConnectionPurpose::Stream, format: 9 };
+    let greeting =
+        wire_format::PeerConnectionPreamble { purpose: ConnectionPurpose::Stream, format: 9 };
     silent.write_all(&greeting.to_bytes()).await.expect("a greeting");
-    let mut answer = [0; wire_format::Greeting::BYTES];
+    let mut answer = [0; wire_format::PeerConnectionPreamble::BYTES];
     silent.read_exact(&mut answer).await.expect("an answer");
     assert_eq!(node.peers.wire_format(two.identity.raft_id()), Some(9));
     let mut received = Vec::new();

@@ -256,11 +256,11 @@ pub async fn connect_raw(
     client_cert: Option<(&str, &Secret<String>)>,
 ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
-    for authority in crate::local::certificate::chain_from_pem(&site.0.ca, "ca").expect("a CA") {
+    for authority in crate::local::cert_parsing::chain_from_pem(&site.0.ca, "ca").expect("a CA") {
         roots.add(authority).expect("an authority");
     }
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(
-        crate::local::certificate::crypto_provider(),
+        crate::local::cert_parsing::crypto_provider(),
     ))
     .with_protocol_versions(&[&rustls::version::TLS13])
     .expect("TLS 1.3")
@@ -269,8 +269,8 @@ pub async fn connect_raw(
         None => config.with_no_client_auth(),
         Some((certificate, key)) => {
             let chain =
-                crate::local::certificate::chain_from_pem(certificate, "cert").expect("a chain");
-            let key = crate::local::certificate::certified_key(key, chain).expect("a pair");
+                crate::local::cert_parsing::chain_from_pem(certificate, "cert").expect("a chain");
+            let key = crate::local::cert_parsing::certified_key(key, chain).expect("a pair");
             let key = Arc::new(rustls::sign::SingleCertAndKey::from(key));
             config.with_client_cert_resolver(key)
         }

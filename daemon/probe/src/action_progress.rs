@@ -5,7 +5,7 @@ use std::io::Write;
 use tiebeam_devices::check_result::DeviceCheckFailure;
 
 /// Whether a device action completed fully. An error means that nothing was sent to the device.
-pub type ActCompletion = Result<bool, DeviceCheckFailure>;
+pub type DeviceActionCompletedResult = Result<bool, DeviceCheckFailure>;
 
 /// Prints a progress line to standard output for the job to read. Write errors are ignored, so that
 /// a closed pipe cannot abort a power cycle halfway.

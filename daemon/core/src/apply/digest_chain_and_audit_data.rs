@@ -115,9 +115,9 @@ fn event_record(body: &ClusterEventBody) -> Option<EventRecord> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock_and_edit_notices::NodeClockOrConfigEditNotice;
     use crate::fixture::{self, config_set_submission};
-    use crate::node_notice::NodeSelfReport;
-    use crate::raft_proposal::{Body, Submission, TruncateHistoryProposal};
+    use crate::raft_proposal::{Body, JobSubmission, TruncateHistoryProposal};
     use serde_json::{Value, json};
     use std::sync::Arc;
     use tiebeam_proto::record::Archived;
@@ -128,7 +128,7 @@ mod tests {
     }
 
     fn hand_edit() -> Body {
-        Body::Notice(NodeSelfReport::HandEdit {
+        Body::Notice(NodeClockOrConfigEditNotice::HandEdit {
             node: 11,
             revision: 4,
             kept: None,
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn job_record_has_log_indexes_and_access_rule() {
         let mut state = fixture::single_node_state();
-        let call = Submission { user: Arc::from("admin"), ..config_set_submission(&state) };
+        let call = JobSubmission { user: Arc::from("admin"), ..config_set_submission(&state) };
         apply(&mut state, Body::Submit(Box::new(call)));
         let (begun, job) = (state.applied, state.last_job);
         let late = crate::raft_proposal::CancelJobProposal {

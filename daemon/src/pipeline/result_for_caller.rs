@@ -5,14 +5,14 @@ use crate::engine::Engine;
 use crate::engine::record_lookup::HistoryUnreadable;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tiebeam_core::account_identity::JobViewer;
 use tiebeam_core::raft_proposal::DerivedSecretRef;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{State, live_job};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
 /// The record of a job and whether it ended.
-type FoundRecord = Option<(Arc<JobRecord>, bool)>;
+type ScannedHistoryRecord = Option<(Arc<JobRecord>, bool)>;
 
 /// The record of a job that `user` may see, and whether it ended.
 ///
@@ -31,9 +31,9 @@ pub fn visible_job_record(
 /// the same error for hidden, missing and unreadable jobs, so that the three cases cannot be
 /// distinguished.
 fn filter_for_viewer(
-    viewer: &JobViewer,
+    viewer: &JobVisibilityScope,
     id: &str,
-    found: Result<FoundRecord, HistoryUnreadable>,
+    found: Result<ScannedHistoryRecord, HistoryUnreadable>,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
     match found {
         Ok(Some((record, ended))) if viewer.can_see_job(&record.user, &record.job) => {
@@ -123,8 +123,8 @@ mod tests {
         let record = serde_json::from_value(tiebeamd_store::history::fixture::sample_job_record(3))
             .expect("a record");
         let record: Arc<JobRecord> = Arc::new(record);
-        let lookup = |user: &str, found: Result<FoundRecord, HistoryUnreadable>| {
-            filter_for_viewer(&JobViewer::new(&state, user, 0), "11.7", found)
+        let lookup = |user: &str, found: Result<ScannedHistoryRecord, HistoryUnreadable>| {
+            filter_for_viewer(&JobVisibilityScope::new(&state, user, 0), "11.7", found)
                 .map(drop)
                 .map_err(|error| error.code)
         };

@@ -67,7 +67,7 @@ stub! {
     fn record_value(&self, key: &str, value: Value) -> StubFuture<Result<Value, JobError>> {
         Box::pin(async { Err(not_provided_error("record_value")) })
     }
-    fn run_child(&self, part: ChildJob) -> StubFuture<Result<Arc<JobRecord>, JobError>> {
+    fn run_child(&self, part: ChildJobRequest) -> StubFuture<Result<Arc<JobRecord>, JobError>> {
         Box::pin(async { Err(not_provided_error("run_child")) })
     }
     fn latest_state(&self) -> Arc<State> { panic_not_provided("latest_state") }
@@ -160,7 +160,7 @@ stub! {
         Box::pin(async { Err(not_provided_error("transfer_leadership")) })
     }
     fn collect_debug(&self, request: SupportArchiveRequest)
-        -> StubFuture<Result<DebugArchive, JobError>>
+        -> StubFuture<Result<WrittenSupportArchive, JobError>>
     {
         Box::pin(async { Err(not_provided_error("collect_debug")) })
     }
@@ -168,7 +168,8 @@ stub! {
 
 stub! {
     StubDevices for DeviceAccess;
-    fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> StubFuture<SurveyResult> {
+    fn send_probe_request(&self, node: u32, survey: DevicePollRequest)
+        -> StubFuture<DevicePollResult> {
         let failure = DeviceCheckFailureKind::Failed.into_failure("the test has no devices");
         Box::pin(async { Err(failure) })
     }

@@ -1,8 +1,8 @@
 //! Takes a machine out of service for a firmware update. The hold (reservation) and its list of
 //! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
-use super::plan_format::FirmwarePlanRow;
-use super::poll_timer::PollTimer;
+use super::plan_rows::FirmwarePlanRow;
+use super::poll_count_timeout::PollTimer;
 use super::update_options::ACT_PARAMS;
 use super::{flash, preconditions};
 use crate::JobError;
@@ -11,7 +11,7 @@ use crate::devices::action::device_handle::{
 };
 use crate::devices::action::preconditions::decline_if;
 use crate::devices::action::{quorum_guard, slurm_drain};
-use crate::world_traits::{ChildJob, ChildJobOptions};
+use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use std::collections::BTreeSet;
 use tiebeam_devices::action_request::{DeviceActionRequest, SlurmDrainRequest};
@@ -44,7 +44,7 @@ pub async fn enter_maintenance(
     let evacuates = !rows.iter().all(stays_in_service);
     let hold: DeviceHold = machine.memoize("hold", prepare_hold(machine, evacuates)).await?;
     let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
-    let claim = ChildJob::for_config_write("device_claim", params, child_options);
+    let claim = ChildJobRequest::for_config_write("device_claim", params, child_options);
     machine.memoize("held", machine.run.run_required_child(claim)).await?;
     if !evacuates {
         return machine.memoize("out", async { ensure_update_active(machine) }).await;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A node's report about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "notice", rename_all = "snake_case")]
-pub enum NodeSelfReport {
+pub enum NodeClockOrConfigEditNotice {
     /// The node's wall clock became suspect, or agrees with the cluster again.
     Clock {
         node: u32,
@@ -38,12 +38,12 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// The maximum number of paths that a hand edit lists.
 pub const PATHS_MAX: usize = 8;
 
-impl NodeSelfReport {
+impl NodeClockOrConfigEditNotice {
     /// Whether the notice is short enough for the log.
     pub fn is_within_limits(&self) -> bool {
         match self {
-            NodeSelfReport::Clock { .. } => true,
-            NodeSelfReport::HandEdit { kept, paths, .. } => {
+            NodeClockOrConfigEditNotice::Clock { .. } => true,
+            NodeClockOrConfigEditNotice::HandEdit { kept, paths, .. } => {
                 let mut names = kept.iter().chain(paths);
                 paths.len() <= PATHS_MAX && names.all(|name| name.len() <= NAME_BYTES_MAX)
             }
@@ -53,7 +53,8 @@ impl NodeSelfReport {
     /// The node that sent the notice.
     pub fn node(&self) -> u32 {
         match self {
-            NodeSelfReport::Clock { node, .. } | NodeSelfReport::HandEdit { node, .. } => *node,
+            NodeClockOrConfigEditNotice::Clock { node, .. }
+            | NodeClockOrConfigEditNotice::HandEdit { node, .. } => *node,
         }
     }
 }
@@ -74,12 +75,16 @@ mod tests {
 
     #[test]
     fn overlong_file_name_exceeds_the_limit() {
-        let edit =
-            |kept| NodeSelfReport::HandEdit { node: 11, revision: 4, kept, paths: Vec::new() };
+        let edit = |kept| NodeClockOrConfigEditNotice::HandEdit {
+            node: 11,
+            revision: 4,
+            kept,
+            paths: Vec::new(),
+        };
         assert!(edit(None).is_within_limits() && edit(Some("e".repeat(255))).is_within_limits());
         assert!(!edit(Some("e".repeat(256))).is_within_limits());
         assert!(
-            NodeSelfReport::Clock { node: 11, off_s: Some(i64::MAX), right: false }
+            NodeClockOrConfigEditNotice::Clock { node: 11, off_s: Some(i64::MAX), right: false }
                 .is_within_limits()
         );
     }

@@ -44,7 +44,7 @@ pub struct FirmwarePlanRow {
 }
 
 /// The rows of each device.
-pub type PlanRows = BTreeMap<String, Vec<FirmwarePlanRow>>;
+pub type FirmwarePlanRowsByDevice = BTreeMap<String, Vec<FirmwarePlanRow>>;
 
 impl FirmwarePlanRow {
     /// Whether the row is waiting to be applied.
@@ -105,7 +105,7 @@ pub struct FirmwareUpdateReport {
 }
 
 impl FirmwareUpdateReport {
-    pub fn from_rows(rows: &PlanRows) -> FirmwareUpdateReport {
+    pub fn from_rows(rows: &FirmwarePlanRowsByDevice) -> FirmwareUpdateReport {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for row in rows.values().flatten() {
             *counts.entry(row.result.as_str().to_owned()).or_default() += 1;
@@ -123,8 +123,8 @@ impl FirmwareUpdateReport {
     }
 
     /// Expands the merged rows into a list of rows for each device.
-    pub fn rows_by_device(&self) -> PlanRows {
-        let mut rows = PlanRows::new();
+    pub fn rows_by_device(&self) -> FirmwarePlanRowsByDevice {
+        let mut rows = FirmwarePlanRowsByDevice::new();
         for folded in &self.rows {
             for device in row_device_names(folded) {
                 rows.entry(device).or_default().extend(FirmwarePlanRow::deserialize(folded));

@@ -1,6 +1,6 @@
 //! Records events for clock steps, lasting problems and changes of leadership.
 
-use super::health::{Problem, collect_health_problems};
+use super::health::{NodeHealthProblem, collect_health_problems};
 use super::leadership_events::{LeadershipTracker, clock_step_event};
 use super::observation_sender;
 use crate::engine::Engine;
@@ -43,8 +43,9 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
         }
         // Skip the problem `silent` (unresponsive members), because separate events report those
         // members. Only the master reports cluster-wide problems.
-        let is_own =
-            |one: &Problem| one.key != "silent" && (engine.is_master() || !one.is_cluster_wide);
+        let is_own = |one: &NodeHealthProblem| {
+            one.key != "silent" && (engine.is_master() || !one.is_cluster_wide)
+        };
         let current = collect_health_problems(&engine).into_iter().filter(is_own);
         for event in tracker.detect_problem_events(Instant::now(), current.collect()) {
             observation_sender::spool_event(
@@ -103,7 +104,7 @@ impl ProblemTracker {
     fn detect_problem_events(
         &mut self,
         now: Instant,
-        problems: Vec<Problem>,
+        problems: Vec<NodeHealthProblem>,
     ) -> Vec<NodeObservedClusterEvent> {
         let mut events = Vec::new();
         let mut emit = |event: &str, key: &str, text: &str| {
@@ -117,7 +118,7 @@ impl ProblemTracker {
                 ..NodeObservedClusterEvent::default()
             });
         };
-        for Problem { key, text, .. } in problems {
+        for NodeHealthProblem { key, text, .. } in problems {
             let new = TrackedHealthProblem {
                 since: now,
                 last_present: now,
@@ -153,7 +154,7 @@ mod tests {
     fn a_lasting_problem_is_reported_and_later_solved() {
         let (mut troubles, begin) = (ProblemTracker::default(), Instant::now());
         let mut poll = |seconds: u64, text: &[&str]| -> Vec<String> {
-            let problem = |text: &&str| Problem {
+            let problem = |text: &&str| NodeHealthProblem {
                 key: "disk",
                 text: (*text).to_owned(),
                 is_cluster_wide: false,

@@ -17,9 +17,9 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Open snapshot files by index, each with the time of its last request.
 #[derive(Default)]
-pub struct OpenSnapshots(Mutex<BTreeMap<u64, (Arc<File>, Instant)>>);
+pub struct OpenSnapshotFileCache(Mutex<BTreeMap<u64, (Arc<File>, Instant)>>);
 
-impl OpenSnapshots {
+impl OpenSnapshotFileCache {
     /// Returns the open file of the snapshot at `index`, and opens `path` if there is none.
     ///
     /// # Errors
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_is_being_fetched_can_be_read_to_its_end() {
-        let (folder, snapshots) = (ScratchFolder::new(), OpenSnapshots::default());
+        let (folder, snapshots) = (ScratchFolder::new(), OpenSnapshotFileCache::default());
         let path = folder.path().join("snap-7");
         std::fs::write(&path, b"piece").expect("written");
         assert!(snapshots.get_or_open(7, &path).is_ok());

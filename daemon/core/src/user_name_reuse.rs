@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// A caller's identity, for deciding which jobs the caller may see.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JobViewer {
+pub struct JobVisibilityScope {
     /// The user's name.
     pub user: String,
     /// Whether the user sees the jobs of everybody.
@@ -21,10 +21,14 @@ pub struct JobViewer {
     pub first_job: u64,
 }
 
-impl JobViewer {
+impl JobVisibilityScope {
     /// Creates the identity of `user`, whose account's jobs begin at sequence number `first_job`.
-    pub fn new(state: &State, user: &str, first_job: u64) -> JobViewer {
-        JobViewer { user: user.to_owned(), sees_all: state.can_see_all_jobs(user), first_job }
+    pub fn new(state: &State, user: &str, first_job: u64) -> JobVisibilityScope {
+        JobVisibilityScope {
+            user: user.to_owned(),
+            sees_all: state.can_see_all_jobs(user),
+            first_job,
+        }
     }
 
     /// Whether the job with this owner and id belongs to the viewer's account.
@@ -46,14 +50,14 @@ pub fn account_creation_revision(config: &ConfigTree, user: &str) -> Option<u64>
 /// The user names whose account is deleted or created by a change. A name whose account is swapped
 /// is in both lists.
 #[derive(Debug, Default)]
-pub(crate) struct AccountChanges {
+pub(crate) struct CreatedAndDeletedUsers {
     pub ended: Vec<Arc<str>>,
     pub begun: Vec<Arc<str>>,
 }
 
-impl AccountChanges {
-    pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> AccountChanges {
-        let mut changes = AccountChanges::default();
+impl CreatedAndDeletedUsers {
+    pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> CreatedAndDeletedUsers {
+        let mut changes = CreatedAndDeletedUsers::default();
         let old = old.get_by_segments(&["users"]).and_then(|users| users.as_map());
         let new = new.get_by_segments(&["users"]).and_then(|users| users.as_map());
         let Some((old, new)) = old.zip(new) else { return changes };
@@ -82,7 +86,7 @@ impl State {
     /// jobs of deleted accounts.
     pub(crate) fn apply_account_changes(
         &mut self,
-        AccountChanges { ended, begun }: &AccountChanges,
+        CreatedAndDeletedUsers { ended, begun }: &CreatedAndDeletedUsers,
     ) {
         for user in ended {
             self.first_jobs.remove(user);
@@ -110,7 +114,7 @@ mod tests {
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
     use crate::initial_state::user_config_entry;
     use crate::membership::JoinToken;
-    use crate::raft_proposal::{Body, PlannedStateWrite, Submission};
+    use crate::raft_proposal::{Body, JobSubmission, PlannedStateWrite};
 
     fn write(state: &mut State, writes: &[PlannedStateWrite]) {
         let tried = state.evaluate_writes(writes).unwrap();
@@ -144,8 +148,11 @@ mod tests {
             ],
         );
         let credential_revision = state.user_entry_revision("kim").unwrap();
-        let call =
-            Submission { user: "kim".into(), credential_revision, ..config_set_submission(&state) };
+        let call = JobSubmission {
+            user: "kim".into(),
+            credential_revision,
+            ..config_set_submission(&state)
+        };
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         state
     }
@@ -194,11 +201,11 @@ mod tests {
 
     #[test]
     fn a_viewer_owns_the_jobs_since_the_account_began() {
-        let kim = JobViewer { user: "kim".into(), sees_all: false, first_job: 10 };
+        let kim = JobVisibilityScope { user: "kim".into(), sees_all: false, first_job: 10 };
         assert!(kim.can_see_job("kim", "12.11"));
         assert!(!kim.can_see_job("kim", "13.9"));
         assert!(!kim.can_see_job("eve", "12.11"));
-        let administrator = JobViewer { sees_all: true, ..kim };
+        let administrator = JobVisibilityScope { sees_all: true, ..kim };
         assert!(administrator.can_see_job("kim", "13.9") && !administrator.owns_job("kim", "13.9"));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::StartOptions;
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
-use crate::cli::args::job_params::{self, Parameters};
+use crate::cli::args::job_params::{self, CliJobParamsByName};
 use crate::cli::args::param_coercion;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::session::CliSession;
@@ -91,7 +91,7 @@ impl JobInvocationArgs {
     ///
     /// # Errors
     /// The parameters cannot be parsed, or one is given twice.
-    pub fn parameters(&self) -> Result<Parameters, CliError> {
+    pub fn parameters(&self) -> Result<CliJobParamsByName, CliError> {
         let (_, inline) = self.split_job_name()?;
         let mut parameters = job_params::parse_inline_params(inline)?;
         if let Some(yaml) = &self.yaml {

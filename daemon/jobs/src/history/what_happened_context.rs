@@ -5,7 +5,7 @@ use crate::{JobError, Run};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::account_identity::JobViewer;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{NO_CHANGE, NOTHING};
 use tiebeam_proto::timeline::{Names, Row, Seen, Tally};
@@ -20,7 +20,7 @@ pub(super) struct TimelineRequest<'a> {
     pub run: &'a Run,
     pub history: &'a dyn HistoryReader,
     pub state: Arc<State>,
-    pub viewer: JobViewer,
+    pub viewer: JobVisibilityScope,
     pub names: Names,
     /// The parameter `since`, if given.
     pub since: Option<Time>,
@@ -66,7 +66,7 @@ impl<'a> TimelineRequest<'a> {
     }
 
     /// Returns the caller as a filter on job owners, or `None` if the caller may see all jobs.
-    pub fn owner_filter(&self) -> Option<JobViewer> {
+    pub fn owner_filter(&self) -> Option<JobVisibilityScope> {
         (!self.viewer.sees_all).then(|| self.viewer.clone())
     }
 

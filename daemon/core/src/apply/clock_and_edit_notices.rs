@@ -3,7 +3,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, ClusterEventBody};
-use crate::node_notice::{NodeSelfReport, SuspectClockOffsets};
+use crate::clock_and_edit_notices::{NodeClockOrConfigEditNotice, SuspectClockOffsets};
 use crate::replicated_state::State;
 
 /// The maximum length of the file name in a `hand_edit` event. The file is the saved copy of a
@@ -14,14 +14,14 @@ impl State {
     pub(super) fn apply_node_notice(
         &mut self,
         entry: &mut ApplyContext,
-        notice: &NodeSelfReport,
+        notice: &NodeClockOrConfigEditNotice,
     ) -> ApplyResult {
         let node = notice.node();
         if !self.members.contains_key(&node) {
             return ApplyResult::Done;
         }
         match notice {
-            NodeSelfReport::Clock { off_s, right, .. } => {
+            NodeClockOrConfigEditNotice::Clock { off_s, right, .. } => {
                 let before = self.clocks.get(&node).copied().unwrap_or_default();
                 let accepted_us = before.accepted_us.filter(|_| !right);
                 self.set_clock_offsets(
@@ -43,7 +43,7 @@ impl State {
                     _ => {}
                 }
             }
-            NodeSelfReport::HandEdit { revision, kept, paths, .. } => {
+            NodeClockOrConfigEditNotice::HandEdit { revision, kept, paths, .. } => {
                 let mut text = match kept {
                     Some(name) => {
                         let name: String = name.chars().take(NAME_BYTES_MAX).collect();
@@ -74,7 +74,7 @@ mod tests {
     use crate::fixture;
     use crate::raft_proposal::{Body, PlannedStateWrite};
 
-    fn notice_events(state: &mut State, notice: NodeSelfReport) -> Vec<String> {
+    fn notice_events(state: &mut State, notice: NodeClockOrConfigEditNotice) -> Vec<String> {
         let (_, effects) = fixture::apply_next_entry(state, Body::Notice(notice));
         let events = effects.into_iter().filter_map(|effect| match effect {
             crate::RaftApplyEffect::Event(event) => Some(event.to_json()),
@@ -86,18 +86,23 @@ mod tests {
     #[test]
     fn clock_is_reported_once_and_hand_edit_each_time() {
         let mut state = fixture::single_node_state();
-        let clock = |off_s| NodeSelfReport::Clock { node: 11, off_s, right: false };
+        let clock = |off_s| NodeClockOrConfigEditNotice::Clock { node: 11, off_s, right: false };
         let suspect = notice_events(&mut state, clock(Some(90)));
         assert_eq!(suspect, ["\"clock_suspect\" \"its wall clock is off by 90 s\""]);
         assert!(notice_events(&mut state, clock(Some(91))).is_empty());
         assert_eq!(notice_events(&mut state, clock(None)), ["\"clock_trusted\" null"]);
         assert!(notice_events(&mut state, clock(None)).is_empty());
         assert!(state.clocks.is_empty(), "nothing is kept of a clock that agrees");
-        let stranger = NodeSelfReport::Clock { node: 99, off_s: Some(90), right: false };
+        let stranger =
+            NodeClockOrConfigEditNotice::Clock { node: 99, off_s: Some(90), right: false };
         assert!(notice_events(&mut state, stranger).is_empty());
         let kept = Some("edited-7.yaml".into());
-        let edit =
-            NodeSelfReport::HandEdit { node: 11, revision: 4, kept, paths: vec!["app/a".into()] };
+        let edit = NodeClockOrConfigEditNotice::HandEdit {
+            node: 11,
+            revision: 4,
+            kept,
+            paths: vec!["app/a".into()],
+        };
         assert!(notice_events(&mut state, edit.clone())[0].ends_with("; it differs at app/a\""));
         state.feature_level = crate::feature_level::MAKERS;
         for _ in 0..2 {
@@ -114,7 +119,10 @@ mod tests {
         let tried = state.evaluate_writes(&accept(11)).expect("nothing speaks against it");
         assert_eq!(state.commit_writes(&tried), None, "it is no configuration");
         let accepted_after = |state: &mut State, right| {
-            notice_events(state, NodeSelfReport::Clock { node: 11, off_s: None, right });
+            notice_events(
+                state,
+                NodeClockOrConfigEditNotice::Clock { node: 11, off_s: None, right },
+            );
             state.clocks.get(&11).and_then(|note| note.accepted_us)
         };
         assert_eq!(accepted_after(&mut state, false), Some(90_000_000), "believed, and still off");

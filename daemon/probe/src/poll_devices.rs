@@ -2,8 +2,8 @@
 
 use crate::bmc::{self, BmcOperation};
 use crate::device_checker::{self, DeviceChecker};
+use crate::poll_context::DevicePollContext;
 use crate::result_cache::{ProbeCacheFreshness, ProbeResultCache};
-use crate::survey_context::DevicePollContext;
 use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use tiebeam_devices::check_kind::DeviceCheck;
 use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::{
-    DeviceCheckReport, DevicePollProbeMessage, DeviceProbeKind, SurveyResult,
+    DeviceCheckReport, DevicePollProbeMessage, DevicePollResult, DeviceProbeKind,
 };
 use tokio::time::Instant;
 
-static SLURM: ProbeResultCache<SurveyResult> = ProbeResultCache::new();
+static SLURM: ProbeResultCache<DevicePollResult> = ProbeResultCache::new();
 
 /// Runs a read-only probe request and returns a report for each device.
 pub async fn run_probe_request(
     DevicePollProbeMessage { mut survey, grants, .. }: DevicePollProbeMessage,
-) -> SurveyResult {
+) -> DevicePollResult {
     let mut targets = std::mem::take(&mut survey.targets);
     let fresh = ProbeCacheFreshness {
         began: Instant::now(),

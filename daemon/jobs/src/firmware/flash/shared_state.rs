@@ -1,13 +1,13 @@
 //! The state that the steps of one update share: progress, deadline and polling.
 
-use super::super::inventory::{self, FirmwareStatus};
-use super::super::poll_timer::PollTimer;
+use super::super::inventory::{self, BmcSystemAndFirmware};
+use super::super::poll_count_timeout::PollTimer;
 use super::super::update_options::flash_limit_s;
 use super::preflight::DeviceStateBeforeFlash;
 use crate::JobError;
 use crate::devices::action::device_handle::{DeviceActionContext, DeviceRequestResult};
 use crate::devices::action::{preconditions, quorum_guard};
-use crate::world_traits::{ChildJob, ChildJobOptions};
+use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use tiebeam_devices::action_request::BmcFirmwareUpdateResponse;
 use tiebeam_devices::check_kind::DeviceCheck;
@@ -120,7 +120,10 @@ impl<'a> FirmwareFlashState<'a> {
     }
 
     /// Classifies the firmware version that this poll reports for the target being updated.
-    pub fn running_version(&self, polled: &FirmwareStatus) -> Option<ObservedFirmwareVersion> {
+    pub fn running_version(
+        &self,
+        polled: &BmcSystemAndFirmware,
+    ) -> Option<ObservedFirmwareVersion> {
         ObservedFirmwareVersion::from_polls(
             self.image,
             &self.before.item.target,
@@ -165,7 +168,7 @@ impl<'a> FirmwareFlashState<'a> {
     }
 
     /// Polls the BMC, and retries until it responds.
-    pub async fn poll_bmc(&self) -> Result<FirmwareStatus, JobError> {
+    pub async fn poll_bmc(&self) -> Result<BmcSystemAndFirmware, JobError> {
         let DeviceActionContext { run, registry, call, device, .. } = self.machine;
         let wait = self.start_poll_timer();
         let mut denied = None;
@@ -245,7 +248,7 @@ impl<'a> FirmwareFlashState<'a> {
         let Some(pin) = self.accepted_bmc_pin() else { return Ok(()) };
         let paid = self.machine.current_job()?.record.permit();
         let params = json!({"device": self.machine.name(), "pin": pin});
-        let child = ChildJob::for_config_write(
+        let child = ChildJobRequest::for_config_write(
             "device_repin",
             params,
             &ChildJobOptions { charged_permit: paid, ..ChildJobOptions::default() },

@@ -13,14 +13,14 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::device_action::DeviceRequestPolicy;
+use tiebeam_core::device_action::DeviceCommandFlags;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_devices::action_request::PreparedDeviceRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
-use tiebeam_devices::probe_protocol::{DevicePollRequest, SurveyResult};
+use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -68,7 +68,7 @@ pub struct CommandRequest {
     /// in the raft log entry that is written before the command runs, and is not part of the
     /// command's digest.
     #[serde(skip)]
-    pub terms: DeviceRequestPolicy,
+    pub terms: DeviceCommandFlags,
 }
 
 /// A variable whose name contains one of these strings is secret, regardless of its value.
@@ -156,7 +156,7 @@ pub struct SupportArchiveRequest {
 /// A job that another job starts. A job creates at most one config revision, so a job that commits
 /// several changes needs child jobs.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ChildJob {
+pub struct ChildJobRequest {
     /// The name of the job to run.
     pub job: &'static str,
     pub params: Params,
@@ -180,18 +180,18 @@ pub struct ChildJobOptions {
     pub charged_permit: Option<u64>,
 }
 
-impl ChildJob {
+impl ChildJobRequest {
     /// Creates a child job that only changes the configuration. The job's name is used as its key.
     pub fn for_config_write(
         job: &'static str,
         params: Value,
         child_options: &ChildJobOptions,
-    ) -> ChildJob {
+    ) -> ChildJobRequest {
         let (params, child_options) = (
             params.as_object().cloned().unwrap_or_default(),
             ChildJobOptions { outlives_parent: false, ..child_options.clone() },
         );
-        ChildJob { job, params, key: job.to_owned(), deadline_s: 600, child_options }
+        ChildJobRequest { job, params, key: job.to_owned(), deadline_s: 600, child_options }
     }
 }
 
@@ -209,7 +209,7 @@ pub struct DaemonInstance {
 }
 
 #[derive(Clone, Debug)]
-pub struct DebugArchive {
+pub struct WrittenSupportArchive {
     /// The path of the archive on the master.
     pub file: String,
     /// The size of the archive.
@@ -261,7 +261,10 @@ pub trait World: Send + Sync {
     ///
     /// # Errors
     /// The child job could not be created.
-    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
+    fn run_child(
+        &self,
+        part: ChildJobRequest,
+    ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
     /// The latest replicated state, for jobs that wait for a condition. A job must base its
     /// decisions on the state that it started with.
     fn latest_state(&self) -> Arc<State>;
@@ -378,7 +381,7 @@ pub trait ClusterAccess: Send + Sync {
     fn collect_debug(
         &self,
         request: SupportArchiveRequest,
-    ) -> BoxFuture<'static, Result<DebugArchive, JobError>>;
+    ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>>;
 }
 
 /// Requests to the nodes' device probe processes and firmware image stores. These requests write
@@ -389,7 +392,7 @@ pub trait DeviceAccess: Send + Sync {
         &self,
         node: u32,
         survey: DevicePollRequest,
-    ) -> BoxFuture<'static, SurveyResult>;
+    ) -> BoxFuture<'static, DevicePollResult>;
     /// Sends a request to a member's image store.
     fn image_request(
         &self,

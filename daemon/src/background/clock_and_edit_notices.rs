@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::engine::propose_to_master::propose_via_master;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::node_notice::NodeSelfReport;
+use tiebeam_core::clock_and_edit_notices::NodeClockOrConfigEditNotice;
 use tiebeam_core::raft_proposal::Body;
 
 /// The number of attempts to report a manual edit of `cluster.yaml`, and the pause between them.
@@ -32,7 +32,11 @@ pub async fn report_clock_status(engine: &Engine) {
     if known.suspect_s.is_some() != off_s.is_some() || is_corrected {
         propose_via_master(
             engine,
-            Body::Notice(NodeSelfReport::Clock { node: own, off_s, right: is_corrected }),
+            Body::Notice(NodeClockOrConfigEditNotice::Clock {
+                node: own,
+                off_s,
+                right: is_corrected,
+            }),
         )
         .await;
     }
@@ -47,8 +51,12 @@ pub fn report_hand_edit(
     paths: Vec<String>,
 ) {
     let engine = engine.clone();
-    let notice =
-        NodeSelfReport::HandEdit { node: engine.identity.node_id, revision, kept: saved_as, paths };
+    let notice = NodeClockOrConfigEditNotice::HandEdit {
+        node: engine.identity.node_id,
+        revision,
+        kept: saved_as,
+        paths,
+    };
     tokio::spawn(async move {
         for _ in 0..TRIES {
             if propose_via_master(&engine, Body::Notice(notice.clone())).await {

@@ -4,7 +4,7 @@ use super::proposal_outcome::to_proposal_outcome;
 use crate::engine::Engine;
 use serde_json::Value;
 use std::time::Duration;
-use tiebeam_core::raft_proposal::{Body, RecordedJobInput};
+use tiebeam_core::raft_proposal::{Body, MemoizedJobValueProposal};
 use tiebeam_executor::node_command_steps::{self, CommandIntentOutcome};
 use tiebeam_jobs::JobError;
 
@@ -24,7 +24,7 @@ pub async fn memoize_job_value(
         {
             return Ok(known);
         }
-        let recorded = RecordedJobInput { job, key: key.clone(), value: value.clone() };
+        let recorded = MemoizedJobValueProposal { job, key: key.clone(), value: value.clone() };
         propose_job_entry(engine, job, Body::Recorded(recorded)).await?;
     }
 }
