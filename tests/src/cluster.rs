@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// Timeout for every wait. It is far above the time needed on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long a node may take to say whether it is the master.
+/// Timeout for a node to answer whether it is the master.
 const IS_MASTER_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

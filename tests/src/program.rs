@@ -12,7 +12,7 @@ const RUN_LIMIT: Duration = Duration::from_secs(600);
 /// Timeout for reaping a killed program. A process blocked on a frozen disk does not exit.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
 
-/// How a program ended.
+/// The exit status and output of a program.
 #[derive(Clone, Debug)]
 pub struct ProgramOutput {
     /// The exit status; -1 if a signal ended it.

@@ -34,7 +34,7 @@ pub struct MeasuredNode<'a> {
 pub struct ScalingReport {
     /// Jobs that were started and never waited for.
     pub jobs: usize,
-    /// How long starting them took.
+    /// The time that starting them took.
     pub starting: Duration,
     /// Median of `job_exec node_list` before.
     pub before: Duration,
@@ -43,7 +43,7 @@ pub struct ScalingReport {
 }
 
 impl ScalingReport {
-    /// How much longer a call takes afterwards.
+    /// The slowdown of a call afterwards.
     pub fn ratio(&self) -> f64 {
         self.after.as_secs_f64() / self.before.as_secs_f64()
     }

@@ -130,7 +130,7 @@ impl ClockSkewMonitor {
         suspects.into_iter().find(|one| one.node == self.own).map(|one| one.off_us)
     }
 
-    /// How far this node's wall clock is ahead of another node's, in microseconds, or `None` if
+    /// The lead of this node's wall clock over another node's, in microseconds, or `None` if
     /// that node has not reported yet. The result includes the message latency.
     pub fn offset_from_node_us(&self, node: u32) -> Option<i64> {
         if node == self.own {

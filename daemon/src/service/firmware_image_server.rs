@@ -33,7 +33,7 @@ static TRANSFERS: Semaphore = Semaphore::const_new(64);
 /// descriptors.
 static CONNECTIONS: Semaphore = Semaphore::const_new(512);
 const CHUNK_BYTES: u64 = 256 << 10;
-/// How long a lagging node waits for the log entry that starts a firmware transfer attempt.
+/// Timeout for a lagging node to apply the log entry that starts a firmware transfer attempt.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;

@@ -165,6 +165,7 @@ async fn route_peer_request(
             );
             plain_response(StatusCode::OK, serde_json::to_vec(&life).unwrap_or_default())
         }
+        // Released versions send image requests to this path, so its name stays.
         (&Method::POST, ["errand"]) => handle_image_request(&engine, from, &body).await,
         (&Method::GET, ["image", digest, at]) => serve_image_chunk(&engine, digest, at).await,
         (&Method::GET, ["time-left", job, key]) => {
@@ -503,7 +504,7 @@ async fn handle_image_request(engine: &Engine, from: PeerId, body: &[u8]) -> Pee
     let request =
         serde_json::from_slice(body).ok().filter(|_| engine.cluster.is_following(from.raft_id));
     let Some(request) = request else {
-        return error_response(StatusCode::FORBIDDEN, "this is no errand of the master");
+        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
     };
     plain_response(
         StatusCode::OK,

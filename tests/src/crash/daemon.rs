@@ -38,7 +38,7 @@ pub struct CrashTestNode {
     keep: bool,
 }
 
-/// How a start went.
+/// The result of starting a daemon.
 pub enum StartOutcome {
     /// The daemon answered an authenticated call after this time.
     Serving(Duration),

@@ -28,7 +28,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// An error that aborts a run, as opposed to a finding about the daemon.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// How a run is made.
+/// The options of a test run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Rounds; `flip` has its fixed list of cases

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// Where cgroups of version 2 may be mounted.
 const HIERARCHIES: [&str; 2] = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"];
-/// How long killed processes may take to go.
+/// Timeout for killed processes to exit.
 const DEATH_WAIT: Duration = Duration::from_secs(10);
 
 /// Sends a signal (`KILL`, `STOP`, …) to processes; one that has gone already is no error.

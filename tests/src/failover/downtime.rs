@@ -42,7 +42,7 @@ impl DowntimeMeter {
         });
     }
 
-    /// How many calls were acknowledged.
+    /// The number of acknowledged calls.
     pub fn ack_count(&self) -> u64 {
         self.with_stats(|stats| stats.beats)
     }

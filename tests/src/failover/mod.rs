@@ -42,7 +42,7 @@ const LEDGER_TIMEOUTS: RpcTimeouts = RpcTimeouts {
     retry: Duration::from_secs(60),
 };
 
-/// How a run is made.
+/// The options of a test run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Rounds
@@ -141,7 +141,7 @@ pub struct FailoverReport {
     pub rounds: u32,
     /// By what happened to the master.
     pub kinds: BTreeMap<MasterFault, FailoverStats>,
-    /// How often the stopped nodes were compared, and were equal.
+    /// The number of comparisons that found the stopped nodes equal.
     pub equal: u32,
     /// The digest from the last comparison.
     pub digest: String,

@@ -22,7 +22,7 @@ use tiebeam_executor::command_journal::{
 use tiebeam_executor::command_result::{CommandOutcomeKind, CommandResultAndOutput, CommandState};
 use tiebeam_replica::RaftNodeInput;
 
-/// How long a report waits for the master's answer, in microseconds.
+/// Timeout of a report for the master's answer, in microseconds.
 const ANSWER_US: u64 = 100_000;
 
 /// A machine's command state, both inside and outside the daemon process.

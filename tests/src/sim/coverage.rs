@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use tiebeam_replica::io_traits::CRASH_POINTS;
 
-/// How often a node comes to a crash point.
+/// The frequency with which a node reaches a crash point.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HitFrequency {
     Often,
@@ -70,7 +70,7 @@ pub(super) fn rare_points() -> impl Iterator<Item = &'static str> {
 /// Counts of a run, or of many.
 #[derive(Clone, Debug, Default)]
 pub struct Counts {
-    /// How often nodes were stopped, by crash point.
+    /// The number of stopped nodes, by crash point.
     pub stops: BTreeMap<String, u64>,
     /// Faults by name.
     pub faults: BTreeMap<&'static str, u64>,

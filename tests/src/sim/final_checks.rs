@@ -23,7 +23,7 @@ pub(super) enum FinalCheck {
         index: u64,
         /// When the master had applied it.
         since_us: Option<u64>,
-        /// How many entries follow.
+        /// The number of entries that follow.
         left: u32,
     },
     /// This machine's disk hangs, and since when.

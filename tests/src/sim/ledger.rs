@@ -92,7 +92,7 @@ pub(super) struct Ledger {
     pub(super) seated: Vec<(u64, u64)>,
     /// Attempts of calls that were answered by a node.
     pub(super) answered: BTreeSet<u64>,
-    /// How far the chain was verified.
+    /// The position up to which the chain was verified.
     pub(super) verified: Head,
     /// Final State digest of the first node checked.
     pub(super) digest: Option<Hash>,

@@ -57,9 +57,9 @@ pub(super) struct Machine {
     saving: bool,
     reporting: bool,
     pub(super) last_stop: CrashMode,
-    /// How far the wall clock is off.
+    /// The offset of the wall clock.
     pub(super) wall_offset_us: i64,
-    /// How much faster than true time the monotonic clock runs, in parts per million.
+    /// The drift of the monotonic clock against true time, in parts per million.
     drift_ppm: i64,
     /// The true time and the monotonic clock at the last change of the drift.
     drift_since_us: (u64, u64),

@@ -73,7 +73,7 @@ pub struct Settings {
     pub clients: u32,
     /// Calls of all clients together, at most.
     pub calls: u32,
-    /// How fast things happen.
+    /// The pace of the simulated events.
     pub pace: Pace,
     /// Whether wall clocks jump.
     pub clock_jumps: bool,
@@ -106,7 +106,7 @@ pub struct Pace {
     pub outage_us: (u64, u64),
     /// Longest pause of a client between two calls.
     pub think_us: u64,
-    /// How long a client waits for an answer.
+    /// A client's timeout for an answer.
     pub patience_us: u64,
     /// Longest pause of a client before it sends a call again.
     pub again_us: u64,

@@ -51,10 +51,10 @@ impl Frame {
             Frame::Offer(_, manifest) => format!("offer of a snapshot at {}", manifest.index),
             Frame::Delivered(whole) => format!("delivered: {whole}"),
             Frame::ChunkRequest(request) => {
-                format!("wish for chunk {} of {}", request.nth, request.index)
+                format!("request for chunk {} of {}", request.nth, request.index)
             }
             Frame::Chunk(chunk) => format!("chunk {} of {}", chunk.nth, chunk.index),
-            Frame::RangeRequest(request) => format!("wish for records up to {}", request.last),
+            Frame::RangeRequest(request) => format!("request for records up to {}", request.last),
             Frame::Range(range) => format!("{} records up to {}", range.records.len(), range.last),
             Frame::Report(report) => format!("report {report:?}"),
             Frame::CommandEnded(ended) => format!("end of {} of job {}", ended.key, ended.job),

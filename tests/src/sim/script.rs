@@ -400,7 +400,7 @@ impl ScriptRunner {
         self.simulation.machines.iter().map(of).collect()
     }
 
-    /// How every job in the history ended.
+    /// The outcome of every job in the history.
     fn jobs(&self) -> Vec<String> {
         let records = self.simulation.ledger.records.iter();
         let read = |canonical: &[u8]| serde_json::from_slice::<JobRecord>(canonical).ok();

@@ -42,7 +42,7 @@ struct Shim {
     ordered_at: u64,
     /// When its program ends by itself; `None` before it has begun.
     ends_us: Option<u64>,
-    /// How it ended, once it has.
+    /// The result, once the program has ended.
     end: Option<CommandOutcomeKind>,
 }
 
@@ -268,7 +268,7 @@ fn command_end(end: &JournalEndLine) -> CommandResultAndOutput {
     }
 }
 
-/// How long a program runs: its argument, in milliseconds.
+/// The run time of a program: its argument, in milliseconds.
 fn duration_of(command: &JobNodeCommand) -> Option<u64> {
     let opened = world::open(&command.spec)?;
     let request: CommandRequest = serde_json::from_slice(&opened).ok()?;

@@ -146,7 +146,7 @@ pub(super) struct Simulation {
     pub(super) clients: Vec<Client>,
     /// The newest revision that clients know of each register.
     pub(super) revisions: BTreeMap<&'static str, u64>,
-    /// How many request ids each user has used.
+    /// The number of request ids that each user has used.
     pub(super) request_ids: BTreeMap<String, u64>,
     pub(super) ledger: Ledger,
     pub(super) broken: Option<Violation>,

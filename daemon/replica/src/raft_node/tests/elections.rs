@@ -46,7 +46,7 @@ fn the_higher_priority_wins_and_a_transfer_ignores_priorities() {
     bus.tick_all_nodes(3);
     bus.send_input(3, RaftNodeInput::Transfer { to: Some(2) });
     bus.tick_all_nodes(1);
-    assert_eq!(bus.leader(), Some(2), "the wish of node 3 is not asked");
+    assert_eq!(bus.leader(), Some(2), "the priority of node 3 is ignored");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_low_priority_node_wins_if_only_it_has_all_entries() {
     assert_eq!(
         bus.tick_until_elected(),
         2,
-        "the wish of node 3 does not weigh against what it lacks"
+        "the priority of node 3 does not outweigh its shorter log"
     );
 }
 
