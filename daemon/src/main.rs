@@ -1,7 +1,7 @@
 //! The program `tiebeamd`: reads its arguments and calls the library.
 //!
-//! The exec shim and the device probe run from the same executable. Both are detected first,
-//! because they read no settings and the shim must not start threads.
+//! The exec shim, the device probe and the database agent run from the same executable. They are
+//! detected first, because they read no settings and the shim must not start threads.
 
 use clap::{CommandFactory, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -69,9 +69,12 @@ enum DaemonSubcommand {
         /// Read the console's files from this directory, so that a change needs only a reload
         #[arg(long, value_name = "DIR")]
         console: Option<PathBuf>,
-        /// Add twelve simulated machines, firmware images and some history (needs python3)
+        /// Add some history, twelve simulated machines (needs python3) and a database (PostgreSQL)
         #[arg(long)]
         demo: bool,
+        /// Add a PostgreSQL database of this name on all nodes; --exec gets TIEBEAM_DATABASE
+        #[arg(long, value_name = "NAME")]
+        database: Option<String>,
     },
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline_commands::DataDirCheckArguments),
@@ -116,6 +119,7 @@ fn main() -> ExitCode {
     match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
         Some(tiebeamd_host::SHIM_ARGUMENT) => return tiebeamd_host::shim_main(),
         Some(tiebeamd_probe::SUBCOMMAND) => return tiebeamd_probe::main(),
+        Some(tiebeamd_postgres::SUBCOMMAND) => return tiebeamd_postgres::main(),
         _ => {}
     }
     let arguments = DaemonArguments::parse();
@@ -142,7 +146,7 @@ fn main() -> ExitCode {
         }
         DaemonSubcommand::Join(args) => run_join(args),
         DaemonSubcommand::Run { data, settings } => exit_code(run::run_daemon(&data, &settings)),
-        DaemonSubcommand::Dev { nodes, data, listen, exec, console, demo } => {
+        DaemonSubcommand::Dev { nodes, data, listen, exec, console, demo, database } => {
             match dev::run_dev_cluster(&dev::DevOptions {
                 nodes,
                 data,
@@ -150,6 +154,7 @@ fn main() -> ExitCode {
                 exec,
                 console,
                 demo,
+                database,
             }) {
                 Ok(code) => code,
                 Err(error) => report_failure(&error),

@@ -24,7 +24,7 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// The workspace crates that each crate may import. A crate without a row fails the check.
-const IMPORTS: [(&str, &[&str]); 16] = [
+const IMPORTS: [(&str, &[&str]); 18] = [
     ("tiebeam-proto", &[]),
     ("tiebeam-inventory", &["tiebeam-proto"]),
     ("tiebeam-schema", &[]),
@@ -32,7 +32,12 @@ const IMPORTS: [(&str, &[&str]); 16] = [
     ("tiebeam-replica", &["tiebeam-proto", "tiebeam-core"]),
     ("tiebeam-executor", &["tiebeam-proto", "tiebeam-core"]),
     ("tiebeam-devices", &["tiebeam-proto", "tiebeam-core", "tiebeam-inventory"]),
-    ("tiebeam-jobs", &["tiebeam-proto", "tiebeam-core", "tiebeam-devices"]),
+    ("tiebeam-databases", &["tiebeam-core"]),
+    ("tiebeam-jobs", &["tiebeam-proto", "tiebeam-core", "tiebeam-devices", "tiebeam-databases"]),
+    (
+        "tiebeamd-postgres",
+        &["tiebeam-proto", "tiebeam-core", "tiebeam-databases", "tiebeamd-store"],
+    ),
     ("tiebeamd-probe", &["tiebeam-proto", "tiebeam-devices"]),
     ("tiebeamd-front", &["tiebeam-proto"]),
     ("tiebeamd-store", &["tiebeam-proto"]),
@@ -50,6 +55,8 @@ const IMPORTS: [(&str, &[&str]); 16] = [
             "tiebeamd-host",
             "tiebeam-devices",
             "tiebeamd-probe",
+            "tiebeam-databases",
+            "tiebeamd-postgres",
         ],
     ),
     ("tiebeam", &["tiebeam-proto", "tiebeam-inventory"]),
@@ -62,6 +69,7 @@ const IMPORTS: [(&str, &[&str]); 16] = [
             "tiebeam-replica",
             "tiebeam-executor",
             "tiebeam-devices",
+            "tiebeam-databases",
             "tiebeam-jobs",
             "tiebeamd-front",
             "tiebeamd-store",

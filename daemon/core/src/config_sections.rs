@@ -114,6 +114,18 @@ pub static SECTIONS: &[ConfigSectionSpec] = &[
         FIRMWARE_JOBS,
         ConfigRollbackRule::External,
     ),
+    define_section(
+        "volumes",
+        feature_level::DATABASES,
+        "st_volume_create or st_volume_delete",
+        ConfigRollbackRule::External,
+    ),
+    define_section(
+        "databases",
+        feature_level::DATABASES,
+        "the jobs of the group database",
+        ConfigRollbackRule::External,
+    ),
 ];
 
 /// The section with this name, at any feature level.

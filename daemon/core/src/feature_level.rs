@@ -35,9 +35,11 @@ pub const MAKERS: u32 = 8;
 /// still be added when the configuration is at its size limit. The event that reports a hand-edited
 /// configuration file lists the changed paths.
 pub const ACCOUNTS: u32 = 9;
+/// From this feature level on, there are volumes and databases.
+pub const DATABASES: u32 = 10;
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = ACCOUNTS + 1;
+pub const NEXT: u32 = DATABASES + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped

@@ -20,6 +20,7 @@ pub mod config_transaction;
 pub mod config_tree;
 pub mod config_validation;
 pub mod credential_expiry;
+pub mod database_failover;
 pub mod deferred_jobs;
 pub mod device_action;
 pub mod device_permit;

@@ -406,6 +406,8 @@ bodies! {
     Enqueue(crate::deferred_jobs::EnqueueDeferredJob) = 22,
     /// Advances the delivery cursor of a notification feed.
     Fed(crate::feed_cursor::AdvanceFeedCursorProposal) = 23,
+    /// A step in the failover of a database.
+    Database(crate::database_failover::DatabaseStepProposal) = 24,
 }
 
 /// Expires a device request whose result was never reported.

@@ -236,6 +236,9 @@ pub struct State {
     /// The delivery cursor of each notification feed.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub fed: OrdMap<String, u64>,
+    /// The failover state of each database, by the database's id.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub databases: OrdMap<String, crate::database_failover::DatabaseFailoverState>,
     /// The jobs whose stage is `scheduled` or `executed`.
     pub running: OrdSet<u64>,
     /// Jobs that created a revision and have not reached the stage `committed`.
@@ -323,6 +326,13 @@ impl State {
     /// A member's configuration path.
     pub fn node_path(node: u32) -> ConfigPath {
         path(&["nodes", &node.to_string()])
+    }
+
+    /// A node's name, or `node ID` if the node is not in the configuration.
+    pub fn node_name(&self, node: u32) -> String {
+        let entry = self.config.get(&State::node_path(node));
+        let name = entry.and_then(|entry| entry.string_field("name"));
+        name.map_or_else(|| format!("node {node}"), str::to_owned)
     }
 
     /// A user's configuration path; `None` if `user` is not a valid name.

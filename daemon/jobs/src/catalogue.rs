@@ -25,7 +25,14 @@ pub static JOBS: &[&Job] = &[
     &crate::configuration::config_wait::JOB,
     &crate::devices::credential_remove::JOB,
     &crate::devices::credential_set::JOB,
+    &crate::database::db_create::JOB,
+    &crate::database::db_delete::JOB,
+    &crate::database::db_failover::JOB,
+    &crate::database::db_info::JOB,
     &crate::database::db_list::JOB,
+    &crate::database::db_start::JOB,
+    &crate::database::db_state::JOB,
+    &crate::database::db_stop::JOB,
     &crate::nodes::debug_collect::JOB,
     &crate::devices::device_define::JOB,
     &crate::devices::device_discover::JOB,
@@ -98,6 +105,10 @@ pub static JOBS: &[&Job] = &[
     &crate::nodes::service_state::JOB,
     &crate::nodes::service_stop::JOB,
     &crate::configuration::settings_list::JOB,
+    &crate::storage::data_volume::CREATE,
+    &crate::storage::data_volume::DELETE,
+    &crate::storage::data_volume::INFO,
+    &crate::storage::data_volume::LIST,
     &crate::users::user_create::JOB,
     &crate::users::user_delete::JOB,
     &crate::users::user_info::JOB,
@@ -118,7 +129,13 @@ pub fn find_job(name: &str) -> Option<&'static Job> {
 /// Finds a job, including the internal ones that no caller starts by name.
 pub fn find_job_or_internal(name: &str) -> Option<&'static Job> {
     use crate::firmware::{device_claim, device_repin};
-    let unlisted = [&crate::users::user_init::USER_INIT, &device_claim::JOB, &device_repin::JOB];
+    let unlisted = [
+        &crate::users::user_init::USER_INIT,
+        &device_claim::JOB,
+        &device_repin::JOB,
+        &crate::database::db_set::JOB,
+        &crate::storage::data_volume::SET,
+    ];
     find_job(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
 

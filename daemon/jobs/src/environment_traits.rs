@@ -13,11 +13,14 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::database_failover::DatabaseStepProposal;
 use tiebeam_core::device_action::DeviceCommandFlags;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::node_requests::VolumeNodeRequest;
 use tiebeam_devices::action_request::PreparedDeviceRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
@@ -64,6 +67,9 @@ pub struct CommandRequest {
     /// A device action to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<Box<PreparedDeviceRequest>>,
+    /// An operation on a data volume to perform instead of running `argv` with `stdin`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<Box<VolumeNodeRequest>>,
     /// The policy for a device request, such as whether the request expires. The policy is stored
     /// in the raft log entry that is written before the command runs, and is not part of the
     /// command's digest.
@@ -231,6 +237,8 @@ pub trait World: Send + Sync {
     fn cluster(&self) -> &dyn ClusterAccess;
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
     fn devices(&self) -> &dyn DeviceAccess;
+    /// Access to the databases' statuses and failover state.
+    fn databases(&self) -> &dyn DatabaseAccess;
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
     /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
     /// instead, which tracks the requested keys.
@@ -306,6 +314,9 @@ pub trait SecretsAccess: Send + Sync {
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool;
     /// Derives a secret for `subject`. The job's caller receives the secret, which is never stored.
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
+    /// The secret itself that `derive` stands for, for a job that must also seal it or hand it to a
+    /// command. Every run of the job gets the same value.
+    fn derive_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError>;
     /// Checks a certificate before it is used.
     fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
     /// The certificates in use: those of the client port, of this node and of the cluster's CA.
@@ -399,4 +410,18 @@ pub trait DeviceAccess: Send + Sync {
         node: u32,
         request: FirmwareImageStoreRequest,
     ) -> BoxFuture<'static, Result<Value, String>>;
+}
+
+/// Access to the databases' statuses and failover state.
+pub trait DatabaseAccess: Send + Sync {
+    /// The newest configuration of a database, with the statuses of its instances.
+    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealth>>;
+    /// Asks a node a question about a volume. Nothing is written to the raft log.
+    fn query_node(
+        &self,
+        node: u32,
+        request: VolumeNodeRequest,
+    ) -> BoxFuture<'static, Result<Value, String>>;
+    /// Writes a failover step to the log, and waits until it is applied or refused.
+    fn propose_step(&self, step: DatabaseStepProposal) -> BoxFuture<'static, Result<(), JobError>>;
 }

@@ -15,6 +15,7 @@ mod catalogue;
 mod certificates;
 mod cluster;
 mod configuration;
+mod data_volumes;
 mod database;
 mod devices;
 pub mod environment_traits;

@@ -7,14 +7,8 @@
 use tiebeam_proto::RpcError;
 
 /// Exact reserved names, sorted for binary search.
-const NAMES: [&str; 21] = [
+const NAMES: [&str; 15] = [
     "config_confirm",
-    "db_create",
-    "db_delete",
-    "db_info",
-    "db_start",
-    "db_state",
-    "db_stop",
     "file_delete",
     "file_get",
     "file_list",
@@ -49,15 +43,57 @@ const REPLACED: [(&str, &str); 12] = [
 ];
 
 /// The prefixes of reserved families of jobs.
-const FAMILIES: [&str; 7] = [
-    "db_backup_",
+const FAMILIES: [&str; 5] = [
     "firmware_action_",
     "firmware_image_",
     "firmware_snapshot_",
     "host_maintenance_",
     "remote_volume_",
-    "st_volume_",
 ];
+
+/// ConfD's jobs that Tiebeam does not have, each with a hint. A name that ends with `_` is a
+/// prefix, and the first match counts.
+const UNSUPPORTED: [(&str, &str); 29] = [
+    ("affinity_reset", "use node_modify"),
+    ("conn_get_remote_nid", "use node_list"),
+    ("db_add_reserve_nodes", FIXED_AT_CREATION),
+    ("db_backup_", NO_BACKUPS),
+    ("db_backups_delete", NO_BACKUPS),
+    ("db_configure", FIXED_AT_CREATION),
+    ("db_configure_kerberos", "databases take passwords only"),
+    ("db_enlarge", FIXED_AT_CREATION),
+    ("db_remove_reserve_nodes", FIXED_AT_CREATION),
+    ("db_reset", "use db_stop, db_delete and db_create"),
+    ("db_restart", "use db_stop, then db_start"),
+    ("db_restore", NO_BACKUPS),
+    ("db_resume_nodes", FIXED_AT_CREATION),
+    ("db_snapshot_", NO_BACKUPS),
+    ("db_suspend_nodes", FIXED_AT_CREATION),
+    ("db_switchover", "use db_failover"),
+    ("dlhc_config_add", "Tiebeam has no lakehouse"),
+    ("infra_", "Tiebeam has no cloud resources"),
+    ("license_", "Tiebeam needs no licence"),
+    ("monitoring_start", "use feed_set or /metrics"),
+    ("monitoring_stop", "use feed_remove"),
+    ("node_add_batch", "use node_token"),
+    ("node_clone_batch", "use node_token"),
+    ("node_ip_batch", "use node_modify"),
+    ("nodes_terminate", "use db_stop, then stop the service"),
+    ("object_volume_", VOLUME_IS_DIRECTORY),
+    ("st_volume_append_node", "a database may use any node that has the volume's disk"),
+    ("st_", VOLUME_IS_DIRECTORY),
+    ("update_system", "install the package, then use node_restart"),
+];
+const FIXED_AT_CREATION: &str = "db_create sets the nodes and parameters of a database";
+const NO_BACKUPS: &str = "use pg_dump and pg_restore with `connect` of db_info";
+const VOLUME_IS_DIRECTORY: &str =
+    "a volume is a directory on a disk of the setting databases.disks";
+
+fn unsupported_job_hint(name: &str) -> Option<&'static str> {
+    let matches = |own: &str| own == name || own.ends_with('_') && name.starts_with(own);
+    let found = UNSUPPORTED.iter().find(|(own, _)| matches(own));
+    found.map(|(_, hint)| *hint).filter(|_| crate::find_job(name).is_none())
+}
 
 fn replacement_job_name(name: &str) -> Option<&'static str> {
     REPLACED.iter().find(|(old, _)| *old == name).map(|(_, new)| *new)
@@ -67,6 +103,7 @@ fn replacement_job_name(name: &str) -> Option<&'static str> {
 pub fn is_reserved_job_name(name: &str) -> bool {
     NAMES.binary_search(&name).is_ok()
         || replacement_job_name(name).is_some()
+        || unsupported_job_hint(name).is_some()
         || FAMILIES.iter().any(|family| name.starts_with(family)) && crate::find_job(name).is_none()
 }
 
@@ -77,9 +114,13 @@ pub fn reserved_name_error(name: &str) -> RpcError {
         return error.hint(format!("use {job}"));
     }
     let shown = tiebeam_proto::error::shown(name);
-    RpcError {
+    let error = RpcError {
         message: format!("the job {shown} is not available in this version"),
         ..RpcError::not_in_this_version("name")
+    };
+    match unsupported_job_hint(name) {
+        Some(hint) => error.hint(hint),
+        None => error,
     }
 }
 

@@ -5,6 +5,7 @@ pub mod certificates;
 pub mod clock_and_edit_notices;
 pub mod clock_and_problem_events;
 pub mod cluster_yaml;
+pub mod database_agents;
 pub mod disk_space_monitor;
 pub mod health;
 pub mod history_retention;

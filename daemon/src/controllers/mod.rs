@@ -3,6 +3,7 @@
 //!
 //! Due work is derived from State alone, so a new master continues where the old one stopped.
 
+pub mod database_failover;
 mod deferred_jobs;
 mod device_return;
 mod firmware_snapshot_expiry;

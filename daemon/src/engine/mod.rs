@@ -6,6 +6,7 @@
 //! (`record_lookup`, `login_validity`), and `propose_to_master`, which sends entries to the master.
 
 pub mod cluster_yaml_revision;
+pub mod database_statuses;
 pub mod event_subscriptions;
 pub mod history_scan;
 pub mod hourly_quota;
@@ -13,6 +14,7 @@ pub mod inflight_locks;
 pub mod job_ownership;
 pub mod login_codes;
 pub mod login_validity;
+pub mod postgres_process;
 pub mod probe_process;
 pub mod propose_to_master;
 pub mod record_lookup;
@@ -73,6 +75,7 @@ pub struct Engine {
     pub host: LocalCommandRunner,
     /// The child process that polls devices.
     pub probe: probe_process::DeviceProbeProcessHandle,
+    pub database_statuses: database_statuses::DatabaseStatusTable,
     /// This member's firmware files.
     pub image_store: Arc<tiebeamd_store::firmware_images::ImageStore>,
     /// The last errors of the background work that this master is retrying.

@@ -235,13 +235,17 @@ async fn build_command_start(
         request.secret_env_values().map(|text| zeroize::Zeroizing::new(text.to_owned())).collect();
     spec.stdin_is_secret = true;
     spec.leave_running = request.leave;
-    let authority = match request.act {
-        Some(act) => {
+    let authority = match (request.act, request.volume) {
+        (_, Some(operation)) => {
+            super::database_requests::prepare_volume_command(engine, *operation, &mut spec);
+            CommandProgramOrigin::BuiltIn
+        }
+        (Some(act), None) => {
             super::probe_dispatch::prepare_device_action_command(engine, *act, &mut spec).await;
             CommandProgramOrigin::BuiltIn
         }
-        None if request.own => CommandProgramOrigin::Declared,
-        None => CommandProgramOrigin::Caller,
+        (None, None) if request.own => CommandProgramOrigin::Declared,
+        (None, None) => CommandProgramOrigin::Caller,
     };
     Some(CommandStartRequest {
         job: id.to_owned(),

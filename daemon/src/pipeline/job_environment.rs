@@ -34,7 +34,7 @@ use tiebeam_jobs::environment_traits::{
     DerivedSecret, SealedSecret, SupportArchiveRequest, World, WrittenSupportArchive,
 };
 use tiebeam_jobs::environment_traits::{
-    Clock, ClusterAccess, DeviceAccess, HistoryAccess, SecretsAccess,
+    Clock, ClusterAccess, DatabaseAccess, DeviceAccess, HistoryAccess, SecretsAccess,
 };
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
@@ -83,7 +83,7 @@ pub struct LiveJobHandle {
 
 /// The `World` through which one run of a job function reaches the daemon.
 pub struct JobWorld {
-    engine: Arc<Engine>,
+    pub(super) engine: Arc<Engine>,
     facts: JobNonceAndLiveJob,
 }
 
@@ -94,7 +94,7 @@ impl JobWorld {
 
     /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
     /// that a dry run has no side effects, whatever its job function requests.
-    fn require_live_non_dry_run_job(&self) -> Result<LiveJobHandle, JobError> {
+    pub(super) fn require_live_non_dry_run_job(&self) -> Result<LiveJobHandle, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no child jobs"));
         }
@@ -145,6 +145,10 @@ impl World for JobWorld {
     }
 
     fn devices(&self) -> &dyn DeviceAccess {
+        self
+    }
+
+    fn databases(&self) -> &dyn DatabaseAccess {
         self
     }
 
@@ -281,6 +285,12 @@ impl SecretsAccess for JobWorld {
         let secret = keys.derive_one_time_secret(purpose, subject, &nonce);
         let hash = secret.map(|secret| crate::local::keys::hash_one_time_secret(secret.expose()));
         DerivedSecret { hash: hash.unwrap_or_default(), nonce }
+    }
+
+    fn derive_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
+        let keys = &self.engine.keys.cluster;
+        let secret = keys.derive_one_time_secret(purpose, subject, &self.facts.nonce);
+        Ok(secret.map_err(|error| log_internal_error("derive a secret", &error))?.expose().clone())
     }
 
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {

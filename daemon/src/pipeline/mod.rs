@@ -7,6 +7,7 @@ mod base_revision_check;
 pub(crate) mod child_job;
 pub mod command_agent;
 pub mod daemon_restart_request;
+pub mod database_requests;
 pub mod device_request_deadline;
 pub mod firmware_image_requests;
 pub mod job_environment;

@@ -2,12 +2,14 @@
 //! loop can exit unnoticed.
 
 use crate::background::certificates::{renewal, served_certificate};
+use crate::background::database_agents;
+use crate::background::health::database_problems;
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::{
     clock_and_problem_events, cluster_yaml, disk_space_monitor, history_retention,
     image_replication, notification_feeds, observation_sender, output_replication,
 };
-use crate::controllers;
+use crate::controllers::{self, database_failover};
 use crate::engine::Engine;
 use crate::pipeline::{command_agent, scheduler};
 use crate::state::raft_thread::RaftThreadMessage;
@@ -68,6 +70,9 @@ pub fn spawn_background_loops(
         ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
         ("retention", history_retention::enforce_retention(engine.clone()).boxed()),
         ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),
+        ("database-agents", database_agents::run_database_agents(engine.clone()).boxed()),
+        ("database-failover", database_failover::run_database_failover(engine.clone()).boxed()),
+        ("volume-scan", database_problems::scan_volume_directories(engine.clone()).boxed()),
     ];
     for (name, task) in loops {
         spawn_supervised(engine, name, task);

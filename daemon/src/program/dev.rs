@@ -5,6 +5,7 @@
 //! `join`. `node_process` manages the processes, and `admin_client` runs the setup jobs.
 
 mod admin_client;
+mod database;
 mod demo;
 mod node_process;
 mod simulator;
@@ -33,6 +34,7 @@ const DEFAULT_NODES: u32 = 3;
 const NODES_MAX: u32 = 7;
 /// Seconds until all nodes must be ready.
 const READY_S: u32 = 60;
+const DEMO_DATABASE: &str = "shop";
 
 #[derive(Clone, Debug)]
 pub struct DevOptions {
@@ -48,6 +50,8 @@ pub struct DevOptions {
     pub console: Option<PathBuf>,
     /// Whether to add simulated machines and some history.
     pub demo: bool,
+    /// The name of a database to create on all nodes.
+    pub database: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +91,8 @@ pub enum DevClusterError {
     Call(#[source] DevAdminCallError),
     #[error("the demo's machines did not start: {0}. If another demo runs, take another --listen")]
     Simulator(String),
+    #[error("{}", tiebeam_databases::node_requests::NOT_INSTALLED)]
+    NoPostgres,
     /// A stop signal arrived.
     #[error("stopped before the cluster was up")]
     Stopped,
@@ -125,6 +131,8 @@ struct DevCluster {
     // Dropped before `folder`, so that no node writes to the directory while it is removed.
     nodes: Vec<NodeProcess>,
     demo: Option<DevDemoEnvironment>,
+    /// The name and connection URI of the database, with its password.
+    database: Option<(String, String)>,
     password: PathBuf,
     folder: DevClusterFolder,
     signals: DevClusterStopSignals,
@@ -134,6 +142,14 @@ impl Drop for DevCluster {
     fn drop(&mut self) {
         // Stop all nodes together. Stopped one at a time, they would wait for each other.
         node_process::stop_nodes(&mut self.nodes);
+        // Instances outlive their daemons, so they are stopped separately.
+        let folder = &self.folder.path;
+        let stop = |node: &NodeProcess| {
+            let id = node.id;
+            let data = node.data.clone();
+            async move { database::stop_instances(folder, id, &data).await }
+        };
+        self.signals.run_to_end(futures_util::future::join_all(self.nodes.iter().map(stop)));
     }
 }
 
@@ -149,7 +165,14 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
     let signals = DevClusterStopSignals::install()?;
     let folder = create_cluster_dir(options)?;
     let password = folder.path.join("password");
-    let mut cluster = DevCluster { nodes: Vec::new(), demo: None, password, folder, signals };
+    let mut cluster =
+        DevCluster { nodes: Vec::new(), demo: None, database: None, password, folder, signals };
+    let has_postgres = || database::is_postgres_installed(&cluster.data_folder(FIRST_ID));
+    let wants_database = options.database.is_some() || options.demo;
+    let has_postgres = wants_database && has_postgres();
+    if options.database.is_some() && !has_postgres {
+        return Err(DevClusterError::NoPostgres);
+    }
     if std::io::stderr().is_terminal() {
         eprintln!("starting a cluster in {}", cluster.folder.path.display());
     }
@@ -165,6 +188,15 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
     if let Some(demo) = &cluster.demo {
         let client = cluster.admin_client()?;
         cluster.signals.run_unless_stopped(demo.populate(&client))??;
+    }
+    if let Some(name) = &options.database {
+        cluster.add_database(name)?;
+    } else if has_postgres {
+        // The demo is useful without its database, for example on a nearly full disk.
+        match cluster.add_database(DEMO_DATABASE) {
+            Err(DevClusterError::Call(error)) => println!("demo: there is no database: {error}"),
+            result => result?,
+        }
     }
     let json_file = cluster.write_dev_json()?;
     cluster.print_usage_hints(options, &json_file);
@@ -321,6 +353,7 @@ impl DevCluster {
     fn start_node(&mut self, id: u32, options: &DevOptions) -> Result<(), DevClusterError> {
         let data = self.data_folder(id);
         Identity::read(&data).map_err(DevClusterError::Identity)?;
+        database::add_disk(&self.folder.path, id, &data)?;
         if let Some(demo) = &self.demo {
             demo.enable_image_server(id, &data)?;
         }
@@ -366,6 +399,17 @@ impl DevCluster {
         self.signals.run_unless_stopped(client.run_job(job, params))?.map_err(DevClusterError::Call)
     }
 
+    fn add_database(&mut self, name: &str) -> Result<(), DevClusterError> {
+        let client = self.admin_client()?;
+        let text =
+            std::fs::read_to_string(&self.password).map_err(io_error("read the password"))?;
+        let password = text.lines().next().unwrap_or_default();
+        let created = database::ensure_database(&client, name, self.nodes.len(), password);
+        let uri = self.signals.run_unless_stopped(created)?.map_err(DevClusterError::Call)?;
+        self.database = Some((name.to_owned(), uri));
+        Ok(())
+    }
+
     fn write_dev_json(&self) -> Result<PathBuf, DevClusterError> {
         let path = self.folder.path.join("dev.json");
         let nodes = self.nodes.iter().map(|node| {
@@ -402,6 +446,9 @@ impl DevCluster {
         }
         if options.exec.is_some() {
             return;
+        }
+        if let Some((name, uri)) = &self.database {
+            println!("database {name}: psql '{uri}'");
         }
         println!("console: {url}/console/   (the browser will not know the certificate)");
         println!("paste this into a second terminal:");
@@ -442,6 +489,7 @@ impl DevCluster {
             .env("TIEBEAM_USER", "admin")
             .env("TIEBEAM_PASSWORD_FILE", &self.password)
             .envs(self.mock_chat_url().map(|url| (demo::CHAT_VARIABLE, url)))
+            .envs(self.database.iter().map(|(_, uri)| (database::URI_VARIABLE, uri)))
             .env("TIEBEAM_DEV", json_file);
         // A stop signal to this process sends SIGTERM to the user's command, whose exit status is
         // still reported.

@@ -178,6 +178,7 @@ impl DaemonStartupBuilder {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
             image_store: Arc::new(tiebeamd_store::firmware_images::ImageStore::new(&data)),
             codes: Default::default(),
+            database_statuses: Default::default(),
             retry_errors: Default::default(),
             probe: DeviceProbeProcessHandle::new(host.daemon_binary_path().to_owned(), &data),
             data,

@@ -167,6 +167,11 @@ async fn route_peer_request(
         }
         // Released versions send image requests to this path, so its name stays.
         (&Method::POST, ["errand"]) => handle_image_request(&engine, from, &body).await,
+        (&Method::GET, ["database-statuses", known]) => {
+            let statuses = engine.database_statuses.poll_local(known.parse().unwrap_or(0)).await;
+            plain_response(StatusCode::OK, serde_json::to_vec(&statuses).unwrap_or_default())
+        }
+        (&Method::POST, ["volume-query"]) => handle_volume_query(&engine, from, &body).await,
         (&Method::GET, ["image", digest, at]) => serve_image_chunk(&engine, digest, at).await,
         (&Method::GET, ["time-left", job, key]) => {
             serve_device_request_deadline(&engine, job, key).await
@@ -176,6 +181,15 @@ async fn route_peer_request(
         (&Method::POST, ["certificate"]) => issue_certificate(&engine, from, &body),
         _ => error_response(StatusCode::NOT_FOUND, "this version does not know that request"),
     }
+}
+
+async fn handle_volume_query(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
+    let request = serde_json::from_slice(body).ok();
+    let Some(request) = request.filter(|_| engine.cluster.is_following(from.raft_id)) else {
+        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
+    };
+    let answer = crate::pipeline::database_requests::answer_query(engine, request).await;
+    plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
 }
 
 /// Handles a call that a follower forwarded.

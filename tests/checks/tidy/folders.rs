@@ -26,7 +26,8 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 7] = [
+const SHARED_BY_JOBS: [&str; 8] = [
+    "data_volumes",
     "error",
     "job_context",
     "job_definition",

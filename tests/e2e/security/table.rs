@@ -110,7 +110,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 99] = [
+const JOBS: [(&str, JobAccess); 110] = [
     ("cert_info", JobAccess::Administrators),
     ("cert_update", JobAccess::Administrators),
     ("clock_accept", JobAccess::Administrators),
@@ -129,7 +129,14 @@ const JOBS: [(&str, JobAccess); 99] = [
     ("config_wait", JobAccess::Administrators),
     ("credential_remove", JobAccess::Administrators),
     ("credential_set", JobAccess::Administrators),
+    ("db_create", JobAccess::Administrators),
+    ("db_delete", JobAccess::Administrators),
+    ("db_failover", JobAccess::Administrators),
+    ("db_info", JobAccess::Administrators),
     ("db_list", JobAccess::Everybody),
+    ("db_start", JobAccess::Administrators),
+    ("db_state", JobAccess::Administrators),
+    ("db_stop", JobAccess::Administrators),
     ("debug_collect", JobAccess::Administrators),
     ("device_define", JobAccess::Administrators),
     ("device_discover", JobAccess::Administrators),
@@ -200,6 +207,10 @@ const JOBS: [(&str, JobAccess); 99] = [
     ("service_state", JobAccess::Administrators),
     ("service_stop", JobAccess::Administrators),
     ("settings_list", JobAccess::Administrators),
+    ("st_volume_create", JobAccess::Administrators),
+    ("st_volume_delete", JobAccess::Administrators),
+    ("st_volume_info", JobAccess::Administrators),
+    ("st_volume_list", JobAccess::Administrators),
     ("user_create", JobAccess::Administrators),
     ("user_delete", JobAccess::Administrators),
     ("user_info", JobAccess::OrSelf("username")),

@@ -81,9 +81,7 @@ class Node:
     def __init__(self, folder, node_id):
         self.id = node_id
         self.name = f"n{node_id}"
-        self.host = own_address()
-        self.address = f"{self.host}:{PORT}"
-        self.url = f"https://{self.address}"
+        self.move_to(own_address(), launcher=[])
         self.folder = folder / self.name
         self.data = self.folder / "data"
         self.socket = self.data / "tiebeam.sock"
@@ -94,8 +92,16 @@ class Node:
         self.paused = False
         self.folder.mkdir()
 
+    def move_to(self, host, launcher):
+        """Sets the address of a node that does not exist yet, and a prefix for its commands."""
+        self.host = host
+        self.address = f"{host}:{PORT}"
+        self.url = f"https://{self.address}"
+        self.launcher = launcher
+
     def create(self, verb, *arguments, stdin=""):
-        argv = [program("tiebeamd"), verb, "--data", self.data, "--listen", self.address]
+        argv = [*self.launcher, program("tiebeamd"), verb, "--data", self.data]
+        argv += ["--listen", self.address]
         argv += ["--node-id", str(self.id), "--name", self.name, *arguments]
         ended = _run(argv, {}, stdin)
         assert ended.returncode == 0, ended.stderr
@@ -106,7 +112,7 @@ class Node:
 
     def start(self, wait=True):
         assert not self.running, f"{self.name} runs already"
-        argv = [program("tiebeamd"), "run", "--data", self.data]
+        argv = [*self.launcher, program("tiebeamd"), "run", "--data", self.data]
         for key, value in self.settings.items():
             text = value if isinstance(value, str | Path) else json.dumps(value, default=str)
             argv += ["--set", f"{key}={text}"]

@@ -117,6 +117,7 @@ impl State {
         job.record_mut().result.result_revision = Some(revision);
         (self.config, self.revision) = (config, revision);
         self.make_only_voter(new, entry.index);
+        self.hold_databases();
         self.retain_config_for_archive(revision);
         let record = self.archive_job(&mut entry, job.record);
         self.archive_full_config(&mut entry, &record, new.wall);

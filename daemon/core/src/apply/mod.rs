@@ -8,6 +8,7 @@ mod audit_and_logins;
 mod clock_and_edit_notices;
 pub mod cluster_recovery;
 mod config_change;
+mod database_step;
 mod device_action;
 mod digest_chain_and_audit_data;
 pub mod history_truncation;
@@ -160,6 +161,7 @@ impl State {
             Body::Acquire(acquire) => self.apply_acquire_lock(acquire),
             Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
             Body::Fed(fed) => self.apply_feed_cursor(fed),
+            Body::Database(step) => self.apply_database_step(entry, step),
         }
     }
 

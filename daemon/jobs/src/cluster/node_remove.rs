@@ -45,7 +45,8 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "remove the node even if too few voters would remain (default: false)",
+                "remove the node even if too few voters would remain, or if it has an instance of \
+                 a database (default: false)",
             ),
         ],
         examples: &[
@@ -79,6 +80,7 @@ async fn node_remove(run: Run) -> Result<Value, JobError> {
 async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
     let node = membership_checks::resolve_single_node(run)?;
     let role = membership_checks::find_member(run, node)?;
+    check_no_instances(run, node)?;
     let mut voters = run.state().voters().count();
     if role.voter {
         voters -= 1;
@@ -92,6 +94,20 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
     run.remove_config(&State::node_path(node))?;
     run.change_member(MemberChange::Remove { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))
+}
+
+/// Declines the removal of a node that runs an instance of a database, unless it is forced.
+fn check_no_instances(run: &Run, node: u32) -> Result<(), JobError> {
+    let state = run.world().latest_state();
+    let mut databases = tiebeam_databases::database_config::databases(&state).into_values();
+    match databases.find(|database| database.instance_nodes().contains(&node)) {
+        Some(database) if !run.bool_param("force", false) => Err(JobError::Declined(format!(
+            "node {node} has an instance of the database {}, which may be needed for its newest \
+             commits: give force: true, and join the node again under the same id",
+            database.name
+        ))),
+        _ => Ok(()),
+    }
 }
 
 async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
@@ -111,6 +127,7 @@ async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
 async fn memoized_removal_order(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
     let order = async {
         let nodes = removal_order(run, node_selector::nodes_from_param(run, "nid")?);
+        nodes.iter().try_for_each(|node| check_no_instances(run, *node))?;
         check_quorum_after_removals(run, &nodes, force).await.and(Ok(nodes))
     };
     run.memoize_across_reruns(ORDER_KEY, order).await

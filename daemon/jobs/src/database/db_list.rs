@@ -1,22 +1,22 @@
-//! `db_list`: returns an empty list, because this version manages no databases.
+//! `db_list`: lists the databases' names.
 
 use crate::{Job, JobError, Run};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_databases::database_config;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_list",
         group: "database",
         summary: "List the databases",
-        description: "Returns an empty list, because this version manages no databases. The job \
-            exists because clients written for ConfD call it first.",
+        description: "Returns the names of the databases.",
         everyone: true,
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(db_list(run)),
 };
 
-async fn db_list(_: Run) -> Result<Value, JobError> {
-    Ok(json!([]))
+async fn db_list(run: Run) -> Result<Value, JobError> {
+    Ok(database_config::databases(&run.state()).into_keys().collect())
 }

@@ -17,6 +17,7 @@ impl StubSecrets for DefaultWorldStub {}
 impl StubHistory for DefaultWorldStub {}
 impl StubCluster for DefaultWorldStub {}
 impl StubDevices for DefaultWorldStub {}
+impl StubDatabases for DefaultWorldStub {}
 
 fn not_provided_error(method: &str) -> JobError {
     JobError::Failed(format!("this test does not provide `{method}`"))
@@ -55,6 +56,7 @@ stub! {
     fn history(&self) -> &dyn HistoryAccess { &DefaultWorldStub }
     fn cluster(&self) -> &dyn ClusterAccess { &DefaultWorldStub }
     fn devices(&self) -> &dyn DeviceAccess { &DefaultWorldStub }
+    fn databases(&self) -> &dyn DatabaseAccess { &DefaultWorldStub }
     fn run_command(&self, request: CommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
@@ -101,6 +103,9 @@ stub! {
     }
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool { false }
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret { panic_not_provided("derive") }
+    fn derive_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
+        Err(not_provided_error("derive_plaintext"))
+    }
     fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
         Err(not_provided_error("check_certificate"))
     }
@@ -177,5 +182,20 @@ stub! {
         -> StubFuture<Result<Value, String>>
     {
         Box::pin(async { Err(not_provided_error("image_request").to_string()) })
+    }
+}
+
+stub! {
+    StubDatabases for DatabaseAccess;
+    fn health(&self, name: String) -> StubFuture<Option<DatabaseHealth>> {
+        Box::pin(async { None })
+    }
+    fn query_node(&self, node: u32, request: VolumeNodeRequest)
+        -> StubFuture<Result<Value, String>>
+    {
+        Box::pin(async { Err(not_provided_error("query_node").to_string()) })
+    }
+    fn propose_step(&self, step: DatabaseStepProposal) -> StubFuture<Result<(), JobError>> {
+        Box::pin(async { Err(not_provided_error("propose_step")) })
     }
 }

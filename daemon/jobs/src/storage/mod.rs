@@ -1,3 +1,5 @@
-//! The jobs of the group `storage`: remote volumes, from which firmware images are loaded.
+//! The jobs of the group `storage`: data volumes for databases, and remote volumes, from which
+//! firmware images are loaded.
 
+pub mod data_volume;
 pub mod remote_volume;

@@ -1,6 +1,7 @@
 //! This node's status data (facts) and health problems, for API methods and job functions.
 
 mod address_mismatch;
+pub mod database_problems;
 pub mod prometheus_metrics;
 pub mod support_archive;
 
@@ -124,6 +125,8 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         stalled_disk_problems(engine, &state)
             .into_iter()
             .for_each(|text| add("disk_of_a_member", text));
+        let databases = database_problems::cluster_problems(engine, &state);
+        databases.into_iter().for_each(|text| add("database", text));
     }
     let held = engine.retry_errors.errors_of_kind("held");
     if let Some((first, why)) = held.first_key_value() {
@@ -191,6 +194,7 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     address_mismatch::address_problems(&state, node, &settings)
         .into_iter()
         .for_each(|text| add("address", text));
+    database_problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
     if master_succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
             add("history_gap", format!("history: {}", describe_history_gap(from, to, true)));

@@ -17,6 +17,8 @@ pub enum NodeSettingSyntax {
     Number,
     /// Comma-separated entries. An empty string is an empty list.
     List,
+    /// Comma-separated entries of the form `NAME=VALUE`.
+    Map,
 }
 
 /// The description of one key in the settings file.
@@ -119,6 +121,30 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         NodeSettingSyntax::Optional,
         true,
         &["The only directory on this machine from which firmware_image_load may read."],
+    ),
+    define_setting_key(
+        "databases.disks",
+        NodeSettingSyntax::Map,
+        false,
+        &[
+            "The directories in which volumes are created, by name: {disk1: /srv/tiebeam}.",
+            "A node without disks takes no database. A disk must be outside the data directory.",
+        ],
+    ),
+    define_setting_key(
+        "databases.user",
+        NodeSettingSyntax::Text,
+        false,
+        &["The system user that runs PostgreSQL, if the daemon runs as root."],
+    ),
+    define_setting_key(
+        "databases.programs",
+        NodeSettingSyntax::List,
+        false,
+        &[
+            "Directories with PostgreSQL's programs. If empty: /usr/lib/postgresql/*/bin,",
+            "/usr/pgsql-*/bin and PATH.",
+        ],
     ),
     define_setting_key(
         "exec.enabled",

@@ -160,6 +160,11 @@ fn parse_override_value(kind: NodeSettingSyntax, text: &str) -> Result<Value, &'
         NodeSettingSyntax::Number => {
             Value::from(text.parse::<u64>().map_err(|_| "it is not a number")?)
         }
+        NodeSettingSyntax::Map => {
+            let entries = text.split(',').filter(|entry| !entry.is_empty());
+            let pairs: Option<Value> = entries.map(|entry| entry.trim().split_once('=')).collect();
+            pairs.ok_or("write NAME=VALUE, separated by commas")?
+        }
         NodeSettingSyntax::List if text.is_empty() => Value::Array(Vec::new()),
         NodeSettingSyntax::List => text.split(',').map(|entry| Value::from(entry.trim())).collect(),
     })
@@ -255,7 +260,8 @@ mod tests {
                 ("127.0.0.1:9", "\"127.0.0.1:9\"")
             }
             "images.folder" => ("/srv/a", "/srv/a"),
-            "exec.allow" => ("/bin/a", "[/bin/a]"),
+            "databases.disks" => ("a=/srv/a", "{a: /srv/a}"),
+            "exec.allow" | "databases.programs" => ("/bin/a", "[/bin/a]"),
             "exec.users" => ("a,root", "[a, root]"),
             "log.level" => ("warn", "warn"),
             "log.format" => ("json", "json"),

@@ -18,6 +18,7 @@ pub use load::SettingsError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
 
 /// The file's name below the data folder.
 pub const FILE: &str = "tiebeamd.yaml";
@@ -38,6 +39,8 @@ pub struct Settings {
     pub console: WebConsoleSettings,
     /// Loading firmware images and serving them to BMCs.
     pub images: ImageSettings,
+    /// The disks, user and programs of database instances.
+    pub databases: DatabaseNodeSettings,
     /// The policy for the programs that jobs may run on this node.
     pub exec: ExecSettings,
     /// The daemon's own log.
@@ -254,6 +257,7 @@ impl Default for Settings {
             metrics: MetricsSettings::default(),
             console: WebConsoleSettings::default(),
             images: ImageSettings::default(),
+            databases: DatabaseNodeSettings::default(),
             exec: ExecSettings::default(),
             log: LoggingSettings::default(),
             history: HistorySettings::default(),
@@ -363,7 +367,7 @@ impl Settings {
 
     /// The first key with an invalid value, and the reason.
     fn first_invalid_key(&self) -> Option<(&'static str, &'static str)> {
-        let Settings { exec, raft, disk, .. } = self;
+        let Settings { exec, raft, disk, databases, .. } = self;
         let election_min = raft.heartbeat_ticks.saturating_mul(3);
         let absolute = |path: &String| path.starts_with('/') && !path.split('/').any(|p| p == "..");
         let loopback = self.metrics.listen.is_none_or(|address| address.ip().is_loopback());
@@ -395,6 +399,16 @@ impl Settings {
             ((1..=28_800).contains(&self.console.idle_s), "console.idle_s", "1 to 28800"),
             (self.images.listen.is_none_or(|at| at.port() != 0), "images.listen", "give the port"),
             (self.images.folder.iter().all(|at| at.is_absolute()), "images.folder", "not absolute"),
+            (
+                databases.disks.values().all(|at| at.is_absolute()),
+                "databases.disks",
+                "not absolute",
+            ),
+            (
+                databases.programs.iter().all(|p| p.is_absolute()),
+                "databases.programs",
+                "not absolute",
+            ),
             (exec.allow.iter().all(absolute), "exec.allow", "programs are absolute paths"),
             (exec.users.iter().all(|u| !u.is_empty()), "exec.users", "a name is empty"),
             (exec.output_bytes_max.0 >= 64 << 10, "exec.output_bytes_max", "at least 64KiB"),

@@ -78,6 +78,11 @@ impl DevClusterStopSignals {
         })
     }
 
+    /// Runs `work` to completion, whatever signals arrive.
+    pub fn run_to_end<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.block_on(work)
+    }
+
     /// Sleeps, unless a stop signal arrives first.
     pub fn sleep_unless_stopped(&mut self, moment: Duration) -> Result<(), DevClusterError> {
         self.run_unless_stopped(async { tokio::time::sleep(moment).await })

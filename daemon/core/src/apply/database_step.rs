@@ -1,0 +1,101 @@
+//! Applies the failover steps of databases, and archives their events.
+
+use super::ApplyContext;
+use crate::apply_effects::ApplyResult;
+use crate::database_failover::{
+    DatabaseFailoverState, DatabaseFailoverStep, DatabaseStepProposal, SECTION,
+};
+use crate::feature_level;
+use crate::replicated_state::State;
+use serde_json::Value;
+use tiebeam_proto::record::{EventRecord, FORMAT};
+
+impl State {
+    /// Returns [`ApplyResult::Stale`] for a step that no longer fits the database.
+    pub(super) fn apply_database_step(
+        &mut self,
+        entry: &mut ApplyContext,
+        proposal: &DatabaseStepProposal,
+    ) -> ApplyResult {
+        let DatabaseStepProposal { name, id, epoch, step } = proposal;
+        let config = self.config.get_by_segments(&[SECTION, name]);
+        let Some(config) = config.filter(|config| config.string_field("id") == Some(id)) else {
+            return ApplyResult::Stale;
+        };
+        let is_running = config.leaf_child_value("running") == Some(&Value::Bool(true));
+        let before = self.databases.get(id).cloned();
+        let current_epoch = before.as_ref().map_or(0, |before| before.epoch);
+        if self.feature_level < feature_level::DATABASES || *epoch != current_epoch {
+            return ApplyResult::Stale;
+        }
+        match (before, step) {
+            (None, DatabaseFailoverStep::Seeded { node, timeline, job }) => {
+                let mut seeded = DatabaseFailoverState::seeded(*node, *timeline, job, entry.index);
+                seeded.unwritable_since_us = self.clock_us;
+                self.databases.insert(id.clone(), seeded);
+            }
+            (Some(before), DatabaseFailoverStep::Deleted) if !is_running || before.held => {
+                self.databases.remove(id);
+            }
+            (Some(before), step) => {
+                let mut after = before.clone();
+                if !after.apply_step(step, entry.index) {
+                    return ApplyResult::Stale;
+                }
+                if before.writable && !after.writable {
+                    after.unwritable_since_us = self.clock_us;
+                }
+                self.archive_database_events(entry, name, &before, &after);
+                self.databases.insert(id.clone(), after);
+            }
+            (None, _) => return ApplyResult::Stale,
+        }
+        ApplyResult::Done
+    }
+
+    fn archive_database_events(
+        &mut self,
+        entry: &mut ApplyContext,
+        name: &str,
+        before: &DatabaseFailoverState,
+        after: &DatabaseFailoverState,
+    ) {
+        let primary = self.node_name(after.last);
+        let mut events = Vec::new();
+        if after.writable && !before.writable {
+            let tenths = self.clock_us.saturating_sub(after.unwritable_since_us) / 100_000;
+            let seconds = format!("{}.{}", tenths / 10, tenths % 10);
+            let text = format!("{}; {primary} takes writes after {seconds} s", after.why);
+            events.push(("database_primary", before.previous, text));
+        }
+        if after.quorum.is_empty() && !before.quorum.is_empty() {
+            events.push(("database_unprotected", None, format!("commits are on {primary} alone")));
+        }
+        if before.quorum.is_empty() && !after.quorum.is_empty() {
+            let standbys = Vec::from_iter(after.quorum.iter().map(|node| self.node_name(*node)));
+            let text = format!("commits wait for {}", standbys.join(" or "));
+            events.push(("database_protected", None, text));
+        }
+        for (event, other, text) in events {
+            let record = EventRecord {
+                by: entry.header.proposer,
+                event: event.to_owned(),
+                format: FORMAT,
+                log: entry.index,
+                node: Some(after.last),
+                other,
+                reason: Some(name.to_owned()),
+                text: Some(format!("{name}: {text}")),
+                time: entry.header.wall,
+                ..EventRecord::default()
+            };
+            self.archive_record(entry, &record, None);
+        }
+    }
+
+    /// Holds every database, because the instances may be newer than a recovered State.
+    pub(super) fn hold_databases(&mut self) {
+        let hold = |(id, state)| (id, DatabaseFailoverState { held: true, ..state });
+        self.databases = self.databases.clone().into_iter().map(hold).collect();
+    }
+}

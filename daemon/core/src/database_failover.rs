@@ -1,0 +1,285 @@
+//! The replicated failover state of a database, and the steps that change it.
+//!
+//! The state names the primary, and the standbys that together have every acknowledged commit. The
+//! steps preserve three invariants:
+//!
+//! - A: the instance on `last` has every acknowledged commit.
+//! - B: if `quorum` is not empty, each such commit is on one of its members, and the primary can
+//!   acknowledge nothing without one of them.
+//! - C: an instance that has reported in an epoch confirms nothing to an older primary.
+//!
+//! So the reports that decide an election also fence the old primary, and no clock guards a write.
+
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The configuration section that defines the databases.
+pub const SECTION: &str = "databases";
+
+/// A position in PostgreSQL's write-ahead log. A later timeline sorts higher at any LSN.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WalPosition {
+    pub timeline: u32,
+    pub lsn: u64,
+}
+
+/// The instances whose reports decide an election.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RequiredElectionReports {
+    /// The report of `last`, or the reports of all of a `quorum` that is not empty.
+    #[default]
+    Usual,
+    /// The reports of all instances, because State may be older than their data.
+    All,
+    /// The reports that arrive in time. Acknowledged commits may be lost.
+    Any,
+}
+
+/// The part of State that decides which instance of a database is the primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DatabaseFailoverState {
+    /// The number of the last election, and the timeline of its winner.
+    pub epoch: u32,
+    /// The winner of this epoch. `None` during the election.
+    pub primary: Option<u32>,
+    /// The newest winner.
+    pub last: u32,
+    /// The epoch that `last` won.
+    pub won_epoch: u32,
+    /// The winner's report, at which its timeline forks.
+    pub fork: WalPosition,
+    /// The node that wins a tie.
+    pub prefer: Option<u32>,
+    pub needs: RequiredElectionReports,
+    /// The standbys that commits wait for. Any one of them is enough.
+    pub synchronous: BTreeSet<u32>,
+    /// Rises with each step that sets `synchronous`.
+    pub generation: u64,
+    /// The standbys that together have every acknowledged commit. If empty, only `last` has them.
+    pub quorum: BTreeSet<u32>,
+    /// Whether this epoch was confirmed, so that the primary may take writes.
+    pub writable: bool,
+    /// The log index at which this history of the data began. Data of another base is obsolete.
+    pub base: u64,
+    /// The job that created the first data directory.
+    pub seed: String,
+    /// Set by a recovery or restore of the cluster. Agents change nothing until the next election.
+    pub held: bool,
+    /// The last primary that took writes.
+    pub previous: Option<u32>,
+    /// The reason for the last election.
+    pub why: String,
+    /// The cluster time at which the database stopped being writable.
+    pub unwritable_since_us: u64,
+}
+
+/// A change of a database's failover state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DatabaseFailoverStep {
+    /// Begins an election in an epoch above both the current one and `above`.
+    Elect { prefer: Option<u32>, needs: RequiredElectionReports, above: u32, why: String },
+    /// Ends the election with these reports, by node.
+    Elected { reports: BTreeMap<u32, WalPosition> },
+    /// Replaces the synchronous standbys of `generation`.
+    Synchronous { generation: u64, set: BTreeSet<u32> },
+    /// The synchronous standbys of `generation` have every commit, and later commits wait for them.
+    Confirmed { generation: u64 },
+    /// A job has created the first data directory on `node`.
+    Seeded { node: u32, timeline: u32, job: String },
+    /// Removes the failover state of a database that does not run.
+    Deleted,
+}
+
+/// The log entry for one step of one database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseStepProposal {
+    pub name: String,
+    /// Distinguishes the database from earlier ones of the same name.
+    pub id: String,
+    /// The epoch in which the step was decided. Apply refuses the step in any other epoch.
+    pub epoch: u32,
+    pub step: DatabaseFailoverStep,
+}
+
+impl DatabaseFailoverState {
+    /// The state of a new database, whose only instance has won the first epoch.
+    pub fn seeded(node: u32, timeline: u32, job: &str, index: u64) -> DatabaseFailoverState {
+        let epoch = timeline.saturating_add(1);
+        DatabaseFailoverState {
+            epoch,
+            primary: Some(node),
+            last: node,
+            won_epoch: epoch,
+            fork: WalPosition { timeline, lsn: 0 },
+            generation: 1,
+            base: index,
+            seed: job.to_owned(),
+            why: "it was created".to_owned(),
+            ..DatabaseFailoverState::default()
+        }
+    }
+
+    /// Whether the reports of these nodes decide a usual election.
+    pub fn is_decided_by(&self, has_reported: impl Fn(u32) -> bool) -> bool {
+        has_reported(self.last) || self.has_reports_of_quorum(&has_reported)
+    }
+
+    /// Whether `quorum` is not empty and all of it has reported.
+    pub fn has_reports_of_quorum(&self, has_reported: impl Fn(u32) -> bool) -> bool {
+        !self.quorum.is_empty() && self.quorum.iter().all(|node| has_reported(*node))
+    }
+
+    /// Applies a step of the current epoch at log index `index`. Returns false if it is refused.
+    pub fn apply_step(&mut self, step: &DatabaseFailoverStep, index: u64) -> bool {
+        let is_electing = self.primary.is_none();
+        let is_current = |generation: &u64| !is_electing && *generation == self.generation;
+        match step {
+            DatabaseFailoverStep::Elect { prefer, needs, above, why } => {
+                let Some(epoch) = self.epoch.max(*above).checked_add(1) else { return false };
+                if self.held && *needs == RequiredElectionReports::Usual {
+                    return false;
+                }
+                if !is_electing || *needs != RequiredElectionReports::Usual {
+                    self.needs = *needs;
+                }
+                self.epoch = epoch;
+                self.primary = None;
+                self.writable = false;
+                self.held = false;
+                self.prefer = *prefer;
+                self.why.clone_from(why);
+            }
+            DatabaseFailoverStep::Elected { reports } if is_electing => {
+                return self.choose_winner(reports, index);
+            }
+            DatabaseFailoverStep::Synchronous { generation, set } if is_current(generation) => {
+                // The old members stay in `quorum` until the new set is confirmed, because they may
+                // have commits that the new members lack.
+                if set.is_empty() {
+                    self.quorum.clear();
+                } else if !self.quorum.is_empty() {
+                    self.quorum.extend(set);
+                }
+                self.synchronous.clone_from(set);
+                self.generation += 1;
+            }
+            DatabaseFailoverStep::Confirmed { generation } if is_current(generation) => {
+                self.quorum.clone_from(&self.synchronous);
+                self.writable = true;
+                self.previous = self.primary;
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn choose_winner(&mut self, reports: &BTreeMap<u32, WalPosition>, index: u64) -> bool {
+        let is_usual = self.needs == RequiredElectionReports::Usual;
+        if is_usual && !self.is_decided_by(|node| reports.contains_key(&node)) {
+            return false;
+        }
+        let rank = |(node, position): &(&u32, &WalPosition)| {
+            (**position, Some(**node) == self.prefer, **node == self.last, Reverse(**node))
+        };
+        let Some((&winner, &fork)) = reports.iter().max_by_key(rank) else { return false };
+        for set in [&mut self.synchronous, &mut self.quorum] {
+            if !is_usual {
+                set.clear();
+            } else if !set.is_empty() {
+                set.insert(self.last);
+                set.remove(&winner);
+            }
+        }
+        if !is_usual {
+            // Timelines cannot identify the losers' data, because an absent instance may have a
+            // higher timeline than the winner.
+            self.base = index;
+        }
+        self.primary = Some(winner);
+        self.last = winner;
+        self.won_epoch = self.epoch;
+        self.fork = fork;
+        self.needs = RequiredElectionReports::Usual;
+        self.generation += 1;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DatabaseFailoverStep::{Confirmed, Elect, Elected, Synchronous};
+    use super::RequiredElectionReports::{All, Any, Usual};
+    use super::*;
+
+    /// Node 11 is the primary, and `standbys` are confirmed.
+    fn protected_by(standbys: &[u32]) -> DatabaseFailoverState {
+        let mut state = DatabaseFailoverState::seeded(11, 1, "11.1", 5);
+        let set = standbys.iter().copied().collect();
+        assert!(state.apply_step(&Synchronous { generation: 1, set }, 6));
+        assert!(state.quorum.is_empty());
+        assert!(state.apply_step(&Confirmed { generation: 2 }, 7));
+        state
+    }
+
+    fn elect(needs: RequiredElectionReports) -> DatabaseFailoverStep {
+        Elect { prefer: None, needs, above: 0, why: String::new() }
+    }
+
+    fn elected(reports: &[(u32, u32, u64)]) -> DatabaseFailoverStep {
+        let report = |&(node, timeline, lsn)| (node, WalPosition { timeline, lsn });
+        Elected { reports: reports.iter().map(report).collect() }
+    }
+
+    #[test]
+    fn an_election_needs_last_or_the_whole_quorum() {
+        type Case = (&'static [u32], &'static [(u32, u32, u64)], Option<u32>, &'static [u32]);
+        let cases: [Case; 7] = [
+            (&[12, 13], &[(12, 2, 9)], None, &[12, 13]),
+            (&[12, 13], &[(12, 2, 9), (13, 2, 10)], Some(13), &[11, 12]),
+            (&[12, 13], &[(12, 2, 9), (13, 2, 9)], Some(12), &[11, 13]),
+            (&[12, 13], &[(11, 2, 9), (12, 2, 9)], Some(11), &[12, 13]),
+            (&[12, 13], &[(12, 1, 99), (13, 2, 9)], Some(13), &[11, 12]),
+            (&[], &[(12, 2, 9), (13, 2, 9)], None, &[]),
+            (&[], &[(11, 2, 9)], Some(11), &[]),
+        ];
+        for (standbys, reports, winner, quorum) in cases {
+            let mut state = protected_by(standbys);
+            assert!(state.apply_step(&elect(Usual), 8));
+            assert_eq!(state.apply_step(&elected(reports), 9), winner.is_some(), "{reports:?}");
+            assert_eq!(state.primary, winner, "{reports:?}");
+            assert_eq!(Vec::from_iter(state.quorum), quorum, "{reports:?}");
+            assert_eq!(state.base, 5);
+        }
+    }
+
+    #[test]
+    fn quorum_shrinks_only_when_the_new_set_is_confirmed() {
+        let mut state = protected_by(&[12]);
+        assert!(state.apply_step(&Synchronous { generation: 2, set: [13].into() }, 8));
+        assert_eq!(state.quorum, [12, 13].into());
+        assert!(!state.apply_step(&Confirmed { generation: 2 }, 9));
+        assert!(state.apply_step(&Confirmed { generation: 3 }, 10));
+        assert_eq!(state.quorum, [13].into());
+        assert!(state.apply_step(&elect(Usual), 11));
+        assert!(!state.apply_step(&Synchronous { generation: 3, set: [].into() }, 12));
+        assert!(!state.apply_step(&Confirmed { generation: 3 }, 13));
+    }
+
+    #[test]
+    fn forced_and_full_elections_begin_a_new_base() {
+        for needs in [All, Any] {
+            let mut state = DatabaseFailoverState { held: true, ..protected_by(&[12, 13]) };
+            assert!(!state.apply_step(&elect(Usual), 8));
+            assert!(state.apply_step(&elect(needs), 8));
+            assert!(state.apply_step(&elect(Usual), 9));
+            assert_eq!(state.needs, needs);
+            assert!(state.apply_step(&elected(&[(13, 2, 1)]), 10));
+            assert_eq!((state.primary, state.base, state.held), (Some(13), 10, false));
+            assert!(state.quorum.is_empty() && state.synchronous.is_empty());
+        }
+    }
+}

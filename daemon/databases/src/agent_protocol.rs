@@ -1,0 +1,157 @@
+//! The JSON lines between the daemon and the agent of an instance. Fields are only added.
+
+use crate::database_config::ResolvedDatabase;
+use crate::node_requests::DatabaseNodeSettings;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use tiebeam_core::database_failover::{DatabaseFailoverState, WalPosition};
+
+/// The desired state of one instance, derived from the State that its node has applied.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceSpec {
+    pub node: u32,
+    /// Changes when the node joins again, perhaps with an old disk.
+    pub raft_id: u64,
+    /// The revision of the database's configuration.
+    pub revision: u64,
+    pub running: bool,
+    pub stop_immediately: bool,
+    pub strict: bool,
+    pub has_master: bool,
+    pub failover: DatabaseFailoverState,
+}
+
+impl InstanceSpec {
+    /// The spec for `node`, or `None` if the node runs no instance of the database.
+    pub fn for_node(
+        database: &ResolvedDatabase,
+        node: u32,
+        raft_id: u64,
+        has_master: bool,
+    ) -> Option<InstanceSpec> {
+        database.instance_nodes().get(&node)?;
+        Some(InstanceSpec {
+            node,
+            raft_id,
+            revision: database.revision,
+            running: database.config.running,
+            stop_immediately: database.config.stop_immediately,
+            strict: database.config.strict,
+            has_master,
+            failover: database.failover.clone()?,
+        })
+    }
+}
+
+/// A line from the daemon to the agent. The daemon repeats it as a heartbeat.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PostgresAgentInput {
+    pub spec: InstanceSpec,
+    pub settings: DatabaseNodeSettings,
+    pub disk: String,
+    pub volume: String,
+    /// The name of the instance's directory in the volume.
+    pub directory: String,
+    pub version: u32,
+    /// The value of `listen_addresses`.
+    pub listen: String,
+    pub port: u16,
+    /// The host of each node that has an instance.
+    pub hosts: BTreeMap<u32, String>,
+    pub parameters: BTreeMap<String, String>,
+    pub superuser_password: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum InstanceRole {
+    Primary,
+    /// The instance streams from a primary.
+    Standby,
+    Rebuilding,
+    Stopped,
+    Failed,
+    /// The instance's node does not respond. Only the master assigns this role.
+    Offline,
+    #[default]
+    #[serde(other)]
+    Starting,
+}
+
+/// A line from the agent to the daemon.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceStatus {
+    /// The configuration revision of the spec that this status responds to.
+    pub revision: u64,
+    /// The epoch of the spec that this status responds to.
+    pub epoch: u32,
+    /// The highest epoch that the data has seen.
+    pub data_epoch: u32,
+    /// The log index at which the data's history began.
+    pub data_base: u64,
+    /// Whether the data directory is complete.
+    pub has_data: bool,
+    /// Whether the data may decide a usual election.
+    pub is_trusted: bool,
+    pub role: InstanceRole,
+    /// The final position of an instance that has left its primary.
+    pub report: Option<WalPosition>,
+    /// Whether the instance won this epoch, but cannot be its primary any more.
+    pub is_deposed: bool,
+    /// Whether `db_stop` ended the instance's last time as a primary.
+    pub was_stopped_by_job: bool,
+    /// The generation of synchronous standbys that the primary has confirmed.
+    pub confirmed: Option<u64>,
+    /// Whether the primary takes writes.
+    pub is_open: bool,
+    /// The lag in bytes of each standby that streams under this epoch's name.
+    pub standbys: BTreeMap<u32, u64>,
+    pub timeline: Option<u32>,
+    /// The process id of the postmaster.
+    pub pid: Option<u32>,
+    pub directory: PathBuf,
+    /// The reason for the role `failed`.
+    pub error: Option<String>,
+    /// The free and the total bytes of the disk.
+    pub disk_bytes: Option<[u64; 2]>,
+    /// Directories with obsolete data.
+    pub set_aside: Vec<PathBuf>,
+}
+
+/// The master's knowledge of one instance.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ObservedInstance {
+    /// Whether the node's daemon does not respond.
+    pub is_offline: bool,
+    /// The agent's status, if it is fresh.
+    pub status: Option<InstanceStatus>,
+}
+
+/// The master's knowledge of a database's instances, by node.
+pub type ObservedInstances = BTreeMap<u32, ObservedInstance>;
+
+impl ObservedInstance {
+    pub fn role(&self) -> InstanceRole {
+        match &self.status {
+            _ if self.is_offline => InstanceRole::Offline,
+            Some(status) => status.role,
+            None => InstanceRole::Starting,
+        }
+    }
+
+    /// The status, if the agent has acted on this epoch.
+    pub fn status_in_epoch(&self, epoch: u32) -> Option<&InstanceStatus> {
+        self.status.as_ref().filter(|status| status.epoch == epoch && !self.is_offline)
+    }
+
+    /// Whether the instance can be expected to report in a usual election.
+    pub fn can_report(&self) -> bool {
+        let has_trusted_data = |status: &InstanceStatus| status.has_data && status.is_trusted;
+        !matches!(self.role(), InstanceRole::Offline | InstanceRole::Failed)
+            && self.status.as_ref().is_some_and(has_trusted_data)
+    }
+}

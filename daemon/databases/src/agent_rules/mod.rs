@@ -1,0 +1,335 @@
+//! The decisions of the agent that runs one PostgreSQL instance.
+//!
+//! Every start of PostgreSQL is a start as a standby, and only an election makes a primary. The
+//! driver observes the server and calls [`PostgresAgentRules::next_action`]. It must make
+//! [`InstanceMetadata`] durable before it performs the action or sends the status.
+
+pub mod observation;
+mod primary;
+mod standby;
+
+use crate::agent_protocol::{InstanceRole, InstanceSpec, InstanceStatus};
+use observation::{
+    InstanceObservation, PostgresAgentAction, ReplicationSettings, SynchronousStandbyNames,
+};
+use serde::{Deserialize, Serialize};
+use tiebeam_core::database_failover::WalPosition;
+
+/// With less free disk space, the primary is read-only.
+pub const FREE_BYTES_MIN: u64 = 256 << 20;
+/// The agent does not act on an older spec, because the daemon is gone or hangs.
+const SPEC_AGE_MAX_MS: u64 = 5_000;
+/// A primary that cannot acknowledge commits stops after this long without a master.
+const FENCE_AFTER_MS: u64 = 10_000;
+/// In `db_stop`, a standby waits this long for its primary to stop first.
+const PRIMARY_STOP_WAIT_MS: u64 = 10_000;
+const RETRY_DELAY_MIN_MS: u64 = 2_000;
+const RETRY_DELAY_MAX_MS: u64 = 60_000;
+
+/// The durable record of an instance, stored beside its data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceMetadata {
+    /// The log index at which the data's history began.
+    pub base: u64,
+    /// The member that kept this data current. 0 if the data was found to be stale.
+    pub raft_id: u64,
+    /// The highest epoch seen.
+    pub epoch: u32,
+    /// The highest timeline that the data has reached.
+    pub timeline: u32,
+    /// The last epoch in which the instance reported, and the member that it reported as.
+    pub reported: (u32, u64),
+    pub promoted_epoch: u32,
+    /// Whether the server has been promoted since its last start.
+    pub is_promoted: bool,
+    pub was_stopped_by_job: bool,
+    /// The epoch from whose primary the data was last rewound or copied.
+    pub copied_in_epoch: u32,
+    /// Whether a rewind or the replacement of the data directory began and did not end.
+    pub is_incomplete: bool,
+    pub has_superuser_password: bool,
+}
+
+/// The agent's state machine. Only `metadata` outlives the process.
+#[derive(Clone, Debug, Default)]
+pub struct PostgresAgentRules {
+    pub metadata: InstanceMetadata,
+    /// Whether the driver should check that the primary is ready.
+    pub needs_primary_check: bool,
+    in_epoch: AgentEpochProgress,
+    report: Option<WalPosition>,
+    /// Whether the server runs, or should run, as far as the agent's own actions go.
+    expects_server: bool,
+    /// The number of crashes and failed actions since the instance last worked.
+    failures: u32,
+    retry_at_ms: u64,
+    master_seen_ms: u64,
+    standby_seen_ms: u64,
+    stop_requested_ms: Option<u64>,
+    /// The position at which replay became idle, and when.
+    idle_since: Option<(WalPosition, u64)>,
+}
+
+/// The agent's memory of one epoch.
+#[derive(Clone, Debug, Default)]
+struct AgentEpochProgress {
+    epoch: u32,
+    is_deposed: bool,
+    has_opened: bool,
+    /// The generation whose standbys are the only ones that can release a commit.
+    effective_generation: Option<u64>,
+    /// The position that one of these standbys must flush.
+    confirm_lsn: Option<u64>,
+    confirmed: Option<u64>,
+    needs_rewind: bool,
+    needs_rebuild: bool,
+    /// Whether the instance was rebuilt, and has not streamed since.
+    is_rebuild_unproven: bool,
+    /// The primary's position that data of another member must reach to be trusted.
+    catch_up_lsn: Option<u64>,
+    /// The last value of the replay's progress, and since when it has been unchanged.
+    stalled_since: Option<(u64, u64)>,
+    primary_ready_since_ms: Option<u64>,
+}
+
+impl PostgresAgentRules {
+    pub fn new(metadata: InstanceMetadata) -> PostgresAgentRules {
+        PostgresAgentRules { metadata, ..PostgresAgentRules::default() }
+    }
+
+    /// The next action, or `None` to wait.
+    pub fn next_action(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        self.report = None;
+        self.needs_primary_check = false;
+        if self.in_epoch.epoch != spec.failover.epoch {
+            self.in_epoch = AgentEpochProgress { epoch: spec.failover.epoch, ..Default::default() };
+        }
+        let is_spec_fresh = seen.now_ms - seen.spec_received_ms < SPEC_AGE_MAX_MS;
+        self.update_timers(spec, seen, is_spec_fresh);
+        let is_spec_older =
+            spec.failover.base == self.metadata.base && spec.failover.epoch < self.metadata.epoch;
+        let action = if spec.failover.held {
+            None
+        } else if self.must_fence(seen) {
+            Some(PostgresAgentAction::StopImmediately)
+        } else if is_spec_fresh && !is_spec_older {
+            self.follow_spec(spec, seen)
+        } else {
+            None
+        };
+        if matches!(
+            action,
+            Some(
+                PostgresAgentAction::StopFast
+                    | PostgresAgentAction::StopImmediately
+                    | PostgresAgentAction::RemoveTimelinesAbove(_)
+            )
+        ) {
+            self.expects_server = false;
+        }
+        action
+    }
+
+    fn update_timers(&mut self, spec: &InstanceSpec, seen: &InstanceObservation, is_fresh: bool) {
+        if is_fresh && spec.has_master {
+            self.master_seen_ms = seen.spec_received_ms;
+        }
+        let mut standbys = seen.poll().into_iter().flat_map(|poll| &poll.standbys);
+        if standbys.any(|standby| standby.is_synchronous && standby.is_streaming) {
+            self.standby_seen_ms = seen.now_ms;
+        }
+        if seen.is_stopped() && self.expects_server {
+            self.note_failure(seen.now_ms);
+        }
+        self.expects_server = !seen.is_stopped();
+        if seen.poll().is_some_and(|poll| poll.is_streaming || seen.settings.is_open) {
+            self.failures = 0;
+            self.in_epoch.is_rebuild_unproven = false;
+        }
+        self.in_epoch.has_opened |= seen.settings.is_open && !seen.is_stopped();
+    }
+
+    /// Delays the next start or copy, because the server crashed or an action failed.
+    pub fn note_failure(&mut self, now_ms: u64) {
+        let delay_ms = RETRY_DELAY_MIN_MS << self.failures.min(5);
+        self.retry_at_ms = now_ms + delay_ms.min(RETRY_DELAY_MAX_MS);
+        self.failures += 1;
+        self.expects_server = false;
+    }
+
+    fn may_be_primary(&self, seen: &InstanceObservation) -> bool {
+        let has_left_recovery = seen.poll().is_some_and(|poll| !poll.in_recovery);
+        !seen.is_stopped() && (self.metadata.is_promoted || has_left_recovery)
+    }
+
+    /// Whether a primary without a master should stop. Stopping frees its waiting clients, and is
+    /// not needed for safety.
+    fn must_fence(&self, seen: &InstanceObservation) -> bool {
+        let lacks_standby = seen.settings.synchronous != SynchronousStandbyNames::Off
+            && seen.now_ms - self.standby_seen_ms >= FENCE_AFTER_MS;
+        self.may_be_primary(seen)
+            && seen.now_ms - self.master_seen_ms >= FENCE_AFTER_MS
+            && (!self.in_epoch.has_opened || lacks_standby)
+    }
+
+    fn follow_spec(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        let state = &spec.failover;
+        if state.last == spec.node && seen.has_seed_directory && !seen.has_data_directory {
+            self.metadata.reported = (state.won_epoch, spec.raft_id);
+            self.update_metadata(spec, seen);
+            return Some(PostgresAgentAction::InstallSeed);
+        }
+        self.update_metadata(spec, seen);
+        if !spec.running {
+            return self.stop(spec, seen);
+        }
+        self.stop_requested_ms = None;
+        // The next start takes the higher limits from the control file.
+        if seen.poll().is_some_and(|poll| poll.is_replay_paused) && !self.may_be_primary(seen) {
+            return Some(PostgresAgentAction::StopFast);
+        }
+        if state.primary == Some(spec.node) {
+            return self.run_as_primary(spec, seen);
+        }
+        if self.may_be_primary(seen) || seen.is_server_hung {
+            return Some(PostgresAgentAction::StopImmediately);
+        }
+        match state.primary {
+            _ if seen.has_disk_failed => None,
+            None => self.report_position(spec, seen),
+            Some(primary) => self.run_as_standby(primary, spec, seen),
+        }
+    }
+
+    fn update_metadata(&mut self, spec: &InstanceSpec, seen: &InstanceObservation) {
+        let state = &spec.failover;
+        let metadata = &mut self.metadata;
+        let is_last = state.last == spec.node;
+        if is_last && metadata.reported == (state.won_epoch, spec.raft_id) {
+            // The winner's data defines the base.
+            if metadata.base != state.base {
+                metadata.base = state.base;
+                metadata.epoch = state.won_epoch;
+                metadata.promoted_epoch = 0;
+                metadata.has_superuser_password = false;
+                metadata.raft_id = spec.raft_id;
+            }
+        } else if is_last && metadata.reported.0 < state.won_epoch {
+            // This directory is older than the report with which the node won.
+            metadata.raft_id = 0;
+        }
+        if metadata.base == state.base {
+            metadata.epoch = metadata.epoch.max(state.epoch);
+        }
+        if let Some(poll) = seen.poll().filter(|poll| !poll.in_recovery || poll.is_streaming) {
+            metadata.timeline = metadata.timeline.max(poll.position.timeline);
+        }
+    }
+
+    fn has_data(&self, seen: &InstanceObservation) -> bool {
+        seen.has_data_directory && !self.metadata.is_incomplete
+    }
+
+    fn is_trusted(&self, spec: &InstanceSpec) -> bool {
+        self.metadata.base == spec.failover.base && self.metadata.raft_id == spec.raft_id
+    }
+
+    fn stop(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        self.failures = 0;
+        self.retry_at_ms = 0;
+        if seen.is_stopped() {
+            return None;
+        }
+        self.metadata.was_stopped_by_job |= self.may_be_primary(seen);
+        if spec.stop_immediately {
+            return Some(PostgresAgentAction::StopImmediately);
+        }
+        // The primary stops first, so that the standbys get its shutdown checkpoint.
+        let waited_ms = seen.now_ms - *self.stop_requested_ms.get_or_insert(seen.now_ms);
+        let is_streaming = seen.poll().is_some_and(|poll| poll.is_streaming);
+        (!is_streaming || waited_ms >= PRIMARY_STOP_WAIT_MS)
+            .then_some(PostgresAgentAction::StopFast)
+    }
+
+    fn start(
+        &mut self,
+        settings: ReplicationSettings,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        if seen.now_ms < self.retry_at_ms {
+            return None;
+        }
+        self.metadata.is_promoted = false;
+        self.expects_server = true;
+        self.idle_since = None;
+        Some(PostgresAgentAction::Start(settings))
+    }
+
+    /// Records that the data now is a copy of the primary's, by a rewind or a rebuild.
+    pub fn note_copy_finished(&mut self, spec: &InstanceSpec) {
+        self.metadata = InstanceMetadata {
+            base: spec.failover.base,
+            // A rewind that finds no divergence copies nothing, so stale data stays stale.
+            raft_id: if self.in_epoch.needs_rebuild { spec.raft_id } else { self.metadata.raft_id },
+            epoch: spec.failover.epoch,
+            copied_in_epoch: spec.failover.epoch,
+            has_superuser_password: true,
+            ..InstanceMetadata::default()
+        };
+        self.in_epoch = AgentEpochProgress {
+            epoch: spec.failover.epoch,
+            is_rebuild_unproven: self.in_epoch.needs_rebuild,
+            ..AgentEpochProgress::default()
+        };
+    }
+
+    /// The status that follows from the last call of [`Self::next_action`]. The driver adds the
+    /// process id, paths, disk space and error text.
+    pub fn status(&self, spec: &InstanceSpec, seen: &InstanceObservation) -> InstanceStatus {
+        let role = match seen.poll() {
+            _ if seen.is_stopped() && !spec.running => InstanceRole::Stopped,
+            _ if seen.has_disk_failed || seen.is_server_hung => InstanceRole::Failed,
+            Some(poll) if !poll.in_recovery => InstanceRole::Primary,
+            Some(poll) if poll.is_streaming => InstanceRole::Standby,
+            None if self.failures > 0 && seen.is_stopped() => InstanceRole::Failed,
+            None if seen.is_stopped() && spec.failover.held => InstanceRole::Stopped,
+            _ => InstanceRole::Starting,
+        };
+        let primary = seen.poll().filter(|poll| !poll.in_recovery);
+        let lags = primary.into_iter().flat_map(|poll| {
+            let named = poll.standbys.iter().filter(|s| s.epoch == Some(spec.failover.epoch));
+            let streaming = named.filter(|standby| standby.is_streaming);
+            streaming.map(|s| (s.node, poll.position.lsn.saturating_sub(s.flushed_lsn)))
+        });
+        InstanceStatus {
+            revision: spec.revision,
+            epoch: spec.failover.epoch,
+            data_epoch: self.metadata.epoch.max(self.metadata.timeline),
+            data_base: self.metadata.base,
+            has_data: self.has_data(seen),
+            is_trusted: self.is_trusted(spec),
+            role,
+            report: self.report,
+            is_deposed: self.in_epoch.is_deposed,
+            was_stopped_by_job: self.metadata.was_stopped_by_job,
+            confirmed: self.in_epoch.confirmed,
+            is_open: primary.is_some_and(|poll| poll.has_loaded_settings && seen.settings.is_open),
+            standbys: lags.collect(),
+            timeline: seen.poll().map(|poll| poll.position.timeline),
+            ..InstanceStatus::default()
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The agent's rules for the winner of an election: promote, confirm the standbys, take writes.
+
+use super::observation::{
+    InstanceObservation, PostgresAgentAction, PostgresPollResult, ReplicationSettings,
+    RequestedCheckpoint, SynchronousStandbyNames,
+};
+use super::{FREE_BYTES_MIN, PostgresAgentRules};
+use crate::agent_protocol::InstanceSpec;
+
+fn synchronous_names(spec: &InstanceSpec) -> SynchronousStandbyNames {
+    let nodes = spec.failover.synchronous.clone();
+    match nodes.is_empty() {
+        true if spec.strict => SynchronousStandbyNames::Unmatched,
+        true => SynchronousStandbyNames::Off,
+        false => SynchronousStandbyNames::AnyOf { epoch: spec.failover.epoch, nodes },
+    }
+}
+
+impl PostgresAgentRules {
+    pub(super) fn run_as_primary(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        let epoch = spec.failover.epoch;
+        let was_promoted =
+            self.metadata.promoted_epoch == epoch && self.metadata.base == spec.failover.base;
+        if self.may_be_primary(seen) {
+            if !was_promoted || !self.metadata.is_promoted {
+                return Some(PostgresAgentAction::StopImmediately);
+            }
+            // A server that has run as the primary all along has the newest data, even if its node
+            // has joined the cluster again.
+            self.metadata.raft_id = spec.raft_id;
+            let poll = seen.poll()?;
+            if poll.in_recovery {
+                return Some(PostgresAgentAction::Promote { from: poll.position.timeline, epoch });
+            }
+            return self.manage_primary(spec, seen, poll);
+        }
+        let has_won = self.metadata.reported == (epoch, spec.raft_id)
+            && self.is_trusted(spec)
+            && self.has_data(seen);
+        // A server is promoted once in an epoch. After a restart it may lack WAL that it had sent,
+        // and would then write other WAL at the same positions of the same timeline.
+        self.in_epoch.is_deposed |= was_promoted || !has_won;
+        if self.in_epoch.is_deposed || seen.has_disk_failed {
+            return None;
+        }
+        let position = match self.final_position(seen) {
+            Ok(position) => position,
+            Err(action) => return action,
+        };
+        if position < spec.failover.fork || position.timeline >= epoch {
+            self.in_epoch.is_deposed = true;
+            return None;
+        }
+        // The server still has a synchronous name that nobody matches, so it acknowledges nothing
+        // until `manage_primary` has set the names.
+        self.metadata.promoted_epoch = epoch;
+        self.metadata.is_promoted = true;
+        self.metadata.was_stopped_by_job = false;
+        Some(PostgresAgentAction::Promote { from: position.timeline, epoch })
+    }
+
+    fn manage_primary(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+        poll: &PostgresPollResult,
+    ) -> Option<PostgresAgentAction> {
+        let state = &spec.failover;
+        let has_room = seen.free_bytes.is_none_or(|free| free >= FREE_BYTES_MIN);
+        let settings = ReplicationSettings {
+            upstream: None,
+            synchronous: synchronous_names(spec),
+            is_open: state.writable && has_room,
+        };
+        self.in_epoch.has_opened |= state.writable;
+        if seen.settings != settings {
+            return Some(PostgresAgentAction::Configure(settings));
+        }
+        if !self.metadata.has_superuser_password {
+            return Some(PostgresAgentAction::SetSuperuserPassword);
+        }
+        if !poll.has_loaded_settings {
+            return None;
+        }
+        // Only the checkpointer switches waiting for standbys on, so a finished checkpoint proves
+        // that commits wait. The first checkpoint also makes the primary ready for `pg_rewind`.
+        let generation = state.generation;
+        let needs_checkpoint = state.quorum.is_empty() && !state.synchronous.is_empty();
+        match seen.checkpoint {
+            None => return Some(PostgresAgentAction::Checkpoint { generation }),
+            Some(last) if needs_checkpoint && last.generation != generation => {
+                return Some(PostgresAgentAction::Checkpoint { generation });
+            }
+            Some(RequestedCheckpoint { is_done: false, .. }) if needs_checkpoint => return None,
+            Some(_) => {}
+        }
+        if self.have_standbys_flushed(spec, poll) {
+            self.in_epoch.confirmed = Some(generation);
+        }
+        None
+    }
+
+    /// Whether a standby of the current generation has every commit that did not wait for one.
+    fn have_standbys_flushed(&mut self, spec: &InstanceSpec, poll: &PostgresPollResult) -> bool {
+        let state = &spec.failover;
+        if state.synchronous.is_empty() {
+            return !spec.strict;
+        }
+        let (named, others): (Vec<_>, Vec<_>) =
+            poll.standbys.iter().copied().partition(|standby| {
+                standby.epoch == Some(state.epoch) && state.synchronous.contains(&standby.node)
+            });
+        if others.iter().any(|standby| standby.is_synchronous) {
+            return false;
+        }
+        // The position is taken from the next poll, because one poll does not read the standbys
+        // and the position at the same instant.
+        if self.in_epoch.effective_generation != Some(state.generation) {
+            self.in_epoch.effective_generation = Some(state.generation);
+            self.in_epoch.confirm_lsn = None;
+            return false;
+        }
+        let lsn = *self.in_epoch.confirm_lsn.get_or_insert(poll.position.lsn);
+        named.iter().any(|standby| standby.flushed_lsn >= lsn)
+    }
+}

@@ -1,0 +1,204 @@
+//! The agent's rules for an instance that is not the primary: report, follow, rewind and rebuild.
+
+use super::PostgresAgentRules;
+use super::observation::{
+    InstanceObservation, OldDataDisposal, PostgresAgentAction, PostgresServerState,
+    ReadyPrimaryCheck, ReplicationSettings, ReplicationUpstream,
+};
+use crate::agent_protocol::InstanceSpec;
+use tiebeam_core::database_failover::{RequiredElectionReports, WalPosition};
+
+/// Replay can idle once with WAL left, so it must idle this long if it is behind the receiver.
+const IDLE_CONFIRMATION_MS: u64 = 300;
+/// A standby that neither streams nor replays for this long, beside a ready primary, is rebuilt.
+const STALL_TIMEOUT_MS: u64 = 30_000;
+/// A check of the primary is repeated after this time, and is void after twice this time.
+const PRIMARY_CHECK_EVERY_MS: u64 = 2_000;
+
+fn following(upstream: ReplicationUpstream) -> ReplicationSettings {
+    ReplicationSettings { upstream: Some(upstream), ..ReplicationSettings::default() }
+}
+
+impl PostgresAgentRules {
+    /// Leaves the primary and replays all local WAL. Returns the position once it is final, and
+    /// until then the action that leads there, if any.
+    pub(super) fn final_position(
+        &mut self,
+        seen: &InstanceObservation,
+    ) -> Result<WalPosition, Option<PostgresAgentAction>> {
+        let idle_since = self.idle_since.take();
+        let detached = ReplicationSettings::default();
+        if seen.is_stopped() {
+            return Err(self.start(detached, seen));
+        }
+        if seen.settings != detached {
+            return Err(Some(PostgresAgentAction::Configure(detached)));
+        }
+        let poll = seen.poll().filter(|poll| poll.has_loaded_settings).ok_or(None)?;
+        if poll.has_wal_receiver {
+            return Err(Some(PostgresAgentAction::StopWalReceiver));
+        }
+        self.idle_since = idle_since.filter(|(position, _)| *position == poll.position);
+        if !poll.is_replay_idle && self.idle_since.is_none() {
+            return Err(None);
+        }
+        let (_, since_ms) = *self.idle_since.get_or_insert((poll.position, seen.now_ms));
+        let has_wal_left = poll.position.lsn < poll.received_lsn;
+        let wait_ms = if has_wal_left { IDLE_CONFIRMATION_MS } else { 1 };
+        if seen.now_ms - since_ms < wait_ms || !poll.is_replay_idle {
+            return Err(None);
+        }
+        // Promoted with such a file, the server would write a history that no standby can follow.
+        if poll.has_newer_history {
+            return Err(Some(PostgresAgentAction::RemoveTimelinesAbove(poll.position.timeline)));
+        }
+        if poll.position.timeline < self.metadata.timeline {
+            // Somebody has put an older data directory back.
+            self.metadata.raft_id = 0;
+        }
+        Ok(poll.position)
+    }
+
+    pub(super) fn report_position(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        if !self.has_data(seen) {
+            return None;
+        }
+        let position = match self.final_position(seen) {
+            Ok(position) => position,
+            Err(action) => return action,
+        };
+        if self.is_trusted(spec) || spec.failover.needs != RequiredElectionReports::Usual {
+            self.metadata.reported = (spec.failover.epoch, spec.raft_id);
+            self.report = Some(position);
+        }
+        None
+    }
+
+    pub(super) fn run_as_standby(
+        &mut self,
+        primary: u32,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        let state = &spec.failover;
+        let is_obsolete = self.metadata.base != state.base;
+        self.in_epoch.needs_rebuild |=
+            !self.has_data(seen) || is_obsolete || self.has_stalled(spec, seen);
+        if self.in_epoch.needs_rebuild || self.in_epoch.needs_rewind {
+            return self.copy_from_primary(spec, seen);
+        }
+        let upstream = |uses_epoch_name| {
+            following(ReplicationUpstream { node: primary, epoch: state.epoch, uses_epoch_name })
+        };
+        // A fresh copy needs its primary's WAL to become consistent.
+        if seen.is_stopped() && self.metadata.copied_in_epoch == state.epoch {
+            return self.start(upstream(false), seen);
+        }
+        let is_connected = seen.settings.upstream.is_some_and(|to| to.epoch == state.epoch);
+        if seen.is_stopped() || !is_connected {
+            let position = match self.final_position(seen) {
+                Ok(position) => position,
+                Err(action) => return action,
+            };
+            let precedes_fork = position.timeline == state.fork.timeline && position <= state.fork;
+            if position.timeline != state.epoch && !precedes_fork {
+                self.in_epoch.needs_rewind = true;
+                return self.copy_from_primary(spec, seen);
+            }
+        }
+        // A diverged standby reports its old position as flushed. So it takes the name that commits
+        // wait for only when its own replay is on the primary's timeline.
+        let position = seen.poll()?.position;
+        let is_on_timeline = position.timeline == state.epoch;
+        if is_on_timeline && !self.is_trusted(spec) {
+            self.trust_once_caught_up(position, spec, seen);
+        }
+        let settings = upstream(is_on_timeline && self.is_trusted(spec));
+        (seen.settings != settings).then_some(PostgresAgentAction::Configure(settings))
+    }
+
+    fn trust_once_caught_up(
+        &mut self,
+        position: WalPosition,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) {
+        if self.in_epoch.catch_up_lsn.is_none() {
+            let primary = self.ready_primary(spec, seen);
+            self.in_epoch.catch_up_lsn = primary.map(|primary| primary.flushed_lsn);
+        }
+        if self.in_epoch.catch_up_lsn.is_some_and(|lsn| position.lsn >= lsn) {
+            self.metadata.raft_id = spec.raft_id;
+        }
+    }
+
+    /// The last check of the primary, if it is recent. Asks the driver for a new one in time.
+    fn ready_primary(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<ReadyPrimaryCheck> {
+        let check = seen.ready_primary.filter(|check| check.epoch == spec.failover.epoch);
+        let age_ms = check.map_or(u64::MAX, |check| seen.now_ms - check.checked_ms);
+        self.needs_primary_check |= age_ms >= PRIMARY_CHECK_EVERY_MS;
+        check.filter(|_| age_ms < 2 * PRIMARY_CHECK_EVERY_MS)
+    }
+
+    fn has_stalled(&mut self, spec: &InstanceSpec, seen: &InstanceObservation) -> bool {
+        let before = self.in_epoch.stalled_since.take();
+        let progress = match &seen.server {
+            PostgresServerState::Available(poll) if poll.is_streaming => return false,
+            PostgresServerState::Available(poll) => poll.position.lsn,
+            // A server that crashes in a loop makes no progress, whatever it replays in between.
+            PostgresServerState::Unavailable { progress } if self.failures == 0 => *progress,
+            _ => 0,
+        };
+        let unchanged = before.filter(|(last, _)| *last == progress);
+        let (_, since_ms) = unchanged.unwrap_or((progress, seen.now_ms));
+        self.in_epoch.stalled_since = Some((progress, since_ms));
+        // A second copy would not help if a fresh one does not stream either.
+        if seen.now_ms - since_ms < PRIMARY_CHECK_EVERY_MS || self.in_epoch.is_rebuild_unproven {
+            return false;
+        }
+        if self.ready_primary(spec, seen).is_none() {
+            self.in_epoch.primary_ready_since_ms = None;
+            return false;
+        }
+        let ready_since_ms = *self.in_epoch.primary_ready_since_ms.get_or_insert(seen.now_ms);
+        seen.now_ms - since_ms.max(ready_since_ms) >= STALL_TIMEOUT_MS
+    }
+
+    fn copy_from_primary(
+        &mut self,
+        spec: &InstanceSpec,
+        seen: &InstanceObservation,
+    ) -> Option<PostgresAgentAction> {
+        let state = &spec.failover;
+        // An instance that needs a rewind runs on until the primary is ready, so that it can report
+        // at once if that primary fails.
+        let is_primary_ready = self.ready_primary(spec, seen).is_some();
+        // The server stops before a rebuild, or it could confirm a commit that the copy lacks.
+        if !seen.is_stopped() && (is_primary_ready || self.in_epoch.needs_rebuild) {
+            return Some(PostgresAgentAction::StopFast);
+        }
+        if !is_primary_ready || seen.now_ms < self.retry_at_ms {
+            return None;
+        }
+        if !self.in_epoch.needs_rebuild {
+            self.metadata.is_incomplete = true;
+            return Some(PostgresAgentAction::Rewind);
+        }
+        let disposal = if self.metadata.base != state.base {
+            OldDataDisposal::SetAside
+        } else if state.quorum.contains(&spec.node) {
+            OldDataDisposal::RemoveAfterCopy
+        } else {
+            OldDataDisposal::RemoveIfNoRoom
+        };
+        Some(PostgresAgentAction::Rebuild(disposal))
+    }
+}

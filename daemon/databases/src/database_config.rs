@@ -1,0 +1,170 @@
+//! The configuration sections `volumes` and `databases`, which hold what users chose.
+
+use crate::size_units::parse_size;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::State;
+use tiebeam_core::database_failover::{DatabaseFailoverState, SECTION};
+
+pub const VOLUMES_SECTION: &str = "volumes";
+/// The key below a database's entry that holds its sealed [`DatabasePasswords`].
+pub const PASSWORDS_KEY: &str = "passwords";
+/// The SQL role that owns the database.
+pub const OWNER_ROLE: &str = "admin";
+/// The SQL superuser of agents and standbys.
+pub const SUPERUSER_ROLE: &str = "tiebeam";
+
+/// A volume: a directory of this name on one disk of each of its nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataVolumeConfig {
+    pub id: u32,
+    /// A key of the node setting `databases.disks`.
+    pub disk: String,
+    /// The space that had to be free at creation. It is no quota.
+    pub size: String,
+    pub nodes: Vec<u32>,
+    /// From 2 on, each commit waits for one standby.
+    pub redundancy: u32,
+    /// A user id and a group id, which are only recorded.
+    pub owner: [u32; 2],
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DatabaseConfig {
+    /// Distinguishes the database from earlier ones of the same name.
+    pub id: String,
+    /// The major version of PostgreSQL.
+    pub version: u32,
+    pub port: u16,
+    pub volume: String,
+    pub memory: String,
+    pub running: bool,
+    /// Whether the instances skip the shutdown checkpoint when `running` is false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stop_immediately: bool,
+    /// Whether commits wait when there is no standby.
+    pub strict: bool,
+    /// The nodes that run an instance.
+    pub active: Vec<u32>,
+    pub reserve: Vec<u32>,
+    /// PostgreSQL's parameters.
+    pub parameters: BTreeMap<String, String>,
+    /// A user id and a group id, which are only recorded.
+    pub owner: [u32; 2],
+    /// Seconds for which an active node may be offline before a reserve should replace it.
+    pub volume_move_delay: u64,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DatabasePasswords {
+    /// The first password of [`OWNER_ROLE`]. `None` after a restore without the cluster's keys.
+    pub admin: Option<String>,
+    pub superuser: String,
+}
+
+/// A database with its configuration, its volume and its failover state.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ResolvedDatabase {
+    pub name: String,
+    pub config: DatabaseConfig,
+    /// The revision of the last change to `config`.
+    pub revision: u64,
+    pub volume: DataVolumeConfig,
+    /// `None` until `db_create` has created the first data directory.
+    pub failover: Option<DatabaseFailoverState>,
+}
+
+fn section_entries<T: DeserializeOwned>(state: &State, section: &str) -> BTreeMap<String, T> {
+    let entries = state.config.get_by_segments(&[section]).and_then(|node| node.as_map());
+    let entries = entries.into_iter().flat_map(|entries| entries.iter());
+    entries
+        .filter_map(|(name, entry)| {
+            Some((name.to_string(), serde_json::from_value(entry.to_redacted_value()).ok()?))
+        })
+        .collect()
+}
+
+/// All volumes, by name.
+pub fn volumes(state: &State) -> BTreeMap<String, DataVolumeConfig> {
+    section_entries(state, VOLUMES_SECTION)
+}
+
+/// All databases, by name.
+pub fn databases(state: &State) -> BTreeMap<String, ResolvedDatabase> {
+    let volumes = volumes(state);
+    let resolve = |(name, config): (String, DatabaseConfig)| {
+        let entry = state.config.get_by_segments(&[SECTION, &name]);
+        let database = ResolvedDatabase {
+            name: name.clone(),
+            revision: entry.map_or(0, |entry| entry.revision()),
+            volume: volumes.get(&config.volume).cloned().unwrap_or_default(),
+            failover: state.databases.get(&config.id).cloned(),
+            config,
+        };
+        (name, database)
+    };
+    section_entries(state, SECTION).into_iter().map(resolve).collect()
+}
+
+/// The host of a node's address. An IPv6 address keeps its brackets.
+pub fn node_host(state: &State, node: u32) -> Option<String> {
+    let address = state.config.get(&State::node_path(node))?.string_field("address")?;
+    Some(address.rsplit_once(':')?.0.to_owned())
+}
+
+/// The lock that `db_create` and `db_delete` hold while they change a database's directories.
+pub fn directories_lock_path(name: &str) -> String {
+    format!("database-directories/{}", name.to_ascii_lowercase())
+}
+
+impl ResolvedDatabase {
+    /// The name of each instance's directory in the volume.
+    pub fn directory_name(&self) -> String {
+        format!("{}-{}", self.name, self.config.id)
+    }
+
+    /// The nodes that run an instance: the active ones, and those that an election may need.
+    pub fn instance_nodes(&self) -> BTreeSet<u32> {
+        let needed =
+            self.failover.iter().flat_map(|state| state.quorum.iter().chain([&state.last]));
+        self.config.active.iter().chain(needed).copied().collect()
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.failover.as_ref().is_some_and(|state| state.held)
+    }
+
+    /// Whether commits should wait for a standby.
+    pub fn is_synchronous(&self) -> bool {
+        self.volume.redundancy > 1
+    }
+
+    /// The libpq connection URI, without a password.
+    pub fn connection_uri(&self, state: &State) -> String {
+        let nodes = self.config.active.iter().chain(&self.config.reserve);
+        let hosts = nodes.filter_map(|node| node_host(state, *node));
+        let addresses = Vec::from_iter(hosts.map(|host| format!("{host}:{}", self.config.port)));
+        format!(
+            "postgresql://{OWNER_ROLE}@{}/{}?target_session_attrs=read-write&sslmode=require\
+             &channel_binding=require&connect_timeout=2",
+            addresses.join(","),
+            self.name
+        )
+    }
+
+    /// The parameters that follow from memory and volume, overridden by the user's parameters.
+    pub fn tuning_parameters(&self) -> BTreeMap<String, String> {
+        let memory_mib = parse_size(&self.config.memory).unwrap_or_default() >> 20;
+        let volume_mib = parse_size(&self.volume.size).unwrap_or_default() >> 20;
+        let derived = [
+            ("shared_buffers", memory_mib / 4),
+            ("effective_cache_size", memory_mib * 3 / 4),
+            ("wal_keep_size", (volume_mib / 4).clamp(256, 16 << 10)),
+        ];
+        let derived = derived.map(|(name, mib)| (name.to_owned(), format!("{mib}MB")));
+        derived.into_iter().chain(self.config.parameters.clone()).collect()
+    }
+}

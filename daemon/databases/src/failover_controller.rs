@@ -1,0 +1,181 @@
+//! The master's decisions for one database: when to elect, and which standbys commits wait for.
+//!
+//! Timeouts only decide when to act. Apply checks each step again, so a stale master is harmless.
+
+use crate::agent_protocol::{InstanceRole, InstanceStatus, ObservedInstance, ObservedInstances};
+use crate::database_config::ResolvedDatabase;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::database_failover::{
+    DatabaseFailoverState, DatabaseFailoverStep, RequiredElectionReports,
+};
+
+/// An election waits this long for reports that it can do without.
+const OPTIONAL_REPORT_WAIT_MS: u64 = 10_000;
+/// A synchronous standby is dropped after it has not streamed, or was offline, for this long.
+const STANDBY_TIMEOUT_MS: u64 = 5_000;
+/// A standby becomes synchronous when it is less than this far behind.
+const LAG_BYTES_MAX: u64 = 16 << 20;
+
+/// The master's timers for one database. A new master starts them anew.
+#[derive(Clone, Debug, Default)]
+pub struct DatabaseFailoverController {
+    epoch: u32,
+    epoch_began_ms: u64,
+    /// The time at which the primary's status first lacked each synchronous standby.
+    missing_since_ms: BTreeMap<u32, u64>,
+    offline_since_ms: BTreeMap<u32, u64>,
+}
+
+impl DatabaseFailoverController {
+    /// The step to propose in the current epoch, if any. `node_name` formats a node for users.
+    pub fn next_step(
+        &mut self,
+        database: &ResolvedDatabase,
+        instances: &ObservedInstances,
+        now_ms: u64,
+        node_name: &dyn Fn(u32) -> String,
+    ) -> Option<DatabaseFailoverStep> {
+        let state = database.failover.as_ref()?;
+        let is_managed = database.config.running && !state.held;
+        if self.epoch != state.epoch || !is_managed {
+            self.epoch = state.epoch;
+            self.epoch_began_ms = now_ms;
+            self.missing_since_ms.clear();
+        }
+        self.offline_since_ms.retain(|node, _| instances.get(node).is_some_and(|i| i.is_offline));
+        for (node, _) in instances.iter().filter(|(_, instance)| instance.is_offline) {
+            self.offline_since_ms.entry(*node).or_insert(now_ms);
+        }
+        if !is_managed {
+            return None;
+        }
+        let Some(primary) = state.primary else {
+            let has_waited = now_ms - self.epoch_began_ms >= OPTIONAL_REPORT_WAIT_MS;
+            return end_election(state, instances, has_waited);
+        };
+        let instance = instances.get(&primary)?;
+        if let Some(step) = begin_election(state, instances, instance, &node_name(primary)) {
+            return Some(step);
+        }
+        // Only the running primary can say that a standby is lost. Otherwise the primary's death
+        // would empty `quorum`, and nobody could be elected.
+        let status = instance.status_in_epoch(state.epoch);
+        let status = status.filter(|status| status.role == InstanceRole::Primary)?;
+        let generation = state.generation;
+        let is_pending = !state.writable || state.quorum != state.synchronous;
+        if is_pending && status.confirmed == Some(generation) {
+            return Some(DatabaseFailoverStep::Confirmed { generation });
+        }
+        let set = self.synchronous_standbys(database, state, status, now_ms);
+        (set != state.synchronous).then_some(DatabaseFailoverStep::Synchronous { generation, set })
+    }
+
+    fn synchronous_standbys(
+        &mut self,
+        database: &ResolvedDatabase,
+        state: &DatabaseFailoverState,
+        primary: &InstanceStatus,
+        now_ms: u64,
+    ) -> BTreeSet<u32> {
+        if !database.is_synchronous() {
+            return BTreeSet::new();
+        }
+        let is_streaming = |node: &u32| primary.standbys.contains_key(node);
+        let is_active = |node: &u32| database.config.active.contains(node);
+        let missing = BTreeSet::from_iter(state.synchronous.iter().filter(|n| !is_streaming(n)));
+        self.missing_since_ms.retain(|node, _| missing.contains(node));
+        for node in missing {
+            self.missing_since_ms.entry(*node).or_insert(now_ms);
+        }
+        let has_timed_out = |node: &u32| {
+            let timers = [&self.missing_since_ms, &self.offline_since_ms];
+            let mut starts = timers.into_iter().filter_map(|timer| timer.get(node));
+            starts.any(|since_ms| now_ms - since_ms >= STANDBY_TIMEOUT_MS)
+        };
+        let remaining = state.synchronous.iter().filter(|node| !has_timed_out(node));
+        let caught_up = primary.standbys.iter().filter(|(_, lag)| **lag < LAG_BYTES_MAX);
+        let added = caught_up.map(|(node, _)| node);
+        let added = added.filter(|node| !self.offline_since_ms.contains_key(node));
+        let set: BTreeSet<u32> = remaining.chain(added).copied().filter(is_active).collect();
+        if !set.is_empty() {
+            return set;
+        }
+        // A standby whose daemon is down still protects commits while it streams.
+        let streaming = state.synchronous.iter().copied().filter(is_streaming);
+        let streaming: BTreeSet<u32> = streaming.filter(is_active).collect();
+        if streaming.is_empty() && database.config.strict {
+            return state.synchronous.clone();
+        }
+        streaming
+    }
+}
+
+/// The step that begins an election, if the primary is lost and the election can end.
+fn begin_election(
+    state: &DatabaseFailoverState,
+    instances: &ObservedInstances,
+    primary: &ObservedInstance,
+    name: &str,
+) -> Option<DatabaseFailoverStep> {
+    let elect = |prefer, why| {
+        let needs = RequiredElectionReports::Usual;
+        Some(DatabaseFailoverStep::Elect { prefer, needs, above: 0, why })
+    };
+    match primary.status_in_epoch(state.epoch).filter(|status| status.is_deposed) {
+        Some(status) if status.was_stopped_by_job => {
+            return elect(Some(state.last), "it was started".to_owned());
+        }
+        Some(_) => return elect(None, format!("PostgreSQL on {name} ended")),
+        None => {}
+    }
+    let can_report = |node| instances.get(&node).is_some_and(ObservedInstance::can_report);
+    if !state.has_reports_of_quorum(can_report) {
+        return None;
+    }
+    let is_streamed = instances.values().any(|instance| instance.role() == InstanceRole::Standby);
+    match primary.role() {
+        InstanceRole::Failed => elect(None, format!("the instance on {name} failed")),
+        InstanceRole::Offline if !is_streamed => {
+            elect(None, format!("{name} is offline and no standby streams from it"))
+        }
+        InstanceRole::Offline if !state.writable => {
+            elect(None, format!("{name} went offline before it took writes"))
+        }
+        _ => None,
+    }
+}
+
+/// The step that ends the election, if enough instances have reported.
+fn end_election(
+    state: &DatabaseFailoverState,
+    instances: &ObservedInstances,
+    has_waited: bool,
+) -> Option<DatabaseFailoverStep> {
+    let status_of = |node: &u32| instances.get(node)?.status_in_epoch(state.epoch);
+    let mut reported: BTreeMap<u32, &InstanceStatus> =
+        instances.keys().filter_map(|node| Some((*node, status_of(node)?))).collect();
+    // The winner's new timeline is the epoch, so it must be above the winner's own timeline.
+    reported.retain(|_, status| status.report.is_some_and(|at| at.timeline < state.epoch));
+    let is_settled =
+        |node| reported.contains_key(node) || status_of(node).is_some_and(|s| !s.has_data);
+    let is_complete = match state.needs {
+        RequiredElectionReports::Usual => {
+            let is_awaited = |node: &u32| {
+                !reported.contains_key(node) && instances.get(node).is_some_and(|i| i.can_report())
+            };
+            let is_any_awaited = state.synchronous.iter().chain(&state.prefer).any(is_awaited);
+            state.is_decided_by(|node| reported.contains_key(&node))
+                && (has_waited || !is_any_awaited)
+        }
+        RequiredElectionReports::All => instances.keys().all(is_settled),
+        RequiredElectionReports::Any => has_waited || instances.keys().all(is_settled),
+    };
+    // Positions are comparable only within one history of the data, and the highest base is the
+    // newest history.
+    let is_forced = state.needs == RequiredElectionReports::Any;
+    let history = |status: &InstanceStatus| (status.data_base, is_forced && status.is_trusted);
+    let newest = reported.values().map(|status| history(status)).max()?;
+    reported.retain(|_, status| history(status) == newest);
+    let reports = reported.iter().filter_map(|(node, status)| Some((*node, status.report?)));
+    is_complete.then(|| DatabaseFailoverStep::Elected { reports: reports.collect() })
+}

@@ -1,0 +1,99 @@
+//! The one-off requests that jobs send to a node: an inspection, and commands on directories.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// The oldest major version of PostgreSQL that the agent supports.
+pub const VERSION_MIN: u32 = 15;
+/// The error for a node without PostgreSQL.
+pub const NOT_INSTALLED: &str =
+    "PostgreSQL 15 or newer is not installed; on Debian: apt install postgresql";
+
+/// The settings file's section `databases`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct DatabaseNodeSettings {
+    /// The directories in which volumes are created, by the disk's name.
+    pub disks: BTreeMap<String, PathBuf>,
+    /// The system user of all instances, if the daemon runs as root.
+    pub user: String,
+    /// Directories with PostgreSQL's programs. If empty, the usual places are searched.
+    pub programs: Vec<PathBuf>,
+}
+
+impl Default for DatabaseNodeSettings {
+    fn default() -> DatabaseNodeSettings {
+        let user = "postgres".to_owned();
+        DatabaseNodeSettings { disks: BTreeMap::new(), user, programs: Vec::new() }
+    }
+}
+
+/// A request about one volume on one node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VolumeNodeRequest {
+    pub disk: String,
+    pub volume: String,
+    pub operation: VolumeOperation,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeOperation {
+    /// Changes nothing, and prints a [`DatabaseNodeInspection`].
+    Inspect {
+        ports: Vec<u16>,
+    },
+    /// Changes nothing, and prints PostgreSQL's error for each parameter that it refuses.
+    CheckParameters {
+        version: u32,
+        parameters: BTreeMap<String, String>,
+    },
+    CreateVolume,
+    /// Removes the volume's directory if it is empty.
+    RemoveVolume,
+    CreateInstance(FirstInstanceOptions),
+    /// Stops the instance in this directory of the volume.
+    StopInstance {
+        directory: String,
+    },
+    /// Stops the instance, and removes its directory.
+    RemoveInstance {
+        directory: String,
+    },
+}
+
+/// The options for creating a database's first data directory.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct FirstInstanceOptions {
+    pub directory: String,
+    /// The id of the creating job, which names the new data directory until the agent moves it.
+    pub job: String,
+    pub version: u32,
+    pub database: String,
+    pub admin_password: String,
+    pub parameters: BTreeMap<String, String>,
+}
+
+impl std::fmt::Debug for FirstInstanceOptions {
+    /// Leaves out the password.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("FirstInstanceOptions").field("job", &self.job).finish_non_exhaustive()
+    }
+}
+
+/// The facts that decide whether a node can take a volume or an instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DatabaseNodeInspection {
+    /// The installed major versions of PostgreSQL.
+    pub versions: Vec<u32>,
+    /// The path of the volume's directory.
+    pub directory: PathBuf,
+    /// The entries of the volume's directory. `None` if it does not exist.
+    pub entries: Option<Vec<String>>,
+    pub free_bytes: u64,
+    pub memory_bytes: u64,
+    /// The requested ports on which the node can listen.
+    pub free_ports: Vec<u16>,
+}

@@ -1,0 +1,145 @@
+//! Parses the PostgreSQL parameters that users give, and refuses those that failover depends on.
+
+use std::collections::BTreeMap;
+
+/// Names that the agent sets, or that would break a promise. `*` matches at one end.
+const MANAGED: [&str; 34] = [
+    "*_command",
+    "*_directories",
+    "*_directory",
+    "*_file",
+    "*_keyfile",
+    "*_libraries",
+    "*_library",
+    "*_path",
+    "archive_*",
+    "bonjour*",
+    "data_sync_retry",
+    "default_transaction_read_only",
+    "fsync",
+    "full_page_writes",
+    "hot_standby",
+    "include*",
+    "jit_provider",
+    "listen_addresses",
+    "log_destination",
+    "log_filename",
+    "logging_collector",
+    "max_wal_senders",
+    "port",
+    "primary_*",
+    "recovery_*",
+    "restart_after_crash",
+    "ssl*",
+    "synchronous_*",
+    "tiebeam.*",
+    "unix_socket_*",
+    "wal_level",
+    "wal_receiver_*",
+    "wal_retrieve_retry_interval",
+    "wal_sender_timeout",
+];
+const PRELOADABLE_LIBRARIES: [&str; 2] = ["pg_stat_statements", "auto_explain"];
+
+/// One `name=value` that a user gave.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PostgresParameterValue {
+    pub value: String,
+    /// Whether the name began with `-`, as Exasol's parameters do.
+    pub had_dash: bool,
+}
+
+fn is_managed(name: &str, value: &str) -> bool {
+    if name == "shared_preload_libraries" {
+        return !value.split(',').all(|library| PRELOADABLE_LIBRARIES.contains(&library.trim()));
+    }
+    let matches = |pattern: &&str| match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
+        (Some(end), _) => name.ends_with(end),
+        (_, Some(start)) => name.starts_with(start),
+        _ => name == *pattern,
+    };
+    name != "search_path" && MANAGED.iter().any(matches)
+}
+
+/// Parses entries of the form `name=value`, by lowercase name. A single entry is split at blanks if
+/// each of its words is a parameter.
+///
+/// # Errors
+/// An entry is malformed, repeated or managed by Tiebeam. The text names the entry.
+pub fn parse_parameters(
+    entries: &[String],
+) -> Result<BTreeMap<String, PostgresParameterValue>, String> {
+    let is_parameter = |word: &str| word.contains('=') || word.starts_with('-');
+    let entries: Vec<&str> = match entries {
+        [text] if text.split_whitespace().all(is_parameter) => text.split_whitespace().collect(),
+        _ => entries.iter().map(|entry| entry.trim()).collect(),
+    };
+    let mut parameters = BTreeMap::new();
+    for (number, entry) in (1..).zip(entries) {
+        let had_dash = entry.starts_with('-');
+        let malformed = || format!("entry {number} is not of the form name=value");
+        // Exasol has switches without a value.
+        let switch = had_dash.then_some((entry, ""));
+        let (name, value) = entry.split_once('=').or(switch).ok_or_else(malformed)?;
+        let name = name.trim().trim_start_matches('-').to_ascii_lowercase();
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"_.".contains(&byte);
+        if !name.starts_with(char::is_alphabetic) || !name.bytes().all(is_name_byte) {
+            return Err(malformed());
+        }
+        let value = value.trim();
+        let unquoted = value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+        let value = unquoted.unwrap_or(value).to_owned();
+        if is_managed(&name, &value) {
+            return Err(format!(
+                "{name} cannot be set, because failover or security depends on it: leave it out"
+            ));
+        }
+        if parameters.insert(name.clone(), PostgresParameterValue { value, had_dash }).is_some() {
+            return Err(format!("{name} is given twice: keep one"));
+        }
+    }
+    Ok(parameters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(entries: &[&str]) -> Result<String, String> {
+        let entries = Vec::from_iter(entries.iter().map(ToString::to_string));
+        let pairs = parse_parameters(&entries)?.into_iter();
+        Ok(pairs.map(|(name, given)| format!("{name}={};", given.value)).collect())
+    }
+
+    #[test]
+    fn lists_and_strings_are_accepted() {
+        for (entries, expected) in [
+            (&["work_mem=4MB  Max_Connections=50"][..], "max_connections=50;work_mem=4MB;"),
+            (&["log_line_prefix='%m [%p] '"], "log_line_prefix=%m [%p] ;"),
+            (&["search_path = a, b", "-writeTouchInit=1"], "search_path=a, b;writetouchinit=1;"),
+            (&["-forceProtocolEncryption"], "forceprotocolencryption=;"),
+            (&["shared_preload_libraries=auto_explain"], "shared_preload_libraries=auto_explain;"),
+            (&[""], ""),
+        ] {
+            assert_eq!(parse(entries).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn managed_and_malformed_entries_are_refused() {
+        for (entry, named) in [
+            ("FSYNC=off", "fsync"),
+            ("-synchronous_commit=off", "synchronous_commit"),
+            ("restore_command=x", "restore_command"),
+            ("include_dir=/x", "include_dir"),
+            ("dynamic_library_path=/x", "dynamic_library_path"),
+            ("shared_preload_libraries=auto_explain,evil", "shared_preload_libraries"),
+            ("tiebeam.replication=1", "tiebeam.replication"),
+            ("work_mem=1MB work_mem=2MB", "twice"),
+            ("work_mem", "entry 1"),
+            ("a#b=1", "entry 1"),
+        ] {
+            assert!(parse(&[entry]).is_err_and(|why| why.contains(named)), "{entry}");
+        }
+    }
+}

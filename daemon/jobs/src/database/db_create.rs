@@ -1,0 +1,164 @@
+//! `db_create`: creates a PostgreSQL database with its standbys.
+
+use super::creation_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
+use super::db_set;
+use super::lookup_and_wait::{self, database_name};
+use crate::data_volumes::{self, VolumeRequester, ignored_param};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::database_failover::DatabaseFailoverStep;
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::database_config::{
+    DatabasePasswords, ResolvedDatabase, directories_lock_path,
+};
+use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+use tiebeam_databases::node_requests::{FirstInstanceOptions, VolumeOperation};
+
+const ADMIN_PURPOSE: &str = "database admin";
+pub(super) const SUPERUSER_PURPOSE: &str = "database superuser";
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_create",
+        summary: "Create a PostgreSQL database",
+        description: "Checks every node before it creates anything, and ends when the database \
+            takes writes and all standbys have caught up. Returns `{connect, password, port, \
+            version}`. `connect` is the URI for the role `admin`. `password` is shown only to the \
+            caller and only for a few minutes, and is null if you gave one.",
+        params: &[
+            Param::mandatory("db_name", ParamType::Line, "up to 63 letters, digits, _ and -"),
+            Param::mandatory("data_volume_name", ParamType::Line, "the volume for the data")
+                .with_alternative_params(&["data_volume_id"]),
+            Param::optional("data_volume_id", ParamType::Int, "the volume's id"),
+            Param::mandatory(
+                "nodes",
+                ParamType::Nodes,
+                "the active nodes, then the reserves; the first node is the first primary",
+            ),
+            Param::mandatory("num_active_nodes", ParamType::Int, "the number of instances, 1 to 5"),
+            Param::mandatory(
+                "mem_size",
+                ParamType::IntOrLine,
+                "the memory of each instance, such as 16 GiB; a quarter is shared_buffers",
+            ),
+            Param::optional(
+                "version",
+                ParamType::IntOrLine,
+                "PostgreSQL's major version (default: the newest that all nodes have)",
+            ),
+            Param::optional("port", ParamType::Int, "the port (default: the first free from 8563)"),
+            Param::optional("params", ParamType::Lines, "PostgreSQL's parameters, as name=value"),
+            Param::optional("password", ParamType::Line, "admin's password (default: a new one)")
+                .with_secrecy(JobParamRedaction::Password),
+            Param::optional(
+                "strict",
+                ParamType::Bool,
+                "commits wait while there is no standby (default: false)",
+            ),
+            Param::optional("auto_start", ParamType::Bool, "start the database (default: true)"),
+            Param::optional(
+                "volume_move_delay",
+                ParamType::Int,
+                "seconds before a reserve may replace a node; only recorded (default: 600)",
+            ),
+            data_volumes::OWNER,
+            ignored_param("cluster"),
+            ignored_param("enable_auditing"),
+        ],
+        examples: &[r#"{"db_name": "shop", "data_volume_name": "pg", "nodes": [11, 12, 13],
+            "num_active_nodes": 3, "mem_size": "16 GiB"}"#],
+        locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
+        precheck: creation_checks::check_params,
+        state_check: |state, _, params| {
+            creation_checks::check_database_name(state, params)?;
+            data_volumes::find_volume(state, params, VOLUME_FIELDS).map(drop)
+        },
+        ..lookup_and_wait::ACT
+    },
+    run: |run| Box::pin(db_create(run)),
+};
+
+async fn db_create(run: Run) -> Result<Value, JobError> {
+    let name = database_name(run.params());
+    let (volume_name, volume) =
+        data_volumes::find_volume(&run.state(), run.params(), VOLUME_FIELDS)?;
+    let requester = VolumeRequester { run: &run, disk: &volume.disk, volume: &volume_name };
+    let checks = creation_checks::plan_new_database(&requester, &volume);
+    let plan: NewDatabasePlan = run.memoize_across_reruns("plan", checks).await?;
+    data_volumes::warn_about_ignored_params(&run, JOB.declaration.params);
+    plan.warnings.iter().for_each(|warning| run.warn(warning));
+    let id = plan.config.id.as_str();
+    let admin_password = match run.str_param("password") {
+        Some(given) => given.to_owned(),
+        None => run.secrets().derive_plaintext(ADMIN_PURPOSE, id)?,
+    };
+    let passwords = DatabasePasswords {
+        admin: Some(admin_password.clone()),
+        superuser: run.secrets().derive_plaintext(SUPERUSER_PURPOSE, id)?,
+    };
+    let entry = json!({"create": plan.config, "ports": plan.ports, "password": passwords});
+    db_set::run_as_child(&run, "create", id, entry).await?;
+    let database = ResolvedDatabase {
+        name: name.to_owned(),
+        config: plan.config.clone(),
+        volume: volume.clone(),
+        ..ResolvedDatabase::default()
+    };
+    let first = plan.config.active.first().copied().unwrap_or_default();
+    let options = FirstInstanceOptions {
+        directory: database.directory_name(),
+        job: run.job_id(),
+        version: plan.config.version,
+        database: name.to_owned(),
+        admin_password,
+        parameters: database.tuning_parameters(),
+    };
+    if let Err(error) = create_directories(&requester, &plan, first, options).await {
+        // The cause is the error to report. If the cleanup fails too, `problems` names what is left.
+        let remove = VolumeOperation::RemoveInstance { directory: database.directory_name() };
+        let _ = requester.run_command("remove", first, remove).await;
+        let _ = db_set::run_as_child(&run, "remove", id, json!({"remove": true})).await;
+        return Err(error);
+    }
+    let seeded = DatabaseFailoverStep::Seeded { node: first, timeline: 1, job: run.job_id() };
+    lookup_and_wait::propose_step(&run, id, 0, seeded).await?;
+    let health = lookup_and_wait::wait_until(&run, id, "come up", |h| Ok(is_complete(h))).await?;
+    if run.param("password").is_none() {
+        run.derive_output_secret("password", ADMIN_PURPOSE, id);
+    }
+    Ok(json!({
+        "connect": health.database.connection_uri(&run.state()),
+        "password": null,
+        "port": health.database.config.port,
+        "version": plan.config.version,
+    }))
+}
+
+async fn create_directories(
+    requester: &VolumeRequester<'_>,
+    plan: &NewDatabasePlan,
+    first: u32,
+    options: FirstInstanceOptions,
+) -> Result<(), JobError> {
+    for node in &plan.nodes_outside_volume {
+        requester.run_command("volume", *node, VolumeOperation::CreateVolume).await?;
+    }
+    requester.run_command("initdb", first, VolumeOperation::CreateInstance(options)).await
+}
+
+fn is_complete(health: &DatabaseHealth) -> bool {
+    let database = &health.database;
+    let Some(state) = &database.failover else { return false };
+    if !database.config.running {
+        return health.run_state() == DatabaseRunState::Setup;
+    }
+    let has_caught_up = |node: &u32| {
+        health.role(*node) == InstanceRole::Standby
+            && health.primary().is_some_and(|(_, status)| status.standbys.contains_key(node))
+            && (state.quorum.contains(node) || !database.is_synchronous())
+    };
+    let mut standbys = database.config.active.iter().filter(|node| **node != state.last);
+    health.run_state() == DatabaseRunState::Running && standbys.all(has_caught_up)
+}

@@ -1,0 +1,94 @@
+//! `db_delete`: removes a stopped database with its data.
+
+use super::db_set;
+use super::lookup_and_wait::{self, DB_NAME, database_name};
+use crate::data_volumes::{self, VolumeRequester};
+use crate::{Job, JobError, Run};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tiebeam_core::database_failover::DatabaseFailoverStep;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_databases::database_config::directories_lock_path;
+use tiebeam_databases::database_health::DatabaseRunState;
+use tiebeam_databases::node_requests::VolumeOperation;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_delete",
+        summary: "Delete a stopped database with its data",
+        description: "Removes every instance's directory. This cannot be undone. An offline node \
+            keeps its directory, and lists it under `problems` when it is back.",
+        params: &[
+            DB_NAME,
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "also if db_stop could not reach every instance, or if the database is held \
+                 (default: false)",
+            ),
+        ],
+        locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
+        ..lookup_and_wait::ACT
+    },
+    run: |run| Box::pin(db_delete(run)),
+};
+
+/// The facts on which the deletion was decided.
+#[derive(Serialize, Deserialize)]
+struct DatabaseDeletionPlan {
+    epoch: u32,
+    online: Vec<u32>,
+    offline: Vec<u32>,
+}
+
+async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
+    let health = lookup_and_wait::named_health(run).await?;
+    let database = &health.database;
+    let name = &database.name;
+    let can_be_forced = !database.config.running || database.is_held();
+    if health.run_state() != DatabaseRunState::Setup {
+        if !can_be_forced {
+            return Err(JobError::Declined(format!("{name} is not stopped: use db_stop first")));
+        }
+        if !run.bool_param("force", false) {
+            let nodes = Vec::from_iter(health.instances.keys().copied());
+            return Err(JobError::Declined(format!(
+                "{name} may still take writes ({}): wait for db_stop, or give force: true",
+                health.describe_instances(&run.state(), &nodes)
+            )));
+        }
+    }
+    let nodes = database.instance_nodes().into_iter();
+    let (online, offline) = nodes.partition(|node| data_volumes::is_online(run, *node));
+    let epoch = database.failover.as_ref().map_or(0, |failover| failover.epoch);
+    Ok(DatabaseDeletionPlan { epoch, online, offline })
+}
+
+async fn db_delete(run: Run) -> Result<Value, JobError> {
+    let database = lookup_and_wait::find_database(&run.state(), run.params())?;
+    let id = &database.config.id;
+    let plan: DatabaseDeletionPlan = run.memoize_across_reruns("plan", plan_deletion(&run)).await?;
+    lookup_and_wait::propose_step(&run, id, plan.epoch, DatabaseFailoverStep::Deleted).await?;
+    if run.world().latest_state().databases.contains_key(id) {
+        return Err(JobError::Conflict(format!("another job has started {}", database.name)));
+    }
+    let volume = &database.config.volume;
+    let requester = VolumeRequester { run: &run, disk: &database.volume.disk, volume };
+    let directory = database.directory_name();
+    for node in plan.online {
+        let remove = VolumeOperation::RemoveInstance { directory: directory.clone() };
+        match requester.run_command("remove", node, remove).await {
+            Err(JobError::Failed(why)) if run.bool_param("force", false) => run.warn(why),
+            result => result?,
+        }
+    }
+    for node in plan.offline {
+        run.warn(format!(
+            "{} is offline, and keeps {volume}/{directory}",
+            run.state().node_name(node)
+        ));
+    }
+    db_set::run_as_child(&run, "remove", id, json!({"remove": true})).await?;
+    Ok(Value::Null)
+}

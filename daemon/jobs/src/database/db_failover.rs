@@ -1,0 +1,139 @@
+//! `db_failover`: begins an election by hand, and waits for its winner.
+
+use super::lookup_and_wait::{self, DB_NAME, TIMEOUT};
+use super::{db_create, db_set, db_start};
+use crate::{Job, JobError, Run};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tiebeam_core::database_failover::{
+    DatabaseFailoverState, DatabaseFailoverStep, RequiredElectionReports, SECTION,
+};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY};
+use tiebeam_databases::database_health::DatabaseHealth;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_failover",
+        summary: "Elect a database's primary anew",
+        description: "Ends all sessions. The instance with the newest data wins, which may be the \
+            old primary. The job is declined if an instance that may have the newest commits is \
+            missing. After `tiebeamd recover` or `restore`, this job releases the held database \
+            and starts it. Returns `{from, to}`.",
+        params: &[
+            DB_NAME,
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "elect among the instances that report within 10 s; this can lose commits, and \
+                 all other instances are set aside and copied anew (default: false)",
+            ),
+            TIMEOUT,
+        ],
+        ..lookup_and_wait::ACT
+    },
+    run: |run| Box::pin(db_failover(run)),
+};
+
+/// The facts on which the election was decided.
+#[derive(Serialize, Deserialize)]
+struct ManualElectionPlan {
+    epoch: u32,
+    from: u32,
+    was_held: bool,
+    needs: RequiredElectionReports,
+    above: u32,
+}
+
+/// The instances without which the election cannot end.
+fn missing_instances(
+    health: &DatabaseHealth,
+    state: &DatabaseFailoverState,
+    needs: RequiredElectionReports,
+) -> Vec<u32> {
+    let instances = &health.instances;
+    let is_reachable = |node: &u32| {
+        let has_status = instances.get(node).is_some_and(|instance| instance.status.is_some());
+        has_status && !matches!(health.role(*node), InstanceRole::Offline | InstanceRole::Failed)
+    };
+    let has_data = |node: &u32| instances[node].status.as_ref().is_some_and(|s| s.has_data);
+    let can_report = |node| instances.get(&node).is_some_and(|instance| instance.can_report());
+    let all = instances.keys().copied();
+    match needs {
+        RequiredElectionReports::Usual if state.is_decided_by(can_report) => Vec::new(),
+        RequiredElectionReports::Usual => {
+            let needed = all.filter(|node| *node == state.last || state.quorum.contains(node));
+            needed.filter(|node| !can_report(*node)).collect()
+        }
+        _ if !all.clone().any(|node| is_reachable(&node) && has_data(&node)) => all.collect(),
+        RequiredElectionReports::All => all.filter(|node| !is_reachable(node)).collect(),
+        RequiredElectionReports::Any => Vec::new(),
+    }
+}
+
+async fn plan_election(run: &Run) -> Result<ManualElectionPlan, JobError> {
+    let health = lookup_and_wait::named_health(run).await?;
+    let name = &health.database.name;
+    let is_started = |state: &&DatabaseFailoverState| health.database.config.running || state.held;
+    let Some(state) = health.database.failover.as_ref().filter(is_started) else {
+        return Err(JobError::Declined(format!("{name} is stopped: use db_start")));
+    };
+    let is_forced = run.bool_param("force", false);
+    let needs = match (is_forced, state.held) {
+        (true, _) => RequiredElectionReports::Any,
+        (false, true) => RequiredElectionReports::All,
+        (false, false) => state.needs,
+    };
+    let missing = missing_instances(&health, state, needs);
+    if !missing.is_empty() {
+        let missing = health.describe_instances(&run.state(), &missing);
+        return Err(JobError::Declined(match is_forced {
+            true => format!("no instance of {name} can be elected: {missing}; bring one back"),
+            false => format!(
+                "these instances may have the newest commits: {missing}; bring them back, or \
+                 accept a loss with force: true"
+            ),
+        }));
+    }
+    let statuses = health.instances.values().filter_map(|instance| instance.status.as_ref());
+    let above = statuses.map(|status| status.data_epoch).max().unwrap_or(0);
+    Ok(ManualElectionPlan {
+        epoch: state.epoch,
+        from: state.last,
+        was_held: state.held,
+        needs,
+        above,
+    })
+}
+
+/// Starts a held database. A restore without the cluster's keys has dropped its passwords, so the
+/// superuser then gets a new one, which the winner's agent sets.
+async fn start_held_database(run: &Run, id: &str) -> Result<(), JobError> {
+    let mut change = json!({"set": {"running": true, "stop_immediately": null}});
+    let name = lookup_and_wait::database_name(run.params());
+    if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
+        let superuser = run.secrets().derive_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
+        change["password"] = json!(DatabasePasswords { admin: None, superuser });
+    }
+    db_set::run_as_child(run, "start", id, change).await
+}
+
+async fn db_failover(run: Run) -> Result<Value, JobError> {
+    let id = lookup_and_wait::find_database(&run.state(), run.params())?.config.id;
+    let plan: ManualElectionPlan = run.memoize_across_reruns("plan", plan_election(&run)).await?;
+    if plan.was_held {
+        start_held_database(&run, &id).await?;
+    }
+    let verb = if plan.needs == RequiredElectionReports::Any { "forced" } else { "asked for" };
+    let why = format!("{} {verb} an election by job {}", run.caller(), run.job_id());
+    let elect =
+        DatabaseFailoverStep::Elect { prefer: None, needs: plan.needs, above: plan.above, why };
+    // Apply refuses the step if another election has begun meanwhile, which then decides.
+    lookup_and_wait::propose_step(&run, &id, plan.epoch, elect).await?;
+    let health =
+        lookup_and_wait::wait_until(&run, &id, "elected a primary", db_start::takes_writes).await?;
+    let winner = health.database.failover.as_ref().map_or(plan.from, |state| state.last);
+    let state = run.state();
+    Ok(json!({"from": state.node_name(plan.from), "to": state.node_name(winner)}))
+}

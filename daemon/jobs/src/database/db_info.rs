@@ -1,0 +1,74 @@
+//! `db_info`: describes a database and its instances.
+
+use super::lookup_and_wait;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::State;
+use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::database_config::node_host;
+use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_info",
+        summary: "Show a database, its instances and its problems",
+        description: "Returns ConfD's keys `name`, `state`, `connectible`, `connection string`, \
+            `info` (the problems), `nodes`, `persistent volume` and `config`. It adds `connect`, \
+            `primary`, `failover_ready`, `version` and `instances`. Each instance has `node`, \
+            `name`, `role`, `timeline`, `lag_bytes`, `pid` and `folder`. A role is `primary`, \
+            `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`.",
+        ..lookup_and_wait::READ
+    },
+    run: |run| Box::pin(db_info(run)),
+};
+
+async fn db_info(run: Run) -> Result<Value, JobError> {
+    let health = lookup_and_wait::named_health(&run).await?;
+    let state = run.world().latest_state();
+    let config = &health.database.config;
+    let names = |nodes: &[u32]| Vec::from_iter(nodes.iter().map(|node| state.node_name(*node)));
+    let has_failed =
+        |node: &u32| matches!(health.role(*node), InstanceRole::Offline | InstanceRole::Failed);
+    let failed = Vec::from_iter(config.active.iter().copied().filter(has_failed));
+    let is_running = health.run_state() == DatabaseRunState::Running;
+    let elected = health.database.failover.as_ref().and_then(|failover| failover.primary);
+    let primary = elected.filter(|_| is_running || health.primary().is_some());
+    let host = primary.and_then(|node| node_host(&state, node));
+    let instances = health.instances.keys().map(|node| describe_instance(&state, &health, *node));
+    Ok(json!({
+        "name": health.database.name,
+        "state": health.run_state(),
+        "connectible": if is_running { "Yes" } else { "No" },
+        "connection string": host.map_or_else(String::new, |host| format!("{host}:{}", config.port)),
+        "info": health.problems(&state).join(". "),
+        "nodes": {
+            "active": names(&config.active),
+            "reserve": names(&config.reserve),
+            "failed": names(&failed),
+        },
+        "persistent volume": config.volume,
+        "config": config,
+        "connect": health.database.connection_uri(&state),
+        "primary": primary.map(|node| state.node_name(node)),
+        "failover_ready": health.is_failover_ready(),
+        "version": config.version,
+        "instances": Vec::from_iter(instances),
+    }))
+}
+
+fn describe_instance(state: &State, health: &DatabaseHealth, node: u32) -> Value {
+    let status = health.instances.get(&node).and_then(|instance| instance.status.as_ref());
+    let lag_bytes = health.primary().and_then(|(primary, status)| {
+        if primary == node { Some(0) } else { status.standbys.get(&node).copied() }
+    });
+    json!({
+        "node": node,
+        "name": state.node_name(node),
+        "role": health.role(node),
+        "timeline": status.and_then(|status| status.timeline),
+        "lag_bytes": lag_bytes,
+        "pid": status.and_then(|status| status.pid),
+        "folder": status.map(|status| &status.directory),
+    })
+}

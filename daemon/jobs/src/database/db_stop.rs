@@ -1,0 +1,49 @@
+//! `db_stop`: stops a database, and waits until no instance can acknowledge a commit.
+
+use super::lookup_and_wait::{self, DB_NAME, TIMEOUT};
+use super::{db_set, db_start};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_databases::agent_protocol::InstanceRole;
+use tiebeam_databases::database_health::{DatabaseHealth, DatabaseRunState};
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "db_stop",
+        summary: "Stop a database",
+        description: "Stops the primary and then the standbys, which ends all sessions. An \
+            offline node causes a warning, unless its instance could still acknowledge commits. \
+            Then the job waits for it.",
+        params: &[
+            DB_NAME,
+            TIMEOUT,
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "skip the checkpoint; the next start replays the WAL (default: false)",
+            ),
+        ],
+        ..lookup_and_wait::ACT
+    },
+    run: |run| Box::pin(db_stop(run)),
+};
+
+fn has_stopped(health: &DatabaseHealth) -> Result<bool, JobError> {
+    lookup_and_wait::ensure_running_is(health, false)?;
+    let is_settled = |node: &u32| {
+        health.has_stopped(*node)
+            || matches!(health.role(*node), InstanceRole::Offline | InstanceRole::Failed)
+    };
+    Ok(health.run_state() == DatabaseRunState::Setup && health.instances.keys().all(is_settled))
+}
+
+async fn db_stop(run: Run) -> Result<Value, JobError> {
+    let id = db_start::changeable_database_id(&run).await?;
+    let immediately = run.bool_param("force", false).then_some(true);
+    let change = json!({"set": {"running": false, "stop_immediately": immediately}});
+    db_set::run_as_child(&run, "stop", &id, change).await?;
+    let health = lookup_and_wait::wait_until(&run, &id, "stopped", has_stopped).await?;
+    lookup_and_wait::warn_about_offline_nodes(&run, &health);
+    Ok(Value::Null)
+}

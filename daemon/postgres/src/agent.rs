@@ -1,0 +1,448 @@
+//! The agent's loop: it observes PostgreSQL, asks the rules for an action, and performs it.
+//!
+//! The agent outlives its daemon, and then ends with its PostgreSQL. The next daemon's agent kills
+//! it and adopts the running server.
+
+use crate::daemon_pipes::AgentDaemonPipes;
+use crate::disk_monitor::{ANSWER_TIMEOUT, InstanceDiskMonitor};
+use crate::instance_directory::{InstanceDirectory, disk_path, remove_tree};
+use crate::primary_connection::{NO_SPACE, PrimaryDataCopy, PrimaryReadinessCheck};
+use crate::programs::PostgresPrograms;
+use crate::psql_session::{PsqlQueryError, PsqlSession, local_psql};
+use crate::server_log::{ServerLogOffset, append_agent_log};
+use crate::server_process::{PostmasterProcess, send_signal};
+use crate::{server_config, system_user, timeline_files};
+use std::path::PathBuf;
+use std::process::Child;
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_protocol::{InstanceRole, InstanceStatus, PostgresAgentInput};
+use tiebeam_databases::agent_rules::observation::{
+    InstanceObservation, OldDataDisposal, PostgresAgentAction, PostgresServerState,
+    ReadyPrimaryCheck, ReplicationSettings, RequestedCheckpoint,
+};
+use tiebeam_databases::agent_rules::{InstanceMetadata, PostgresAgentRules};
+use tiebeam_databases::database_config::SUPERUSER_ROLE;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The poll interval for [`CHANGE_DURATION`] after an action or a new input.
+const POLL_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(20);
+const CHANGE_DURATION: Duration = Duration::from_secs(3);
+/// The interval at which the agent checks between two polls that the postmaster still runs.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(50);
+const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+const DIRECTORY_SCAN_INTERVAL: Duration = Duration::from_secs(2);
+
+struct PostgresAgent {
+    directory: InstanceDirectory,
+    programs: PostgresPrograms,
+    system_user: String,
+    rules: PostgresAgentRules,
+    saved_metadata: InstanceMetadata,
+    server: PostmasterProcess,
+    session: Option<PsqlSession>,
+    settings: ReplicationSettings,
+    /// The last checkpoint, with its `psql` while it runs.
+    checkpoint: Option<(u64, Option<Child>)>,
+    primary_check: PrimaryReadinessCheck,
+    ready_primary: Option<ReadyPrimaryCheck>,
+    disk: InstanceDiskMonitor,
+    log_offset: ServerLogOffset,
+    /// The error of the last action, if it failed.
+    action_error: Option<String>,
+    /// The time since which a server that accepts connections has not answered.
+    unanswered_since: Option<Instant>,
+    set_aside: (Vec<PathBuf>, Option<Instant>),
+    last_log_line: String,
+    started: Instant,
+}
+
+pub(crate) fn run_agent() -> Result<(), String> {
+    let mut pipes = AgentDaemonPipes::open()?;
+    let mut agent = loop {
+        let error = match PostgresAgent::open(&pipes.input) {
+            Ok(agent) => break agent,
+            Err(error) => error,
+        };
+        let spec = &pipes.input.spec;
+        pipes.send(InstanceStatus {
+            revision: spec.revision,
+            epoch: spec.failover.epoch,
+            // The data may only be out of reach, so no election may take it for lost.
+            has_data: true,
+            role: InstanceRole::Failed,
+            error: Some(error),
+            ..InstanceStatus::default()
+        });
+        let retry_at = Instant::now() + Duration::from_secs(2);
+        while Instant::now() < retry_at {
+            pipes.pause();
+        }
+        if pipes.is_daemon_gone {
+            return Ok(());
+        }
+    };
+    let mut changed = Instant::now();
+    while !pipes.is_daemon_gone || agent.server.running_pid().is_some() {
+        if agent.step(&mut pipes) {
+            changed = Instant::now();
+        }
+        let is_changing = changed.elapsed() < CHANGE_DURATION;
+        let next_poll =
+            Instant::now() + if is_changing { POLL_INTERVAL_IN_CHANGE } else { POLL_INTERVAL };
+        let pid = agent.server.running_pid();
+        while let Some(left) = next_poll.checked_duration_since(Instant::now()) {
+            if pipes.receive(left.min(LIVENESS_INTERVAL)) || agent.server.running_pid() != pid {
+                changed = Instant::now();
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl PostgresAgent {
+    fn open(input: &PostgresAgentInput) -> Result<PostgresAgent, String> {
+        let user = system_user::database_user(&input.settings)?;
+        system_user::become_user(&user)?;
+        let programs = PostgresPrograms::find(&input.settings, input.version)?;
+        let disk = disk_path(&input.settings, &input.disk)?;
+        let directory = InstanceDirectory::lock(&disk, &input.volume, &input.directory)?;
+        let metadata = directory.read_metadata()?;
+        Ok(PostgresAgent {
+            programs,
+            system_user: user.name,
+            rules: PostgresAgentRules::new(metadata.clone()),
+            saved_metadata: metadata,
+            server: PostmasterProcess::adopt(&directory.data),
+            session: None,
+            settings: server_config::read_settings(&directory).unwrap_or_default(),
+            checkpoint: None,
+            primary_check: PrimaryReadinessCheck::default(),
+            ready_primary: None,
+            disk: InstanceDiskMonitor::start(directory.root.clone()),
+            log_offset: ServerLogOffset::at_end(&directory.logs),
+            action_error: None,
+            unanswered_since: None,
+            set_aside: (Vec::new(), None),
+            last_log_line: String::new(),
+            started: Instant::now(),
+            directory,
+        })
+    }
+
+    fn milliseconds_at(&self, instant: Instant) -> u64 {
+        let elapsed = instant.saturating_duration_since(self.started);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Polls once, and returns whether an action was performed.
+    fn step(&mut self, pipes: &mut AgentDaemonPipes) -> bool {
+        let input = pipes.input.clone();
+        let seen = self.observe(&input, pipes.received);
+        let action = self.rules.next_action(&input.spec, &seen);
+        let saved = self.save_metadata();
+        let mut status = self.status(&input, &seen);
+        if let Err(error) = &saved {
+            status = InstanceStatus { report: None, error: Some(error.clone()), ..status };
+            // A primary that has its standbys works on, although its metadata is behind.
+            if status.role != InstanceRole::Primary && status.role != InstanceRole::Stopped {
+                status.role = InstanceRole::Failed;
+            }
+        }
+        if matches!(action, Some(PostgresAgentAction::Rewind | PostgresAgentAction::Rebuild(_))) {
+            status = InstanceStatus { role: InstanceRole::Rebuilding, error: None, ..status };
+        }
+        pipes.send(status);
+        if self.rules.needs_primary_check {
+            self.primary_check.start_if_idle(&self.directory, &self.programs, &input);
+        }
+        // A server must stop even if its disk takes no more writes.
+        let is_stop = |action: &PostgresAgentAction| {
+            matches!(action, PostgresAgentAction::StopFast | PostgresAgentAction::StopImmediately)
+        };
+        let Some(action) = action.filter(|action| saved.is_ok() || is_stop(action)) else {
+            self.refresh_config(&input, &seen);
+            return false;
+        };
+        let result = self.perform(&action, &input, pipes);
+        let outcome = result.as_ref().map_or_else(String::as_str, |()| "done");
+        let line = format!("epoch {}: {action:?}: {outcome}", input.spec.failover.epoch);
+        if line != self.last_log_line {
+            append_agent_log(&self.directory.logs, &line);
+            self.last_log_line = line;
+        }
+        let is_done = result.is_ok();
+        self.action_error = result.err();
+        if !is_done {
+            self.rules.note_failure(self.milliseconds_at(Instant::now()));
+        }
+        is_done
+    }
+
+    /// Follows changes that leave the role alone, such as a new address of the primary's node.
+    fn refresh_config(&mut self, input: &PostgresAgentInput, seen: &InstanceObservation) {
+        let is_standby = seen.poll().is_some_and(|poll| poll.in_recovery && !poll.is_streaming);
+        if is_standby && !input.spec.failover.held && !seen.has_disk_failed {
+            // A failure shows at the next action that writes the file.
+            let _ = self.configure(input, self.settings.clone());
+        }
+    }
+
+    fn save_metadata(&mut self) -> Result<(), String> {
+        if self.rules.metadata != self.saved_metadata {
+            self.directory.write_metadata(&self.rules.metadata)?;
+            self.saved_metadata = self.rules.metadata.clone();
+        }
+        Ok(())
+    }
+
+    fn observe(&mut self, input: &PostgresAgentInput, received: Instant) -> InstanceObservation {
+        let checkpoint = self.checkpoint_progress();
+        let server = self.poll_server(input);
+        let now_ms = self.milliseconds_at(Instant::now());
+        if let Some((epoch, flushed_lsn)) = self.primary_check.take_result() {
+            self.ready_primary = Some(ReadyPrimaryCheck { epoch, flushed_lsn, checked_ms: now_ms });
+        }
+        InstanceObservation {
+            now_ms,
+            spec_received_ms: self.milliseconds_at(received),
+            has_data_directory: self.directory.has_data(),
+            has_seed_directory: self.directory.seed(&input.spec.failover.seed).exists(),
+            server,
+            settings: self.settings.clone(),
+            checkpoint,
+            ready_primary: self.ready_primary,
+            has_disk_failed: self.disk.failure().is_some(),
+            is_server_hung: self.unanswered_since.is_some_and(|at| at.elapsed() > ANSWER_TIMEOUT),
+            free_bytes: self.disk.free_and_total().map(|[free, _]| free),
+        }
+    }
+
+    fn checkpoint_progress(&mut self) -> Option<RequestedCheckpoint> {
+        let (generation, psql) = self.checkpoint.as_mut()?;
+        match psql.as_mut().map(Child::try_wait) {
+            None | Some(Ok(None)) => {}
+            Some(Ok(Some(status))) if status.success() => *psql = None,
+            Some(_) => {
+                self.checkpoint = None;
+                return None;
+            }
+        }
+        Some(RequestedCheckpoint { generation: *generation, is_done: psql.is_none() })
+    }
+
+    fn poll_server(&mut self, input: &PostgresAgentInput) -> PostgresServerState {
+        if self.server.running_pid().is_none() {
+            self.close_sessions();
+            return PostgresServerState::Stopped;
+        }
+        if self.session.is_none() && self.server.accepts_connections() {
+            let sockets = &self.directory.sockets;
+            self.session = PsqlSession::connect(&self.programs, sockets, input.port).ok();
+        }
+        let Some(session) = &mut self.session else {
+            return PostgresServerState::Unavailable { progress: self.server.replay_progress() };
+        };
+        match session.poll(&self.settings) {
+            Ok(mut poll) if !self.server.is_suspended() => {
+                self.unanswered_since = None;
+                if poll.in_recovery && self.settings.upstream.is_none() {
+                    let timeline = poll.position.timeline;
+                    let data = &self.directory.data;
+                    poll.has_newer_history = timeline_files::has_history_above(data, timeline);
+                }
+                return PostgresServerState::Available(poll);
+            }
+            Ok(_) | Err(PsqlQueryError::Pending) => {}
+            Err(PsqlQueryError::Ended(_)) => self.session = None,
+        }
+        self.unanswered_since.get_or_insert_with(Instant::now);
+        PostgresServerState::Unavailable { progress: 0 }
+    }
+
+    fn close_sessions(&mut self) {
+        self.session = None;
+        self.unanswered_since = None;
+        self.cancel_checkpoint();
+    }
+
+    fn cancel_checkpoint(&mut self) {
+        if let Some((_, Some(mut psql))) = self.checkpoint.take() {
+            let _ = psql.kill();
+            let _ = psql.wait();
+        }
+    }
+
+    fn status(&mut self, input: &PostgresAgentInput, seen: &InstanceObservation) -> InstanceStatus {
+        let status = self.rules.status(&input.spec, seen);
+        let error = (status.role == InstanceRole::Failed).then(|| {
+            let hung = seen.is_server_hung.then(|| "PostgreSQL has not answered for 15 s".into());
+            let known = self.disk.failure().or(hung).or_else(|| self.action_error.clone());
+            let logged = known.or_else(|| self.log_offset.last_error(&self.directory.logs));
+            logged.unwrap_or_else(|| "PostgreSQL ended without an error message".to_owned())
+        });
+        let (_, scanned) = self.set_aside;
+        if scanned.is_none_or(|at| at.elapsed() > DIRECTORY_SCAN_INTERVAL) {
+            let found = self.directory.set_aside_directories();
+            // Only a standby that streams proves that another copy of the database exists.
+            let may_remove = status.role == InstanceRole::Standby && !input.spec.failover.held;
+            for (path, _) in found.iter().filter(|(_, has_expired)| *has_expired && may_remove) {
+                let _ = remove_tree(path);
+            }
+            let paths = found.into_iter().map(|(path, _)| path).collect();
+            self.set_aside = (paths, Some(Instant::now()));
+        }
+        InstanceStatus {
+            pid: self.server.running_pid(),
+            directory: self.directory.root.clone(),
+            error,
+            // Whole MiB change less often, so fewer statuses are sent.
+            disk_bytes: self.disk.free_and_total().map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
+            set_aside: self.set_aside.0.clone(),
+            ..status
+        }
+    }
+
+    fn perform(
+        &mut self,
+        action: &PostgresAgentAction,
+        input: &PostgresAgentInput,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<(), String> {
+        match action {
+            PostgresAgentAction::InstallSeed => {
+                let seed = self.directory.seed(&input.spec.failover.seed);
+                self.directory.rename(&seed, &self.directory.data)
+            }
+            PostgresAgentAction::Start(settings) => {
+                self.stop_server(false, pipes)?;
+                server_config::write_access_files(&self.directory, &self.system_user)?;
+                self.configure(input, settings.clone())?;
+                self.log_offset = ServerLogOffset::at_end(&self.directory.logs);
+                self.server.start_as_standby(&self.directory, &self.programs, input)
+            }
+            PostgresAgentAction::StopFast => {
+                self.checkpoint_before_stop(input, pipes);
+                self.stop_server(true, pipes)
+            }
+            PostgresAgentAction::StopImmediately => self.stop_server(false, pipes),
+            PostgresAgentAction::Configure(settings) => self.configure(input, settings.clone()),
+            PostgresAgentAction::StopWalReceiver => {
+                let pid = self.session.as_ref().and_then(|session| session.wal_receiver);
+                pid.into_iter().for_each(|pid| send_signal(pid, nix::sys::signal::SIGTERM));
+                Ok(())
+            }
+            PostgresAgentAction::RemoveTimelinesAbove(timeline) => {
+                self.stop_server(true, pipes)?;
+                timeline_files::remove_timelines_above(&self.directory.data, *timeline)
+            }
+            PostgresAgentAction::Promote { from, epoch } => {
+                timeline_files::reserve_timelines_below(&self.directory.data, *from, *epoch)?;
+                self.execute("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
+            }
+            PostgresAgentAction::SetSuperuserPassword => {
+                let password = input.superuser_password.replace('\'', "''");
+                self.execute(&format!("ALTER ROLE {SUPERUSER_ROLE} PASSWORD '{password}'"))?;
+                self.rules.metadata.has_superuser_password = true;
+                Ok(())
+            }
+            PostgresAgentAction::Checkpoint { generation } => {
+                self.start_checkpoint(*generation, input)
+            }
+            PostgresAgentAction::Rewind => {
+                self.data_copy(input).rewind(pipes)?;
+                self.rules.note_copy_finished(&input.spec);
+                self.save_metadata()
+            }
+            PostgresAgentAction::Rebuild(disposal) => self.rebuild(*disposal, input, pipes),
+        }
+    }
+
+    fn data_copy<'a>(&'a self, input: &'a PostgresAgentInput) -> PrimaryDataCopy<'a> {
+        PrimaryDataCopy { directory: &self.directory, programs: &self.programs, input }
+    }
+
+    fn execute(&mut self, statement: &str) -> Result<(), String> {
+        let mut session = self.session.take().ok_or("the agent has no session")?;
+        session.execute(statement)?;
+        self.session = Some(session);
+        Ok(())
+    }
+
+    fn configure(
+        &mut self,
+        input: &PostgresAgentInput,
+        settings: ReplicationSettings,
+    ) -> Result<(), String> {
+        if server_config::write_config(&self.directory, input, &settings)? {
+            self.server.reload();
+        }
+        self.settings = settings;
+        Ok(())
+    }
+
+    fn start_checkpoint(
+        &mut self,
+        generation: u64,
+        input: &PostgresAgentInput,
+    ) -> Result<(), String> {
+        self.cancel_checkpoint();
+        let mut command = local_psql(&self.programs, &self.directory.sockets, input.port);
+        let psql = command.args(["--command", "CHECKPOINT"]).spawn();
+        self.checkpoint =
+            Some((generation, Some(psql.map_err(crate::cannot("run", "psql".as_ref()))?)));
+        Ok(())
+    }
+
+    /// Shortens the shutdown, and makes a standby record its final position for `pg_rewind`.
+    fn checkpoint_before_stop(&mut self, input: &PostgresAgentInput, pipes: &mut AgentDaemonPipes) {
+        if self.unanswered_since.is_some() || self.start_checkpoint(0, input).is_err() {
+            return;
+        }
+        let deadline = Instant::now() + STOP_CHECKPOINT_TIMEOUT;
+        while self.checkpoint_progress().is_some_and(|checkpoint| !checkpoint.is_done)
+            && Instant::now() < deadline
+            && !pipes.input.spec.stop_immediately
+        {
+            pipes.pause();
+        }
+    }
+
+    fn stop_server(&mut self, is_fast: bool, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
+        self.close_sessions();
+        self.server.stop(is_fast, &mut || pipes.pause())
+    }
+
+    fn rebuild(
+        &mut self,
+        disposal: OldDataDisposal,
+        input: &PostgresAgentInput,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<(), String> {
+        self.stop_server(false, pipes)?;
+        let copy = self.data_copy(input).base_backup(pipes);
+        let needs_room = disposal == OldDataDisposal::RemoveIfNoRoom
+            && copy.as_ref().is_err_and(|error| error.contains(NO_SPACE));
+        if copy.is_err() && !needs_room {
+            return copy.map(drop);
+        }
+        self.rules.metadata.is_incomplete = true;
+        self.save_metadata()?;
+        if disposal == OldDataDisposal::SetAside && self.directory.data.exists() {
+            self.directory.set_data_aside()?;
+        }
+        let old = self.directory.root.join("data.old");
+        remove_tree(&old)?;
+        if self.directory.data.exists() {
+            self.directory.rename(&self.directory.data, &old)?;
+        }
+        let installed = copy.and_then(|copy| self.directory.rename(&copy, &self.directory.data));
+        if installed.is_ok() {
+            self.rules.note_copy_finished(&input.spec);
+            self.save_metadata()?;
+        }
+        // Removing a large directory takes long, and the instance need not wait for it.
+        std::thread::spawn(move || remove_tree(&old));
+        installed
+    }
+}

@@ -1,0 +1,72 @@
+//! Watches an instance's disk by syncing a small file each second.
+//!
+//! The monitor has its own thread, because a sync on a failing disk can hang for ever.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A disk or server that does not answer for this long has failed.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Clone)]
+struct DiskCheckResult {
+    checked: Instant,
+    error: Option<String>,
+    free_and_total: Option<[u64; 2]>,
+}
+
+pub(crate) struct InstanceDiskMonitor(Arc<Mutex<DiskCheckResult>>);
+
+/// The bytes of a file system that are free for ordinary users, and its size.
+pub(crate) fn free_and_total_bytes(path: &Path) -> Option<[u64; 2]> {
+    let stats = rustix::fs::statvfs(path).ok()?;
+    Some([stats.f_bavail, stats.f_blocks].map(|blocks| blocks.saturating_mul(stats.f_frsize)))
+}
+
+fn check_disk(directory: &Path) -> DiskCheckResult {
+    let path = directory.join("disk-check");
+    let file = File::options().write(true).create(true).truncate(false).open(&path);
+    let synced = file.and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
+    // A full disk is reported by its free space, and does not make the instance fail.
+    let error = synced.err().filter(|error| error.kind() != ErrorKind::StorageFull);
+    DiskCheckResult {
+        error: error.map(crate::cannot("sync", &path)),
+        free_and_total: free_and_total_bytes(directory),
+        checked: Instant::now(),
+    }
+}
+
+impl InstanceDiskMonitor {
+    pub(crate) fn start(directory: PathBuf) -> InstanceDiskMonitor {
+        let free_and_total = free_and_total_bytes(&directory);
+        let first = DiskCheckResult { checked: Instant::now(), error: None, free_and_total };
+        let latest = Arc::new(Mutex::new(first));
+        let shared = latest.clone();
+        std::thread::spawn(move || {
+            loop {
+                let result = check_disk(&directory);
+                *shared.lock().unwrap_or_else(PoisonError::into_inner) = result;
+                std::thread::sleep(Duration::from_secs(1));
+            }
+        });
+        InstanceDiskMonitor(latest)
+    }
+
+    fn latest(&self) -> DiskCheckResult {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        let latest = self.latest();
+        let is_hung = latest.checked.elapsed() > ANSWER_TIMEOUT;
+        latest.error.or(is_hung.then(|| "the disk has not answered for 15 s".to_owned()))
+    }
+
+    pub(crate) fn free_and_total(&self) -> Option<[u64; 2]> {
+        self.latest().free_and_total
+    }
+}

@@ -1,0 +1,135 @@
+//! The directory of one instance: its layout, its lock, its metadata and its obsolete data.
+
+use crate::cannot;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_rules::InstanceMetadata;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeamd_store::durable_file;
+
+/// The directory on a disk that holds the servers' unix sockets.
+pub(crate) const SOCKETS: &str = "run";
+const METADATA: &str = "instance.json";
+const SET_ASIDE_PREFIX: &str = "obsolete-";
+const SET_ASIDE_FOR_S: i64 = 7 * 86_400;
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The locked directory of an instance.
+pub(crate) struct InstanceDirectory {
+    pub root: PathBuf,
+    pub data: PathBuf,
+    pub logs: PathBuf,
+    pub sockets: PathBuf,
+    /// Children that change the data directory inherit this file, so they hold the lock too.
+    pub lock: File,
+}
+
+pub(crate) fn disk_path(settings: &DatabaseNodeSettings, disk: &str) -> Result<PathBuf, String> {
+    settings.disks.get(disk).cloned().ok_or_else(|| {
+        let known = Vec::from_iter(settings.disks.keys().map(String::as_str)).join(", ");
+        format!(
+            "there is no disk {disk} (it has: {}): add it to databases.disks in tiebeamd.yaml",
+            if known.is_empty() { "none" } else { &known }
+        )
+    })
+}
+
+pub(crate) fn remove_tree(path: &Path) -> Result<(), String> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot("remove", path)(error)),
+        _ => Ok(()),
+    }
+}
+
+/// Takes the lock, and kills its holder with that holder's children. PostgreSQL is not among them.
+fn take_over_lock(path: &Path) -> Result<File, String> {
+    let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
+    let mut file = file.map_err(cannot("open", path))?;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    while file.try_lock().is_err() {
+        // A member of the holder's process group is alive, so the group's id was not reused.
+        let holder = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
+        if let Some(group) = holder.filter(|group| *group > 1) {
+            let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
+        }
+        if Instant::now() > deadline {
+            return Err(format!("another process holds {}, and does not end", path.display()));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    // The fixed width overwrites the old id in place, which works on a full disk.
+    let line = format!("{:10}\n", std::process::id());
+    file.write_all(line.as_bytes()).map_err(cannot("write", path))?;
+    Ok(file)
+}
+
+impl InstanceDirectory {
+    /// Creates the directory if its volume exists, and takes it over from any other agent.
+    pub(crate) fn lock(disk: &Path, volume: &str, name: &str) -> Result<InstanceDirectory, String> {
+        let volume = disk.join(volume);
+        // Only jobs create a volume's directory, so an unmounted disk is never filled.
+        let volume = volume.canonicalize().map_err(|error| {
+            format!("cannot find {}: {error}; check that the disk is mounted", volume.display())
+        })?;
+        let root = volume.join(name);
+        let logs = root.join("log");
+        for directory in [&root, &logs] {
+            durable_file::ensure_dir(directory, 0o700).map_err(cannot("create", directory))?;
+        }
+        let lock = take_over_lock(&root.join("agent.lock"))?;
+        let sockets = disk.join(SOCKETS);
+        Ok(InstanceDirectory { data: root.join("data"), root, logs, sockets, lock })
+    }
+
+    pub(crate) fn has_data(&self) -> bool {
+        self.data.join("global/pg_control").exists()
+    }
+
+    /// The data directory that this job created, until the agent moves it into place.
+    pub(crate) fn seed(&self, job: &str) -> PathBuf {
+        self.root.join(format!("seed-{job}"))
+    }
+
+    /// A missing file gives the default, by which any data is of another history.
+    pub(crate) fn read_metadata(&self) -> Result<InstanceMetadata, String> {
+        let path = self.root.join(METADATA);
+        match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(cannot("read", &path)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(InstanceMetadata::default()),
+            Err(error) => Err(cannot("read", &path)(error)),
+        }
+    }
+
+    pub(crate) fn write_metadata(&self, metadata: &InstanceMetadata) -> Result<(), String> {
+        let path = self.root.join(METADATA);
+        let bytes = serde_json::to_vec(metadata).map_err(cannot("encode", &path))?;
+        durable_file::replace_atomically(&path, &bytes, 0o600).map_err(cannot("write", &path))
+    }
+
+    /// Renames an entry of this directory durably.
+    pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), String> {
+        fs::rename(from, to).map_err(cannot("rename", from))?;
+        durable_file::sync_folder(&self.root).map_err(cannot("sync", &self.root))
+    }
+
+    pub(crate) fn set_data_aside(&self) -> Result<(), String> {
+        let seconds = crate::server_log::unix_time_us() / 1_000_000;
+        self.rename(&self.data, &self.root.join(format!("{SET_ASIDE_PREFIX}{seconds}")))
+    }
+
+    /// The directories with obsolete data, each with whether its time is up.
+    pub(crate) fn set_aside_directories(&self) -> Vec<(PathBuf, bool)> {
+        let now_s = crate::server_log::unix_time_us() / 1_000_000;
+        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        let with_expiry = |entry: fs::DirEntry| {
+            let name = entry.file_name().into_string().ok()?;
+            let since_s: i64 = name.strip_prefix(SET_ASIDE_PREFIX)?.parse().ok()?;
+            Some((entry.path(), now_s.saturating_sub(since_s) > SET_ASIDE_FOR_S))
+        };
+        entries.filter_map(with_expiry).collect()
+    }
+}

@@ -1,0 +1,68 @@
+//! `tiebeamd postgres`: the only code that touches PostgreSQL and its directories.
+//!
+//! In the mode [`AGENT`], the process runs one instance by the rules of `tiebeam_databases`. In the
+//! mode [`REQUEST`], it performs one request of a job and exits. It is a separate process because
+//! it runs as the database's system user, and because it must outlive the daemon. It sees no State
+//! and no cluster key. Errors are returned as text for the operator.
+
+mod agent;
+mod create_instance;
+mod daemon_pipes;
+mod disk_monitor;
+mod instance_directory;
+mod primary_connection;
+pub mod programs;
+mod psql_session;
+mod server_config;
+mod server_log;
+mod server_process;
+mod system_user;
+mod timeline_files;
+mod volume_requests;
+
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::process::ExitCode;
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
+
+/// The first argument of `tiebeamd` that selects this program.
+pub const SUBCOMMAND: &str = "postgres";
+pub const AGENT: &str = "agent";
+pub const REQUEST: &str = "request";
+
+/// The standard input of the mode [`REQUEST`].
+#[derive(Serialize, Deserialize)]
+pub struct VolumeRequestInput {
+    pub settings: DatabaseNodeSettings,
+    /// The address on which the node's instances listen.
+    pub listen: std::net::IpAddr,
+    pub request: VolumeNodeRequest,
+}
+
+/// Returns a closure that describes a failed operation on a path.
+fn cannot<E: std::error::Error>(verb: &str, path: &Path) -> impl FnOnce(E) -> String {
+    move |error| {
+        format!("cannot {verb} {}: {}", path.display(), tiebeam_proto::report::chain(&error))
+    }
+}
+
+pub fn main() -> ExitCode {
+    // The process leads a group of its own, so that its successor can end it with its children.
+    // The call fails if it leads one already.
+    let _ = nix::unistd::setsid();
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
+    let _ = nix::sys::prctl::set_dumpable(false);
+    let _ = std::env::set_current_dir("/");
+    let result = match std::env::args().nth(2).as_deref() {
+        Some(AGENT) => agent::run_agent(),
+        Some(REQUEST) => volume_requests::run_request(),
+        _ => Err("only the daemon starts this program".to_owned()),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}

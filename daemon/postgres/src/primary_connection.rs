@@ -1,0 +1,169 @@
+//! A standby's programs that connect to the primary: the readiness check, rewind and rebuild.
+
+use crate::daemon_pipes::AgentDaemonPipes;
+use crate::instance_directory::{InstanceDirectory, remove_tree};
+use crate::programs::PostgresPrograms;
+use crate::psql_session::SESSION_OPTIONS;
+use crate::{cannot, server_config, server_log};
+use nix::sys::signal::Signal;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_protocol::PostgresAgentInput;
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+const CHECK_PAUSE: Duration = Duration::from_millis(200);
+
+fn connection_to_primary(
+    directory: &InstanceDirectory,
+    input: &PostgresAgentInput,
+) -> Result<String, String> {
+    server_config::write_password_file(directory, input)?;
+    let primary = input.spec.failover.primary;
+    let connection =
+        primary.and_then(|node| server_config::remote_connection(directory, input, node));
+    connection.ok_or_else(|| "the primary's node is not in the cluster".to_owned())
+}
+
+/// Asks the primary in the background whether a standby can copy from it.
+#[derive(Default)]
+pub(crate) struct PrimaryReadinessCheck {
+    /// The running `psql`, and the epoch that it asks about.
+    running: Option<(Child, u32)>,
+    started: Option<Instant>,
+}
+
+impl PrimaryReadinessCheck {
+    pub(crate) fn start_if_idle(
+        &mut self,
+        directory: &InstanceDirectory,
+        programs: &PostgresPrograms,
+        input: &PostgresAgentInput,
+    ) {
+        if self.running.is_some() || self.started.is_some_and(|at| at.elapsed() < CHECK_PAUSE) {
+            return;
+        }
+        self.started = Some(Instant::now());
+        let Ok(connection) = connection_to_primary(directory, input) else { return };
+        let epoch = input.spec.failover.epoch;
+        // `pg_rewind` reads the source's timeline from its last checkpoint.
+        let query = format!(
+            "SELECT pg_current_wal_flush_lsn() - '0/0' FROM pg_control_checkpoint() \
+             WHERE timeline_id = {epoch} AND NOT pg_is_in_recovery()"
+        );
+        let mut command = programs.psql(&format!("{connection} replication=database"));
+        command.env("PGOPTIONS", SESSION_OPTIONS).args(["--command", &query]);
+        self.running = command.stdout(Stdio::piped()).spawn().ok().map(|child| (child, epoch));
+    }
+
+    /// The epoch and the primary's flush position, once a check has found the primary ready.
+    pub(crate) fn take_result(&mut self) -> Option<(u32, u64)> {
+        let (child, _) = self.running.as_mut()?;
+        if self.started.is_some_and(|at| at.elapsed() > CHECK_TIMEOUT) {
+            let _ = child.kill();
+        }
+        child.try_wait().ok()??;
+        let (child, epoch) = self.running.take()?;
+        let mut printed = String::new();
+        child.stdout?.read_to_string(&mut printed).ok()?;
+        Some((epoch, printed.trim().parse().ok()?))
+    }
+}
+
+/// Copies data from the primary of one epoch into a stopped instance.
+pub(crate) struct PrimaryDataCopy<'a> {
+    pub directory: &'a InstanceDirectory,
+    pub programs: &'a PostgresPrograms,
+    pub input: &'a PostgresAgentInput,
+}
+
+impl PrimaryDataCopy<'_> {
+    pub(crate) fn rewind(&self, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
+        let mut command = self.programs.command("pg_rewind");
+        command.arg("--target-pgdata").arg(&self.directory.data).arg("--no-ensure-shutdown");
+        command.args(["--source-server", &connection_to_primary(self.directory, self.input)?]);
+        // An interrupted rewind costs a rebuild, so it runs on during an election.
+        self.run(command, "pg_rewind", pipes, |now| now.spec.failover.primary.is_some())
+    }
+
+    /// Copies the primary into a new directory beside the data directory, and returns its path.
+    pub(crate) fn base_backup(&self, pipes: &mut AgentDaemonPipes) -> Result<PathBuf, String> {
+        let copy = self.directory.root.join("data.new");
+        remove_tree(&copy)?;
+        let mut command = self.programs.command("pg_basebackup");
+        command.arg("--pgdata").arg(&copy);
+        command.args([
+            "--checkpoint=fast",
+            "--wal-method=stream",
+            "--no-manifest",
+            "--no-password",
+        ]);
+        command.args(["--dbname", &connection_to_primary(self.directory, self.input)?]);
+        let checked = self.run(command, "pg_basebackup", pipes, |_| true).and_then(|()| {
+            let label = fs::read_to_string(copy.join("backup_label")).unwrap_or_default();
+            let expected = format!("START TIMELINE: {}", self.input.spec.failover.epoch);
+            match label.lines().any(|line| line == expected) {
+                true => Ok(()),
+                false => Err("the primary changed during the copy".to_owned()),
+            }
+        });
+        if checked.is_err() {
+            remove_tree(&copy)?;
+        }
+        checked.map(|()| copy)
+    }
+
+    /// Runs a program until it ends, the database is stopped, or a new epoch `interrupts` it.
+    fn run(
+        &self,
+        mut command: Command,
+        name: &str,
+        pipes: &mut AgentDaemonPipes,
+        interrupts: impl Fn(&PostgresAgentInput) -> bool,
+    ) -> Result<(), String> {
+        // The output goes to memory, because the reason for a failure may be a full disk.
+        let output = rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC);
+        let mut output = File::from(output.map_err(cannot("run", name.as_ref()))?);
+        let spawned = self.directory.lock.try_clone().and_then(|lock| {
+            command.env("PGOPTIONS", SESSION_OPTIONS);
+            command.stdin(lock).stderr(output.try_clone()?).spawn()
+        });
+        let mut child = spawned.map_err(cannot("run", name.as_ref()))?;
+        let status = loop {
+            if let Some(status) = child.try_wait().map_err(cannot("wait for", name.as_ref()))? {
+                break status;
+            }
+            let now = &pipes.input;
+            let is_new_epoch = now.spec.failover.epoch != self.input.spec.failover.epoch;
+            if !now.spec.running || is_new_epoch && interrupts(now) {
+                kill_with_children(&mut child);
+            }
+            pipes.pause();
+        };
+        let mut printed = String::new();
+        let _ =
+            std::io::Seek::rewind(&mut output).and_then(|()| output.read_to_string(&mut printed));
+        printed.lines().for_each(|line| server_log::append_agent_log(&self.directory.logs, line));
+        if status.success() {
+            return Ok(());
+        }
+        let is_full = printed.contains(NO_SPACE).then(|| NO_SPACE.to_owned());
+        let error = is_full.or_else(|| server_log::last_error_line(&printed));
+        Err(format!("{name}: {}", error.unwrap_or_else(|| status.to_string())))
+    }
+}
+
+/// The C library's text for a full disk.
+pub(crate) const NO_SPACE: &str = "No space left on device";
+
+/// `pg_basebackup` has a child that streams WAL, and that would survive it.
+fn kill_with_children(child: &mut Child) {
+    let pid = child.id();
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+    for pid in children.unwrap_or_default().split_whitespace().filter_map(|pid| pid.parse().ok()) {
+        crate::server_process::send_signal(pid, Signal::SIGKILL);
+    }
+    let _ = child.kill();
+}

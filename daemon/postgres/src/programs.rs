@@ -1,0 +1,87 @@
+//! Finds the installed versions of PostgreSQL, and runs their programs.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, VERSION_MIN};
+
+/// The directory with the programs of one major version.
+#[derive(Clone, Debug)]
+pub struct PostgresPrograms(PathBuf);
+
+/// The directories that Debian's and Red Hat's packages use, and then `PATH`.
+fn usual_directories() -> Vec<PathBuf> {
+    let entries = |parent| std::fs::read_dir(parent).into_iter().flatten().flatten();
+    let red_hat = entries("/usr").filter(|e| e.file_name().to_string_lossy().starts_with("pgsql-"));
+    let packaged = entries("/usr/lib/postgresql").chain(red_hat);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    packaged.map(|entry| entry.path().join("bin")).chain(std::env::split_paths(&path)).collect()
+}
+
+/// The supported versions on this machine. The first directory with a version wins.
+pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, PostgresPrograms> {
+    let directories = match settings.programs.is_empty() {
+        true => usual_directories(),
+        false => settings.programs.clone(),
+    };
+    let mut versions = BTreeMap::new();
+    for directory in directories.into_iter().filter(|path| path.join("initdb").is_file()) {
+        let programs = PostgresPrograms(directory);
+        if let Some(version) = programs.major_version().filter(|version| *version >= VERSION_MIN) {
+            versions.entry(version).or_insert(programs);
+        }
+    }
+    versions
+}
+
+impl PostgresPrograms {
+    pub(crate) fn find(
+        settings: &DatabaseNodeSettings,
+        version: u32,
+    ) -> Result<PostgresPrograms, String> {
+        installed_versions(settings).remove(&version).ok_or_else(|| {
+            format!("PostgreSQL {version} is not installed: install it, or set databases.programs")
+        })
+    }
+
+    /// Parses `postgres (PostgreSQL) 15.18 (Debian …)`.
+    fn major_version(&self) -> Option<u32> {
+        let printed = run_to_end(self.command("postgres").arg("--version"), "").ok()?;
+        let version = printed.split_whitespace().nth(2)?;
+        version.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
+    }
+
+    /// A command with a clean environment and English messages.
+    pub(crate) fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(self.0.join(program));
+        command.env_clear().env("LC_ALL", "C").env("PATH", "/usr/bin:/bin");
+        command.current_dir(Path::new("/"));
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+    }
+
+    /// A `psql` that prints bare values and never asks for a password.
+    pub(crate) fn psql(&self, connection: &str) -> Command {
+        let mut command = self.command("psql");
+        command.args(["--no-psqlrc", "--no-password", "--quiet", "--no-align", "--tuples-only"]);
+        command.args(["--dbname", connection]);
+        command
+    }
+}
+
+/// Runs a program with a short `input`. Returns its output, or the end of its error output.
+pub(crate) fn run_to_end(command: &mut Command, input: &str) -> Result<String, String> {
+    let program = PathBuf::from(command.get_program());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(crate::cannot("run", &program))?;
+    // A program that ends without reading its input says why in its error output.
+    let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
+    let output = child.wait_with_output().map_err(crate::cannot("wait for", &program))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let fallback = || format!("{} ended with {}", program.display(), output.status);
+    Err(crate::server_log::last_error_line(&errors).unwrap_or_else(fallback))
+}

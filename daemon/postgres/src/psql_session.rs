@@ -1,0 +1,204 @@
+//! The agent's long-lived `psql` on the server's unix socket, and the query that polls the server.
+//!
+//! The session is a logical replication connection. It can run both SQL and `IDENTIFY_SYSTEM`, and
+//! it does not count against `max_connections`, so a full server still answers the agent.
+
+use crate::programs::PostgresPrograms;
+use crate::server_config::{SETTINGS_PARAMETER, quote_connection_value};
+use serde::Deserialize;
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::Duration;
+use tiebeam_core::database_failover::WalPosition;
+use tiebeam_databases::agent_rules::observation::{
+    ConnectedStandby, PostgresPollResult, ReplicationSettings,
+};
+use tiebeam_databases::database_config::SUPERUSER_ROLE;
+
+const END_OF_RESPONSE: &str = "end-of-response";
+/// Overrides users' parameters that would end the session, make it wait for a standby, or write
+/// the superuser's password into a log.
+pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 \
+    -c idle_session_timeout=0 -c default_transaction_read_only=off -c synchronous_commit=local \
+    -c default_transaction_isolation=read\\ committed -c search_path=pg_catalog -c jit=off \
+    -c log_statement=none -c log_min_error_statement=panic -c log_min_duration_statement=-1 \
+    -c log_min_duration_sample=-1 -c log_transaction_sample_rate=0 -c log_duration=off \
+    -c log_replication_commands=off -c pg_stat_statements.track=none \
+    -c password_encryption=scram-sha-256 -c standard_conforming_strings=on";
+
+const PREPARE_POLL: &str = "PREPARE poll AS
+    WITH startup AS (SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')
+    SELECT json_build_object(
+    'in_recovery', pg_is_in_recovery(),
+    'lsn', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+        ELSE pg_current_wal_flush_lsn() END - '0/0',
+    'received_lsn', pg_last_wal_receive_lsn() - '0/0',
+    'settings', current_setting($1, true),
+    'is_replay_idle', EXISTS (SELECT FROM startup WHERE wait_event = 'RecoveryRetrieveRetryInterval'),
+    'is_replay_paused', EXISTS (SELECT FROM startup WHERE wait_event = 'RecoveryPause'),
+    'receiver', (SELECT json_build_array(pid, status) FROM pg_stat_wal_receiver),
+    'standbys', (SELECT json_agg(json_build_array(
+            application_name, state, sync_priority, flush_lsn - '0/0'))
+        FROM pg_stat_replication WHERE pid <> pg_backend_pid()));
+    SET plan_cache_mode = force_generic_plan;\n";
+
+/// The JSON that the poll query returns.
+#[derive(Deserialize)]
+struct PollQueryRow {
+    in_recovery: bool,
+    lsn: u64,
+    received_lsn: Option<u64>,
+    settings: Option<String>,
+    is_replay_idle: bool,
+    is_replay_paused: bool,
+    receiver: Option<(u32, Option<String>)>,
+    standbys: Option<Vec<(String, String, u32, Option<u64>)>>,
+}
+
+/// The reason why a query gave no result.
+pub(crate) enum PsqlQueryError {
+    /// The query is still running. The next poll waits for its result.
+    Pending,
+    /// The session has ended, with this output.
+    Ended(String),
+}
+
+pub(crate) struct PsqlSession {
+    child: Child,
+    responses: Receiver<String>,
+    is_poll_pending: bool,
+    /// The process id of the WAL receiver in the last poll.
+    pub wal_receiver: Option<u32>,
+}
+
+/// A `psql` command for the superuser on the server's socket.
+pub(crate) fn local_psql(programs: &PostgresPrograms, sockets: &Path, port: u16) -> Command {
+    let host = quote_connection_value(&sockets.to_string_lossy());
+    let connection = format!("host={host} port={port} user={SUPERUSER_ROLE} dbname=postgres");
+    let connection = format!("{connection} replication=database");
+    let mut command = programs.psql(&connection);
+    command.env("PGOPTIONS", SESSION_OPTIONS).env("PGAPPNAME", "tiebeam-agent");
+    command.args(["--set", "ON_ERROR_STOP=1", "--set", "VERBOSITY=terse"]);
+    command
+}
+
+/// Parses an application name such as `n12` or `n12.8` into the node and the epoch.
+fn parse_standby_name(name: &str) -> Option<(u32, Option<u32>)> {
+    let name = name.strip_prefix('n')?;
+    match name.split_once('.') {
+        Some((node, epoch)) => Some((node.parse().ok()?, Some(epoch.parse().ok()?))),
+        None => Some((name.parse().ok()?, None)),
+    }
+}
+
+impl PsqlSession {
+    pub(crate) fn connect(
+        programs: &PostgresPrograms,
+        sockets: &Path,
+        port: u16,
+    ) -> std::io::Result<PsqlSession> {
+        let (reader, writer) = std::io::pipe()?;
+        let mut command = local_psql(programs, sockets, port);
+        command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
+        let child = command.spawn()?;
+        let (sender, responses) = sync_channel(1);
+        std::thread::Builder::new().spawn(move || {
+            let mut response = String::new();
+            for line in BufReader::new(reader).lines().map_while(Result::ok) {
+                response.push_str(&line);
+                response.push('\n');
+                if line == END_OF_RESPONSE {
+                    let _ = sender.send(std::mem::take(&mut response));
+                }
+            }
+            let _ = sender.send(response);
+        })?;
+        let mut session =
+            PsqlSession { child, responses, is_poll_pending: false, wal_receiver: None };
+        session.write(PREPARE_POLL);
+        Ok(session)
+    }
+
+    fn write(&mut self, text: &str) {
+        // If psql has ended, the reading thread returns its last output.
+        let _ = self.child.stdin.as_mut().map(|stdin| stdin.write_all(text.as_bytes()));
+    }
+
+    fn receive(&mut self, timeout: Duration) -> Result<String, PsqlQueryError> {
+        match self.responses.recv_timeout(timeout) {
+            Ok(text) if text.trim_end().ends_with(END_OF_RESPONSE) => Ok(text),
+            Ok(text) => Err(PsqlQueryError::Ended(text)),
+            Err(RecvTimeoutError::Timeout) => Err(PsqlQueryError::Pending),
+            Err(RecvTimeoutError::Disconnected) => Err(PsqlQueryError::Ended(String::new())),
+        }
+    }
+
+    /// Runs a statement. After an error the session must be dropped.
+    pub(crate) fn execute(&mut self, statement: &str) -> Result<(), String> {
+        self.write(&format!("{statement};\n\\echo {END_OF_RESPONSE}\n"));
+        match self.receive(Duration::from_secs(5)) {
+            Ok(_) => Ok(()),
+            Err(PsqlQueryError::Pending) => Err("PostgreSQL does not answer".to_owned()),
+            Err(PsqlQueryError::Ended(output)) => Err(output.trim().chars().take(300).collect()),
+        }
+    }
+
+    /// Polls the server, and compares its settings with the `written` ones.
+    pub(crate) fn poll(
+        &mut self,
+        written: &ReplicationSettings,
+    ) -> Result<PostgresPollResult, PsqlQueryError> {
+        if !self.is_poll_pending {
+            let queries = format!("IDENTIFY_SYSTEM;\nEXECUTE poll('{SETTINGS_PARAMETER}');");
+            self.write(&format!("{queries}\n\\echo {END_OF_RESPONSE}\n"));
+        }
+        let response = self.receive(Duration::from_secs(1));
+        self.is_poll_pending = matches!(response, Err(PsqlQueryError::Pending));
+        let response = response?;
+        self.parse_poll(&response, written).ok_or(PsqlQueryError::Ended(response))
+    }
+
+    fn parse_poll(
+        &mut self,
+        response: &str,
+        written: &ReplicationSettings,
+    ) -> Option<PostgresPollResult> {
+        let mut lines = response.lines().rev().skip(1);
+        let row: PollQueryRow = serde_json::from_str(lines.next()?).ok()?;
+        let timeline = lines.next()?.split('|').nth(1)?.parse().ok()?;
+        let loaded = row.settings.and_then(|text| serde_json::from_str(&text).ok());
+        let standby = |(name, state, priority, flushed): (String, String, u32, Option<u64>)| {
+            let (node, epoch) = parse_standby_name(&name)?;
+            Some(ConnectedStandby {
+                node,
+                epoch,
+                is_streaming: state == "streaming",
+                is_synchronous: priority > 0,
+                flushed_lsn: flushed.unwrap_or(0),
+            })
+        };
+        self.wal_receiver = row.receiver.as_ref().map(|(pid, _)| *pid);
+        Some(PostgresPollResult {
+            in_recovery: row.in_recovery,
+            position: WalPosition { timeline, lsn: row.lsn },
+            received_lsn: row.received_lsn.unwrap_or(0),
+            has_loaded_settings: loaded.as_ref() == Some(written),
+            is_replay_idle: row.is_replay_idle,
+            is_replay_paused: row.is_replay_paused,
+            has_wal_receiver: row.receiver.is_some(),
+            is_streaming: row.receiver.and_then(|(_, state)| state).as_deref() == Some("streaming"),
+            has_newer_history: false,
+            standbys: row.standbys.into_iter().flatten().filter_map(standby).collect(),
+        })
+    }
+}
+
+impl Drop for PsqlSession {
+    fn drop(&mut self) {
+        // Both calls do nothing if psql has ended.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,187 @@
+//! Writes an instance's configuration, access rules, password file and certificate.
+//!
+//! These files lie beside the data directory, so `pg_rewind` and `pg_basebackup` do not copy them.
+
+use crate::cannot;
+use crate::instance_directory::InstanceDirectory;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use tiebeam_databases::agent_protocol::PostgresAgentInput;
+use tiebeam_databases::agent_rules::observation::{ReplicationSettings, SynchronousStandbyNames};
+use tiebeam_databases::database_config::SUPERUSER_ROLE;
+use tiebeamd_store::durable_file;
+
+/// A custom parameter that holds the [`ReplicationSettings`] as JSON. It shows which settings the
+/// server has loaded, and gives them to the next agent.
+pub(crate) const SETTINGS_PARAMETER: &str = "tiebeam.replication";
+
+/// Parameters that users may override.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("log_line_prefix", "%m [%p] %q%u@%d "),
+    ("log_rotation_age", "1d"),
+    ("log_rotation_size", "0"),
+    ("log_truncate_on_rotation", "on"),
+    ("timezone", "UTC"),
+];
+
+/// Parameters that failover and security depend on.
+const FIXED: [(&str, &str); 12] = [
+    // Switching `archive_mode` on later would need a restart.
+    ("archive_mode", "on"),
+    ("archive_command", "true"),
+    ("hot_standby", "on"),
+    ("log_filename", "postgresql-%a.log"),
+    ("logging_collector", "on"),
+    ("recovery_init_sync_method", "syncfs"),
+    // After a crash the server would come back as a primary, without an election.
+    ("restart_after_crash", "off"),
+    ("ssl", "on"),
+    ("unix_socket_permissions", "0700"),
+    ("wal_receiver_timeout", "3s"),
+    ("wal_retrieve_retry_interval", "100ms"),
+    ("wal_sender_timeout", "5s"),
+];
+
+pub(crate) fn config_file(directory: &InstanceDirectory) -> PathBuf {
+    directory.root.join("postgresql.conf")
+}
+
+/// Quotes a value of a libpq connection string.
+pub(crate) fn quote_connection_value(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+}
+
+/// Renders lines of `postgresql.conf`. A later line overrides an earlier one.
+pub(crate) fn render_parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let quote = |value: &str| value.replace('\\', "\\\\").replace('\'', "''");
+    pairs.map(|(name, value)| format!("{name} = '{}'\n", quote(value))).collect()
+}
+
+/// The libpq connection string for the instance on another node. It has no password.
+pub(crate) fn remote_connection(
+    directory: &InstanceDirectory,
+    input: &PostgresAgentInput,
+    node: u32,
+) -> Option<String> {
+    let host = quote_connection_value(input.hosts.get(&node)?.trim_matches(['[', ']']));
+    let passfile = quote_connection_value(&directory.root.join("pgpass").to_string_lossy());
+    Some(format!(
+        "host={host} port={} user={SUPERUSER_ROLE} dbname=postgres passfile={passfile} \
+         sslmode=require channel_binding=require connect_timeout=2 keepalives_idle=5 \
+         keepalives_interval=2 tcp_user_timeout=15000",
+        input.port
+    ))
+}
+
+fn role_parameters(
+    directory: &InstanceDirectory,
+    input: &PostgresAgentInput,
+    settings: &ReplicationSettings,
+) -> BTreeMap<&'static str, String> {
+    let names = match &settings.synchronous {
+        SynchronousStandbyNames::Unmatched => "nobody".to_owned(),
+        SynchronousStandbyNames::Off => String::new(),
+        SynchronousStandbyNames::AnyOf { epoch, nodes } => {
+            let names = Vec::from_iter(nodes.iter().map(|node| format!("\"n{node}.{epoch}\"")));
+            format!("ANY 1 ({})", names.join(","))
+        }
+    };
+    let upstream = settings.upstream.and_then(|upstream| {
+        let connection = remote_connection(directory, input, upstream.node)?;
+        let epoch = upstream.uses_epoch_name.then(|| format!(".{}", upstream.epoch));
+        let name = format!("n{}{}", input.spec.node, epoch.unwrap_or_default());
+        Some(format!("{connection} application_name={name}"))
+    });
+    let mut parameters = BTreeMap::from([
+        ("synchronous_standby_names", names),
+        ("default_transaction_read_only", (!settings.is_open).to_string()),
+        (SETTINGS_PARAMETER, serde_json::to_string(settings).unwrap_or_default()),
+    ]);
+    if upstream.is_none() {
+        // A query on the standby must not delay the replay that an election waits for.
+        parameters.insert("max_standby_archive_delay", "0".to_owned());
+        parameters.insert("max_standby_streaming_delay", "0".to_owned());
+    }
+    parameters.insert("primary_conninfo", upstream.unwrap_or_default());
+    parameters
+}
+
+/// Replaces a file unless it has this content. Returns whether it changed. The file is not synced,
+/// because the agent writes it again before every start.
+fn replace_if_different(path: &Path, text: &str) -> Result<bool, String> {
+    if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
+        return Ok(false);
+    }
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, text).map_err(cannot("write", &temporary))?;
+    fs::rename(&temporary, path).map_err(cannot("replace", path))?;
+    Ok(true)
+}
+
+/// Writes the password file and `postgresql.conf`. Returns whether the latter changed.
+pub(crate) fn write_config(
+    directory: &InstanceDirectory,
+    input: &PostgresAgentInput,
+    settings: &ReplicationSettings,
+) -> Result<bool, String> {
+    write_password_file(directory, input)?;
+    let path = |name: &str| directory.root.join(name).to_string_lossy().into_owned();
+    let mut own = role_parameters(directory, input, settings);
+    own.extend([
+        ("hba_file", path("pg_hba.conf")),
+        ("ident_file", path("pg_ident.conf")),
+        ("listen_addresses", input.listen.clone()),
+        ("log_directory", path("log")),
+        ("port", input.port.to_string()),
+        ("ssl_cert_file", path("server.pem")),
+        ("ssl_key_file", path("server.pem")),
+        ("unix_socket_directories", format!("\"{}\"", directory.sockets.display())),
+    ]);
+    let chosen = input.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let own = own.iter().map(|(name, value)| (*name, value.as_str()));
+    let lines = render_parameters(DEFAULTS.into_iter().chain(chosen).chain(FIXED).chain(own));
+    let text = format!("# Tiebeam's agent overwrites this file.\n{lines}");
+    replace_if_different(&config_file(directory), &text)
+}
+
+pub(crate) fn write_password_file(
+    directory: &InstanceDirectory,
+    input: &PostgresAgentInput,
+) -> Result<(), String> {
+    let password = input.superuser_password.replace('\\', "\\\\").replace(':', "\\:");
+    let line = format!("*:*:*:{SUPERUSER_ROLE}:{password}\n");
+    replace_if_different(&directory.root.join("pgpass"), &line).map(drop)
+}
+
+/// The settings that an earlier agent wrote.
+pub(crate) fn read_settings(directory: &InstanceDirectory) -> Option<ReplicationSettings> {
+    let text = fs::read_to_string(config_file(directory)).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(SETTINGS_PARAMETER))?;
+    serde_json::from_str(line.split('\'').nth(1)?).ok()
+}
+
+/// Writes the access rules, and a certificate if there is none.
+pub(crate) fn write_access_files(
+    directory: &InstanceDirectory,
+    system_user: &str,
+) -> Result<(), String> {
+    // No rule rejects a role, because a rejection makes libpq give up its whole list of hosts.
+    let rules = format!(
+        "local all {SUPERUSER_ROLE} peer map=agent\n\
+         hostssl all all all scram-sha-256\n\
+         hostssl replication {SUPERUSER_ROLE} all scram-sha-256\n"
+    );
+    replace_if_different(&directory.root.join("pg_hba.conf"), &rules)?;
+    let map = format!("agent \"{system_user}\" {SUPERUSER_ROLE}\n");
+    replace_if_different(&directory.root.join("pg_ident.conf"), &map)?;
+    let path = directory.root.join("server.pem");
+    if path.exists() {
+        return Ok(());
+    }
+    // Channel binding authenticates the server by the password, so nobody verifies this name.
+    let made = rcgen::generate_simple_self_signed(["tiebeam-database".to_owned()]);
+    let made = made.map_err(cannot("create", &path))?;
+    let text = made.cert.pem() + &made.signing_key.serialize_pem();
+    durable_file::replace_atomically(&path, text.as_bytes(), 0o600).map_err(cannot("write", &path))
+}

@@ -1,0 +1,76 @@
+//! Finds PostgreSQL's last error in an instance's logs, and writes the agent's own log.
+
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+use tiebeam_proto::time::Time;
+
+/// The server's standard error, which gets the messages from before its log collector starts.
+pub(crate) const STARTUP_LOG: &str = "startup.log";
+const AGENT_LOG_BYTES_MAX: u64 = 4 << 20;
+const TAIL_BYTES: u64 = 64 << 10;
+/// Errors that end one session or that follow from another error.
+const CONSEQUENCES: [&str; 6] = [
+    "could not connect to the primary",
+    "the database system is",
+    "terminating",
+    "authentication failed",
+    "connection to client lost",
+    "from WAL stream",
+];
+
+/// The message of the last fatal error in a program's output.
+pub(crate) fn last_error_line(output: &str) -> Option<String> {
+    let message = |line: &str| {
+        let mut markers = ["PANIC:", "FATAL:", "error:", "fatal:"].into_iter();
+        let (_, message) = markers.find_map(|marker| line.split_once(marker))?;
+        Some(message.trim().chars().take(300).collect::<String>())
+    };
+    output.lines().rev().find_map(message)
+}
+
+/// The end of the server's log at one moment, so that older errors are not reported again.
+#[derive(Default)]
+pub(crate) struct ServerLogOffset(Option<(PathBuf, u64)>);
+
+impl ServerLogOffset {
+    pub(crate) fn at_end(logs: &Path) -> ServerLogOffset {
+        let entries = fs::read_dir(logs).into_iter().flatten().flatten();
+        let daily = entries.filter(|e| e.file_name().to_string_lossy().starts_with("postgresql-"));
+        let files = daily.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
+        let newest = files.max_by_key(|(_, metadata)| metadata.modified().ok());
+        ServerLogOffset(newest.map(|(path, metadata)| (path, metadata.len())))
+    }
+
+    /// The last error since this offset that can have ended the server.
+    pub(crate) fn last_error(&self, logs: &Path) -> Option<String> {
+        let mut bytes = fs::read(logs.join(STARTUP_LOG)).unwrap_or_default();
+        if let Some((path, length)) = ServerLogOffset::at_end(logs).0 {
+            let known = self.0.as_ref().filter(|(known, at)| *known == path && *at <= length);
+            let from = known.map_or(0, |(_, at)| *at).max(length.saturating_sub(TAIL_BYTES));
+            let mut file = File::open(path).ok()?;
+            file.seek(SeekFrom::Start(from)).ok()?;
+            file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
+        }
+        let text = String::from_utf8_lossy(&bytes);
+        let causes = text.lines().filter(|line| !CONSEQUENCES.iter().any(|c| line.contains(c)));
+        last_error_line(&Vec::from_iter(causes).join("\n"))
+    }
+}
+
+pub(crate) fn unix_time_us() -> i64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// Appends a line to `agent.log`. Errors are ignored, because the agent must work on a full disk.
+pub(crate) fn append_agent_log(logs: &Path, text: &str) {
+    let path = logs.join("agent.log");
+    if fs::metadata(&path).is_ok_and(|metadata| metadata.len() > AGENT_LOG_BYTES_MAX) {
+        let _ = fs::rename(&path, logs.join("agent.log.1"));
+    }
+    let line = format!("{} {text}\n", Time(unix_time_us()).to_rfc3339());
+    let file = File::options().create(true).append(true).open(path);
+    let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
+}

@@ -1,0 +1,196 @@
+//! Starts, finds, signals and stops the processes of one PostgreSQL server.
+//!
+//! Every process of a server has the data directory as its working directory. That identifies the
+//! processes even if a process id was reused, and excludes zombies.
+
+use crate::instance_directory::InstanceDirectory;
+use crate::programs::{PostgresPrograms, run_to_end};
+use crate::{cannot, server_config, server_log, timeline_files};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_protocol::PostgresAgentInput;
+
+/// Limits that a standby needs at least as high as its control file has them: the parameter, its
+/// label in `pg_controldata`, and its default.
+const CONTROL_FILE_LIMITS: [(&str, &str, u64); 4] = [
+    ("max_connections", "max_connections setting:", 100),
+    ("max_worker_processes", "max_worker_processes setting:", 8),
+    ("max_prepared_transactions", "max_prepared_xacts setting:", 0),
+    ("max_locks_per_transaction", "max_locks_per_xact setting:", 64),
+];
+/// The signals for a fast, an immediate and a forced stop, each with the time that it may take.
+const STOP_STEPS: [(Signal, Duration); 3] = [
+    (Signal::SIGINT, Duration::from_secs(10)),
+    (Signal::SIGQUIT, Duration::from_secs(3)),
+    (Signal::SIGKILL, Duration::from_secs(5)),
+];
+
+pub(crate) struct PostmasterProcess {
+    data: PathBuf,
+    pid: Option<u32>,
+    /// `None` for a server that an earlier agent started.
+    child: Option<Child>,
+}
+
+fn belongs_to_server(pid: u32, data: &Path) -> bool {
+    let is_in_data = |cwd: PathBuf| {
+        let cwd = cwd.to_string_lossy();
+        Path::new(cwd.trim_end_matches(" (deleted)")) == data
+    };
+    fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(is_in_data)
+        && fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "postgres\n")
+}
+
+pub(crate) fn send_signal(pid: u32, signal: Signal) {
+    if let Ok(pid @ 2..) = i32::try_from(pid) {
+        // The process may have ended just now.
+        let _ = kill(Pid::from_raw(pid), signal);
+    }
+}
+
+fn line_of(path: &Path, number: usize) -> Option<String> {
+    Some(fs::read_to_string(path).ok()?.lines().nth(number)?.trim().to_owned())
+}
+
+impl PostmasterProcess {
+    /// Adopts the server that runs in the data directory, if there is one.
+    pub(crate) fn adopt(data: &Path) -> PostmasterProcess {
+        let pid = line_of(&data.join("postmaster.pid"), 0).and_then(|line| line.parse().ok());
+        PostmasterProcess { data: data.to_owned(), pid, child: None }
+    }
+
+    /// The postmaster's process id, while it runs.
+    pub(crate) fn running_pid(&mut self) -> Option<u32> {
+        let is_running = match &mut self.child {
+            Some(child) => matches!(child.try_wait(), Ok(None)),
+            None => self.pid.is_some_and(|pid| belongs_to_server(pid, &self.data)),
+        };
+        self.pid = self.pid.filter(|_| is_running);
+        self.pid
+    }
+
+    pub(crate) fn accepts_connections(&self) -> bool {
+        line_of(&self.data.join("postmaster.pid"), 7).as_deref() == Some("ready")
+    }
+
+    /// Whether the postmaster is suspended. Its old sessions still answer then, but no new one does.
+    pub(crate) fn is_suspended(&self) -> bool {
+        let stat = self.pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok());
+        stat.is_some_and(|stat| stat.contains(") T "))
+    }
+
+    fn server_processes(&self) -> Vec<u32> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        pids.filter(|pid| belongs_to_server(*pid, &self.data)).collect()
+    }
+
+    /// A number that changes when the startup process moves on to another WAL segment.
+    pub(crate) fn replay_progress(&self) -> u64 {
+        let pid = self.pid.unwrap_or_default();
+        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+        let children = children.unwrap_or_default();
+        let title = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
+        let mut titles = children.split_whitespace().filter_map(title);
+        let startup = titles.find(|title| title.contains("startup")).unwrap_or_default();
+        let mut hasher = DefaultHasher::new();
+        // The verb before the segment's name alternates while the process waits.
+        startup.split([' ', '\0']).find(|word| word.len() == 24).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Makes the server load its configuration files again.
+    pub(crate) fn reload(&mut self) {
+        // Until it has written its pid file, the postmaster may have no handler for the signal.
+        let deadline = Instant::now() + Duration::from_secs(2);
+        while let Some(pid) = self.running_pid() {
+            if self.data.join("postmaster.pid").exists() || Instant::now() > deadline {
+                return send_signal(pid, Signal::SIGHUP);
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Stops the server and any process that it left behind. Calls `pause` while it waits.
+    pub(crate) fn stop(&mut self, is_fast: bool, pause: &mut dyn FnMut()) -> Result<(), String> {
+        for (signal, timeout) in STOP_STEPS.into_iter().skip(usize::from(!is_fast)) {
+            let Some(pid) = self.running_pid() else { break };
+            send_signal(pid, signal);
+            send_signal(pid, Signal::SIGCONT);
+            let deadline = Instant::now() + timeout;
+            while self.running_pid().is_some() && Instant::now() < deadline {
+                pause();
+            }
+        }
+        // A backend of a killed postmaster runs on until its query ends, and blocks the next start.
+        let deadline = Instant::now() + Duration::from_secs(5);
+        while let leftovers @ [_, ..] = self.server_processes().as_slice() {
+            if Instant::now() > deadline {
+                return Err(format!("the PostgreSQL processes {leftovers:?} do not end"));
+            }
+            leftovers.iter().for_each(|pid| send_signal(*pid, Signal::SIGKILL));
+            pause();
+        }
+        Ok(())
+    }
+
+    /// Starts the stopped server as a standby. Its configuration must be written already.
+    pub(crate) fn start_as_standby(
+        &mut self,
+        directory: &InstanceDirectory,
+        programs: &PostgresPrograms,
+        input: &PostgresAgentInput,
+    ) -> Result<(), String> {
+        timeline_files::remove_unreached_history(&self.data)?;
+        // PostgreSQL would take a zombie or a reused process id in these files for a live server.
+        let socket_lock = directory.sockets.join(format!(".s.PGSQL.{}.lock", input.port));
+        for lock in [self.data.join("postmaster.pid"), socket_lock] {
+            let is_foreign = line_of(&lock, 1).is_some_and(|data| Path::new(&data) != self.data);
+            if lock.starts_with(&self.data) || !is_foreign {
+                let _ = fs::remove_file(lock);
+            }
+        }
+        // A leftover file `promote` would end recovery without an election.
+        let _ = fs::remove_file(self.data.join("promote"));
+        for name in ["standby.signal", "postgresql.auto.conf"] {
+            let path = self.data.join(name);
+            File::create(&path).map_err(cannot("create", &path))?;
+        }
+        let log = directory.logs.join(server_log::STARTUP_LOG);
+        let mut command = programs.command("postgres");
+        command.arg("-D").arg(&self.data).process_group(0);
+        command.arg(format!("--config-file={}", server_config::config_file(directory).display()));
+        command.args(raised_limits(&self.data, programs, input)?);
+        command.stderr(File::create(&log).map_err(cannot("create", &log))?);
+        // The server inherits the switch. Huge pages would only inflate the agent's own memory.
+        let _ = rustix::thread::disable_transparent_huge_pages(false);
+        let child = command.spawn();
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+        let child = child.map_err(cannot("start PostgreSQL in", &self.data))?;
+        self.pid = Some(child.id());
+        self.child = Some(child);
+        Ok(())
+    }
+}
+
+/// Options for the limits that are higher in the control file than in the configuration.
+fn raised_limits(
+    data: &Path,
+    programs: &PostgresPrograms,
+    input: &PostgresAgentInput,
+) -> Result<Vec<String>, String> {
+    let control = run_to_end(programs.command("pg_controldata").arg(data), "")?;
+    let option = |(name, label, default): (&str, &str, u64)| {
+        let stored = control.lines().find_map(|line| line.strip_prefix(label))?;
+        let stored: u64 = stored.trim().parse().ok()?;
+        let configured = input.parameters.get(name).map_or(Ok(default), |value| value.parse());
+        (stored > configured.ok()?).then(|| format!("--{name}={stored}"))
+    };
+    Ok(CONTROL_FILE_LIMITS.into_iter().filter_map(option).collect())
+}

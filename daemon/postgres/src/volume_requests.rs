@@ -1,0 +1,140 @@
+//! Performs one request of a job on a volume: an inspection, or a change of its directories.
+
+use crate::instance_directory::{InstanceDirectory, SOCKETS, disk_path, remove_tree};
+use crate::programs::{PostgresPrograms, installed_versions, run_to_end};
+use crate::server_process::PostmasterProcess;
+use crate::{VolumeRequestInput, cannot, create_instance, disk_monitor, system_user};
+use nix::unistd::{AccessFlags, User, access};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{ErrorKind, Read};
+use std::net::{IpAddr, TcpListener};
+use std::path::Path;
+use tiebeam_databases::node_requests::{
+    DatabaseNodeInspection, NOT_INSTALLED, VolumeNodeRequest, VolumeOperation,
+};
+use tiebeamd_store::durable_file;
+
+/// The longest path of a unix socket on Linux.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+pub(crate) fn run_request() -> Result<(), String> {
+    let mut text = String::new();
+    std::io::stdin().read_to_string(&mut text).map_err(|error| error.to_string())?;
+    let input: VolumeRequestInput =
+        serde_json::from_str(&text).map_err(|_| "this version does not know the request")?;
+    let VolumeNodeRequest { disk, volume, operation } = &input.request;
+    let settings = &input.settings;
+    let disk = disk_path(settings, disk)?;
+    let user = system_user::database_user(settings).map_err(|error| {
+        if installed_versions(settings).is_empty() { NOT_INSTALLED.to_owned() } else { error }
+    })?;
+    // The disk's directory may belong to root, so these two keep the daemon's rights.
+    if !matches!(operation, VolumeOperation::CreateVolume | VolumeOperation::RemoveVolume) {
+        system_user::become_user(&user)?;
+    }
+    match operation {
+        VolumeOperation::CreateVolume => create_volume(&disk, volume, &user),
+        VolumeOperation::RemoveVolume => match fs::remove_dir(disk.join(volume)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(cannot("remove", &disk.join(volume))),
+        },
+        VolumeOperation::Inspect { ports } => {
+            check_disk_path(&disk, &user)?;
+            print_json(&inspect(&input, &disk, ports))
+        }
+        VolumeOperation::CheckParameters { version, parameters } => print_json(
+            &refused_parameters(&PostgresPrograms::find(settings, *version)?, parameters),
+        ),
+        VolumeOperation::CreateInstance(options) => {
+            let programs = PostgresPrograms::find(settings, options.version)?;
+            let directory = InstanceDirectory::lock(&disk, volume, &options.directory)?;
+            create_instance::create_seed(&directory, &programs, options)
+        }
+        VolumeOperation::StopInstance { directory } => {
+            stop_instance(&InstanceDirectory::lock(&disk, volume, directory)?)
+        }
+        VolumeOperation::RemoveInstance { directory } => {
+            let directory = InstanceDirectory::lock(&disk, volume, directory)?;
+            stop_instance(&directory)?;
+            remove_tree(&directory.root)?;
+            println!("removed {}", directory.root.display());
+            Ok(())
+        }
+    }
+}
+
+fn print_json(value: &impl serde::Serialize) -> Result<(), String> {
+    println!("{}", serde_json::to_string(value).map_err(|error| error.to_string())?);
+    Ok(())
+}
+
+fn stop_instance(directory: &InstanceDirectory) -> Result<(), String> {
+    let mut pause = || std::thread::sleep(std::time::Duration::from_millis(10));
+    PostmasterProcess::adopt(&directory.data).stop(true, &mut pause)
+}
+
+fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {
+    for path in [disk.join(SOCKETS), disk.join(volume)] {
+        match fs::create_dir(&path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                return Err(cannot("create", &path)(error));
+            }
+            // A link is not followed, because the database's user may have put it there.
+            _ => std::os::unix::fs::lchown(&path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
+                .map_err(cannot("change the owner of", &path))?,
+        }
+    }
+    durable_file::sync_folder(disk).map_err(cannot("sync", disk))
+}
+
+fn check_disk_path(disk: &Path, user: &User) -> Result<(), String> {
+    let socket = disk.join(SOCKETS).join(".s.PGSQL.65535");
+    if socket.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
+        let socket = socket.display();
+        return Err(format!("{socket} is too long for a socket: give the disk a shorter path"));
+    }
+    for directory in Vec::from_iter(disk.ancestors()).into_iter().rev() {
+        let path = directory.display();
+        match access(directory, AccessFlags::X_OK) {
+            Ok(()) => {}
+            Err(nix::Error::ENOENT) => return Err(format!("{path} does not exist: create it")),
+            Err(_) => {
+                return Err(format!("the user {} cannot enter {path}: run chmod o+x", user.name));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn inspect(input: &VolumeRequestInput, disk: &Path, ports: &[u16]) -> DatabaseNodeInspection {
+    let directory = disk.join(&input.request.volume);
+    let entries = fs::read_dir(&directory).ok().map(|entries| {
+        entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+    });
+    let measured = if entries.is_some() { directory.as_path() } else { disk };
+    let system = rustix::system::sysinfo();
+    let is_free = |port: &u16| TcpListener::bind::<(IpAddr, u16)>((input.listen, *port)).is_ok();
+    DatabaseNodeInspection {
+        versions: installed_versions(&input.settings).into_keys().collect(),
+        free_bytes: disk_monitor::free_and_total_bytes(measured).map_or(0, |[free, _]| free),
+        memory_bytes: system.totalram.saturating_mul(system.mem_unit.into()),
+        free_ports: ports.iter().copied().filter(is_free).collect(),
+        directory,
+        entries,
+    }
+}
+
+/// PostgreSQL's error for each parameter that it refuses.
+fn refused_parameters(
+    programs: &PostgresPrograms,
+    parameters: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let check = |(name, value): (&String, &String)| {
+        let mut command = programs.command("postgres");
+        command.args(["-C", "port", "-D", "/", "--config-file=/dev/null"]);
+        command.args(["-c", &format!("{name}={value}")]);
+        Some((name.clone(), run_to_end(&mut command, "").err()?))
+    };
+    parameters.iter().filter_map(check).collect()
+}

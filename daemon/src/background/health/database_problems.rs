@@ -1,0 +1,68 @@
+//! The problems of databases, and the scan for directories that belong to no database.
+
+use crate::engine::Engine;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_databases::database_config::{self, directories_lock_path};
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The problems of all databases. Only the master has the statuses for them.
+pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (name, database) in database_config::databases(state) {
+        let lock = JobPathLock::write(directories_lock_path(&name));
+        let is_being_created_or_deleted = state.locks_held.conflicts_with_any(&[lock]);
+        if !is_being_created_or_deleted {
+            let own = engine.database_health(state, database).problems(state);
+            problems.extend(own.into_iter().map(|text| format!("database {name}: {text}")));
+        }
+    }
+    problems
+}
+
+pub(super) fn local_problems(engine: &Engine) -> Vec<String> {
+    let describe = |path: &PathBuf| {
+        format!(
+            "{} belongs to no instance of this node, and is left alone: stop any PostgreSQL in \
+             it, save what you need, and remove it",
+            path.display()
+        )
+    };
+    engine.database_statuses.unknown_directories.borrow().iter().map(describe).collect()
+}
+
+/// Scans this node's volumes until the node stops. A hung disk blocks one thread at most.
+pub async fn scan_volume_directories(engine: Arc<Engine>) {
+    while engine.sleep_unless_stopped(SCAN_INTERVAL).await {
+        let settings = engine.settings.load().databases.clone();
+        if settings.disks.is_empty() || !engine.cluster.is_caught_up() {
+            continue;
+        }
+        let scanner = engine.clone();
+        let scan = tokio::task::spawn_blocking(move || unknown_directories(&scanner, &settings));
+        if let Some(Ok(found)) = engine.stop.run_until_cancelled(scan).await {
+            engine.database_statuses.unknown_directories.send_replace(found);
+        }
+    }
+}
+
+fn unknown_directories(engine: &Engine, settings: &DatabaseNodeSettings) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for (name, volume) in database_config::volumes(&engine.applied.state()) {
+        let Some(disk) = settings.disks.get(&volume.disk) else { continue };
+        let entries = std::fs::read_dir(disk.join(name)).into_iter().flatten().flatten();
+        found.extend(entries.map(|entry| entry.path()));
+    }
+    // State is read after the directories, because a database's entry precedes its directories.
+    let databases = database_config::databases(&engine.applied.state()).into_values();
+    let own = databases.filter(|one| one.instance_nodes().contains(&engine.identity.node_id));
+    let known = Vec::from_iter(own.map(|database| database.directory_name()));
+    found.retain(|path| !path.ends_with("lost+found") && !known.iter().any(|k| path.ends_with(k)));
+    found.sort();
+    found
+}

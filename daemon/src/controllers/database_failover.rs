@@ -1,0 +1,107 @@
+//! The master's loop for databases: it collects the instances' statuses, and proposes the steps of
+//! failover. A step is a log entry and not a job, because a job could wait for a lock.
+
+use crate::background::database_agents::wait_for_database_change;
+use crate::cluster::peer_rpc;
+use crate::engine::Engine;
+use crate::engine::database_statuses::NodeInstanceStatuses;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::database_failover::DatabaseStepProposal;
+use tiebeam_core::raft_proposal::Body;
+use tiebeam_databases::database_config;
+use tiebeam_databases::failover_controller::DatabaseFailoverController;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The longest pause between two decisions. A status or a step ends the pause early.
+const TICK: Duration = Duration::from_millis(100);
+const IDLE_TICK: Duration = Duration::from_millis(250);
+const POLL_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The pause between two polls of a node. It limits the rate while statuses change all the time.
+const POLL_PAUSE: Duration = Duration::from_millis(10);
+
+/// Runs until the node stops.
+pub async fn run_database_failover(engine: Arc<Engine>) {
+    while engine.sleep_unless_stopped(IDLE_TICK).await {
+        if engine.is_master() && !engine.applied.state().databases.is_empty() {
+            engine.stop.run_until_cancelled(control_databases(&engine)).await;
+            engine.database_statuses.clear_collected();
+        }
+    }
+}
+
+/// Runs while this node is the master in one term, and there are databases.
+async fn control_databases(engine: &Arc<Engine>) {
+    let term = engine.applied.state().term;
+    let mut polls: BTreeMap<u32, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut controllers: BTreeMap<String, DatabaseFailoverController> = BTreeMap::new();
+    let mut collected = engine.database_statuses.watch_collected();
+    loop {
+        let state = engine.applied.state();
+        if !engine.is_master() || state.term != term || state.databases.is_empty() {
+            return;
+        }
+        collected.mark_unchanged();
+        let databases = database_config::databases(&state);
+        let nodes = Vec::from_iter(databases.values().flat_map(|one| one.instance_nodes()));
+        polls.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            polls.entry(node).or_insert_with(|| {
+                AbortOnDropHandle::new(tokio::spawn(poll_node_statuses(engine.clone(), node)))
+            });
+        }
+        controllers.retain(|id, _| state.databases.contains_key(id));
+        let now_ms = u64::try_from(engine.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let mut proposals = Vec::new();
+        for (name, database) in databases {
+            let Some(epoch) = database.failover.as_ref().map(|own| own.epoch) else { continue };
+            let id = database.config.id.clone();
+            let health = engine.database_health(&state, database);
+            let controller = controllers.entry(id.clone()).or_default();
+            let node_name = |node| state.node_name(node);
+            if let Some(step) =
+                controller.next_step(&health.database, &health.instances, now_ms, &node_name)
+            {
+                tracing::info!(database = name, epoch, ?step, "a failover step is proposed");
+                let proposal = DatabaseStepProposal { name, id, epoch, step };
+                proposals.push(engine.proposer.propose(Body::Database(proposal)));
+            }
+        }
+        // If a proposal is lost or refused, the next round decides again.
+        futures_util::future::join_all(proposals).await;
+        tokio::select! {
+            () = tokio::time::sleep(TICK) => {}
+            _ = collected.changed() => {}
+            () = wait_for_database_change(engine, &state) => {}
+        }
+    }
+}
+
+async fn poll_node_statuses(engine: Arc<Engine>, node: u32) {
+    engine.database_statuses.set_collected(node, None);
+    let mut known = u64::MAX;
+    loop {
+        match request_statuses(&engine, node, known).await {
+            Some(response) => {
+                known = response.version;
+                engine.database_statuses.set_collected(node, Some(response));
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+            None => {
+                known = u64::MAX;
+                tokio::time::sleep(TICK).await;
+            }
+        }
+    }
+}
+
+async fn request_statuses(engine: &Engine, node: u32, known: u64) -> Option<NodeInstanceStatuses> {
+    if node == engine.identity.node_id {
+        return Some(engine.database_statuses.poll_local(known).await);
+    }
+    let member = engine.applied.state().members.get(&node)?.raft_id;
+    let request = peer_rpc::build_get_request(format!("/database-statuses/{known}"));
+    let response = engine.cluster.request_peer(member, request, POLL_TIMEOUT).await;
+    serde_json::from_slice(&response.ok()?).ok()
+}

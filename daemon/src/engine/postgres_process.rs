@@ -1,0 +1,54 @@
+//! Starts `tiebeamd postgres`, the child process that runs as the databases' system user.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest};
+use tiebeamd_postgres::{REQUEST, SUBCOMMAND, VolumeRequestInput};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+/// Timeout for a request that is not a job's command.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The command for the process in the mode `mode`, with piped standard input and output.
+pub fn postgres_command(program: &Path, mode: &str) -> Command {
+    let mut command = Command::new(program);
+    command.arg0("tiebeamd").args([SUBCOMMAND, mode]);
+    // `PATH` is among the places where PostgreSQL's programs are searched.
+    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command.env("MIMALLOC_PURGE_DELAY", "0");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command
+}
+
+/// The standard input for one request. It may hold a password.
+pub fn request_input(
+    settings: &DatabaseNodeSettings,
+    listen: IpAddr,
+    request: VolumeNodeRequest,
+) -> zeroize::Zeroizing<Vec<u8>> {
+    let input = VolumeRequestInput { settings: settings.clone(), listen, request };
+    zeroize::Zeroizing::new(serde_json::to_vec(&input).unwrap_or_default())
+}
+
+/// Runs one request, and returns its output.
+///
+/// # Errors
+/// The text says for the operator why the request failed.
+pub async fn run_request(program: &Path, input: &[u8]) -> Result<Vec<u8>, String> {
+    let run = async {
+        let mut command = postgres_command(program, REQUEST);
+        let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+        child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(input).await?;
+        child.wait_with_output().await
+    };
+    match tokio::time::timeout(REQUEST_TIMEOUT, run).await {
+        Ok(Ok(output)) if output.status.success() => Ok(output.stdout),
+        Ok(Ok(output)) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+        Ok(Err(error)) => Err(format!("cannot run tiebeamd postgres: {error}")),
+        Err(_) => Err("the disk has not answered for 30 s".to_owned()),
+    }
+}

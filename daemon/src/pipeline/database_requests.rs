@@ -1,0 +1,118 @@
+//! Carries out the requests of database jobs: statuses, failover steps, questions and commands.
+
+use super::job_environment::JobWorld;
+use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
+use crate::engine::{Engine, postgres_process};
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+use tiebeam_core::database_failover::DatabaseStepProposal;
+use tiebeam_core::raft_proposal::Body;
+use tiebeam_databases::database_config;
+use tiebeam_databases::database_health::DatabaseHealth;
+use tiebeam_databases::node_requests::{VolumeNodeRequest, VolumeOperation};
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::environment_traits::DatabaseAccess;
+use tiebeamd_host::CommandSpec;
+use zeroize::Zeroizing;
+
+/// A job waits this long for missing statuses, as on a new master.
+const STATUS_WAIT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+impl DatabaseAccess for JobWorld {
+    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealth>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { database_health(&engine, &name).await })
+    }
+
+    fn query_node(
+        &self,
+        node: u32,
+        request: VolumeNodeRequest,
+    ) -> BoxFuture<'static, Result<Value, String>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { query_node(&engine, node, request).await })
+    }
+
+    fn propose_step(&self, step: DatabaseStepProposal) -> BoxFuture<'static, Result<(), JobError>> {
+        let engine = self.engine.clone();
+        let live = self.require_live_non_dry_run_job();
+        Box::pin(async move {
+            live?;
+            propose_step(&engine, step).await
+        })
+    }
+}
+
+async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealth> {
+    let deadline = Instant::now() + STATUS_WAIT;
+    loop {
+        let state = engine.applied.state();
+        let database = database_config::databases(&state).remove(name)?;
+        let health = engine.database_health(&state, database);
+        let is_known = health.instances.values().all(|one| one.is_offline || one.status.is_some());
+        if is_known || health.database.failover.is_none() || Instant::now() > deadline {
+            return Some(health);
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Proposes a job's step until it is in the log. A repeated step is harmless, because its first
+/// application changes the epoch that it names.
+async fn propose_step(engine: &Engine, proposal: DatabaseStepProposal) -> Result<(), JobError> {
+    while engine.proposer.propose(Body::Database(proposal.clone())).await.is_err() {
+        if !engine.is_master() || !engine.sleep_unless_stopped(RETRY_DELAY).await {
+            return Err(JobError::Indeterminate("another master goes on with the job".to_owned()));
+        }
+    }
+    Ok(())
+}
+
+async fn query_node(
+    engine: &Engine,
+    node: u32,
+    request: VolumeNodeRequest,
+) -> Result<Value, String> {
+    if node == engine.identity.node_id {
+        return answer_query(engine, request).await;
+    }
+    let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
+    let request = peer_rpc::post_request("/volume-query".to_owned(), json!(request).to_string());
+    let timeout = postgres_process::REQUEST_TIMEOUT + RESPONSE_TIMEOUT;
+    let response = engine.cluster.request_peer(member, request, timeout).await;
+    let response = response.map_err(|error| tiebeam_proto::report::chain(&error))?;
+    serde_json::from_slice(&response).map_err(|error| error.to_string())?
+}
+
+/// Answers a question on this node.
+///
+/// # Errors
+/// The request failed, or it would change something, which only a logged command may do.
+pub async fn answer_query(engine: &Engine, request: VolumeNodeRequest) -> Result<Value, String> {
+    use VolumeOperation::{CheckParameters, Inspect};
+    if !matches!(request.operation, Inspect { .. } | CheckParameters { .. }) {
+        return Err("this request must be a command".to_owned());
+    }
+    let input = request_input(engine, request);
+    let output = postgres_process::run_request(engine.host.daemon_binary_path(), &input).await?;
+    serde_json::from_slice(&output).map_err(|error| error.to_string())
+}
+
+fn request_input(engine: &Engine, request: VolumeNodeRequest) -> Zeroizing<Vec<u8>> {
+    let settings = engine.settings.load();
+    postgres_process::request_input(&settings.databases, settings.listen.ip(), request)
+}
+
+/// Makes a command run `tiebeamd postgres` with this request.
+pub fn prepare_volume_command(engine: &Engine, request: VolumeNodeRequest, spec: &mut CommandSpec) {
+    if let VolumeOperation::CreateInstance(options) = &request.operation {
+        spec.secrets = vec![Zeroizing::new(options.admin_password.clone())];
+    }
+    let program = engine.host.daemon_binary_path().to_string_lossy();
+    let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
+    spec.argv = argv.map(String::from).into();
+    spec.env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
+    spec.stdin = request_input(engine, request);
+}

@@ -1,0 +1,114 @@
+//! The databases of `tiebeamd dev`: a disk for each node, `--database`, and the final stop.
+
+use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
+use super::{DevClusterError, io_error};
+use crate::engine::postgres_process;
+use crate::local::settings::Settings;
+use serde_json::json;
+use std::fs::{self, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, VolumeNodeRequest, VolumeOperation};
+
+/// The variable that `--exec` gets: the connection URI with the password.
+pub const URI_VARIABLE: &str = "TIEBEAM_DATABASE";
+const DISK: &str = "disk1";
+const VOLUME: &str = "DataVolume1";
+const INSTANCES_MAX: usize = 5;
+
+/// The node's settings as its daemon reads them, with the variables of this process.
+fn database_settings(data: &Path) -> Option<Settings> {
+    Settings::load(data, std::env::vars_os(), &[]).ok()
+}
+
+pub fn is_postgres_installed(data: &Path) -> bool {
+    let settings = database_settings(data).map(|settings| settings.databases).unwrap_or_default();
+    !tiebeamd_postgres::programs::installed_versions(&settings).is_empty()
+}
+
+/// Gives a node the disk `disk1`, unless its settings file has a section `databases`.
+pub fn add_disk(cluster: &Path, id: u32, data: &Path) -> Result<(), DevClusterError> {
+    let file = data.join(crate::local::settings::FILE);
+    if fs::read_to_string(&file).is_ok_and(|text| text.lines().any(|l| l.starts_with("databases:")))
+    {
+        return Ok(());
+    }
+    let disks = cluster.join("disks");
+    let disk = disks.join(format!("n{id}"));
+    fs::create_dir_all(&disk).map_err(io_error(format!("create {}", disk.display())))?;
+    let mut section = json!({"disks": {DISK: disk}});
+    if nix::unistd::Uid::effective().is_root() {
+        // PostgreSQL does not run as root, so its user must be able to pass these directories.
+        for directory in [cluster, &disks, &disk] {
+            let mode = fs::metadata(directory).map(|found| found.permissions().mode() | 0o011);
+            mode.and_then(|mode| fs::set_permissions(directory, Permissions::from_mode(mode)))
+                .map_err(io_error(format!("change the mode of {}", directory.display())))?;
+        }
+        let default = DatabaseNodeSettings::default().user;
+        if !matches!(nix::unistd::User::from_name(&default), Ok(Some(_))) {
+            section["user"] = json!("nobody");
+        }
+    }
+    let opened = fs::File::options().append(true).create(true).open(&file);
+    opened
+        .and_then(|mut file| writeln!(file, "\ndatabases: {section}"))
+        .map_err(io_error(format!("write {}", file.display())))
+}
+
+/// Creates and starts the database on all nodes, unless it exists. Its role `admin` has the
+/// password of the cluster's `admin`. Returns the connection URI with that password.
+pub async fn ensure_database(
+    client: &DevClusterAdminClient,
+    name: &str,
+    node_count: usize,
+    password: &str,
+) -> Result<String, DevAdminCallError> {
+    let named = json!({"db_name": name});
+    let databases = client.run_job("db_list", json!({})).await?;
+    if databases.as_array().is_some_and(|names| names.contains(&json!(name))) {
+        client.run_job("db_start", json!({"db_name": name, "timeout": 60})).await?;
+    } else {
+        let volumes = client.run_job("st_volume_list", json!({})).await?;
+        if !volumes.as_array().into_iter().flatten().any(|volume| volume["name"] == VOLUME) {
+            let volume = json!({"name": VOLUME, "type": "data", "disk": DISK, "size": "1 GiB",
+                "nodes": "all", "redundancy": node_count.min(2)});
+            client.run_job("st_volume_create", volume).await?;
+        }
+        let database = json!({"db_name": name, "data_volume_name": VOLUME, "nodes": "all",
+            "num_active_nodes": node_count.min(INSTANCES_MAX), "mem_size": "256 MiB",
+            "password": password});
+        client.run_job("db_create", database).await?;
+    }
+    let info = client.run_job("db_info", named).await?;
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let login = format!(":{}@", password.bytes().map(encode).collect::<String>());
+    Ok(info["connect"].as_str().unwrap_or_default().replacen('@', &login, 1))
+}
+
+/// Stops every instance on the disk that `dev` gave this node. The node must be stopped.
+pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
+    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
+    let name_of = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+    let (Some(mut settings), Ok(program)) = (database_settings(data), std::env::current_exe())
+    else {
+        return;
+    };
+    let disk = cluster.join(format!("disks/n{id}"));
+    settings.databases.disks.insert(DISK.to_owned(), disk.clone());
+    for volume in entries(&disk) {
+        for instance in entries(&volume.path()).filter(|e| e.path().join("agent.lock").exists()) {
+            let operation = VolumeOperation::StopInstance { directory: name_of(&instance) };
+            let request =
+                VolumeNodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
+            let input =
+                postgres_process::request_input(&settings.databases, settings.listen.ip(), request);
+            if let Err(error) = postgres_process::run_request(&program, &input).await {
+                eprintln!("tiebeamd: cannot stop {}: {error}", instance.path().display());
+            }
+        }
+    }
+}
