@@ -57,6 +57,21 @@
   # (changes live; TIEBEAMD_IMAGES_FOLDER)
 #  folder: null
 
+#databases:
+  # The directories in which volumes are created, by name: {disk1: /srv/tiebeam}.
+  # A node without disks takes no database. A disk must be outside the data directory.
+  # (needs a restart; TIEBEAMD_DATABASES_DISKS)
+#  disks: {}
+
+  # The system user that runs PostgreSQL, if the daemon runs as root.
+  # (needs a restart; TIEBEAMD_DATABASES_USER)
+#  user: "postgres"
+
+  # Directories with PostgreSQL's programs. If empty: /usr/lib/postgresql/*/bin,
+  # /usr/pgsql-*/bin and PATH.
+  # (needs a restart; TIEBEAMD_DATABASES_PROGRAMS)
+#  programs: []
+
 #exec:
   # Whether jobs may start programs on this node at all.
   # (changes live; TIEBEAMD_EXEC_ENABLED)

@@ -15,13 +15,14 @@ const OPERATING: &str = "daemon/docs/operating.md";
 const API: &str = "daemon/docs/api.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
 /// The checked documents, relative to the repository root.
-const DOCUMENTS: [&str; 23] = [
+const DOCUMENTS: [&str; 24] = [
     "daemon/docs/tutorial.md",
     "daemon/docs/command-line.md",
     "daemon/docs/configuration.md",
     "daemon/docs/job-reference.md",
     "daemon/docs/console.md",
     "daemon/docs/feeds.md",
+    "daemon/docs/databases.md",
     "daemon/docs/firmware.md",
     "daemon/docs/acts.md",
     "daemon/docs/devices.md",

@@ -2,4 +2,5 @@
 
 mod acts;
 mod clusters;
+mod databases;
 mod last_admin;

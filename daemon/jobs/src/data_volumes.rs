@@ -18,7 +18,7 @@ const IGNORED: &str = "accepted for ConfD's scripts, and ignored with a warning"
 
 pub(crate) const OWNER: Param = Param::optional(
     "owner",
-    ParamType::Lines,
+    ParamType::List,
     "a user id and a group id, which are only recorded (default: [500, 500])",
 );
 
@@ -38,7 +38,8 @@ pub(crate) fn owner_param(params: &Params) -> Result<[u32; 2], RpcError> {
     let Some(given) = params.get("owner").and_then(Value::as_array) else {
         return Ok(DEFAULT_OWNER);
     };
-    let ids: Option<Vec<u32>> = given.iter().map(|id| id.as_str()?.parse().ok()).collect();
+    let parse = |id: &Value| id.to_string().trim_matches('"').parse().ok();
+    let ids: Option<Vec<u32>> = given.iter().map(parse).collect();
     let owner = ids.and_then(|ids| ids.try_into().ok());
     owner.ok_or_else(|| RpcError::invalid("owner", "give two numbers, such as [500, 500]"))
 }

@@ -6,7 +6,7 @@
 use crate::daemon_pipes::AgentDaemonPipes;
 use crate::disk_monitor::{ANSWER_TIMEOUT, InstanceDiskMonitor};
 use crate::instance_directory::{InstanceDirectory, disk_path, remove_tree};
-use crate::primary_connection::{NO_SPACE, PrimaryDataCopy, PrimaryReadinessCheck};
+use crate::primary_connection::{DataCopyFailure, PrimaryDataCopy, PrimaryReadinessCheck};
 use crate::programs::PostgresPrograms;
 use crate::psql_session::{PsqlQueryError, PsqlSession, local_psql};
 use crate::server_log::{ServerLogOffset, append_agent_log};
@@ -140,6 +140,10 @@ impl PostgresAgent {
         let input = pipes.input.clone();
         let seen = self.observe(&input, pipes.received);
         let action = self.rules.next_action(&input.spec, &seen);
+        if seen.has_disk_failed && action == Some(PostgresAgentAction::StopImmediately) {
+            // Any write may hang now, and clients must not find the old primary meanwhile.
+            self.server.kill_processes();
+        }
         let saved = self.save_metadata();
         let mut status = self.status(&input, &seen);
         if let Err(error) = &saved {
@@ -347,12 +351,19 @@ impl PostgresAgent {
                 Ok(())
             }
             PostgresAgentAction::Checkpoint { generation } => {
+                timeline_files::link_partial_segments(&self.directory.data);
                 self.start_checkpoint(*generation, input)
             }
             PostgresAgentAction::Rewind => {
-                self.data_copy(input).rewind(pipes)?;
-                self.rules.note_copy_finished(&input.spec);
-                self.save_metadata()
+                let result = self.data_copy(input).rewind(pipes);
+                match &result {
+                    Ok(()) => self.rules.note_copy_finished(&input.spec),
+                    Err(failure) if failure.left_data_intact() => {
+                        self.rules.note_rewind_not_begun()
+                    }
+                    Err(_) => {}
+                }
+                self.save_metadata().and(result.map_err(|failure| failure.message))
             }
             PostgresAgentAction::Rebuild(disposal) => self.rebuild(*disposal, input, pipes),
         }
@@ -422,7 +433,8 @@ impl PostgresAgent {
         self.stop_server(false, pipes)?;
         let copy = self.data_copy(input).base_backup(pipes);
         let needs_room = disposal == OldDataDisposal::RemoveIfNoRoom
-            && copy.as_ref().is_err_and(|error| error.contains(NO_SPACE));
+            && copy.as_ref().is_err_and(DataCopyFailure::is_disk_full);
+        let copy = copy.map_err(|failure| failure.message);
         if copy.is_err() && !needs_room {
             return copy.map(drop);
         }

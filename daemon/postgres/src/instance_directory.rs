@@ -73,7 +73,11 @@ impl InstanceDirectory {
         let volume = disk.join(volume);
         // Only jobs create a volume's directory, so an unmounted disk is never filled.
         let volume = volume.canonicalize().map_err(|error| {
-            format!("cannot find {}: {error}; check that the disk is mounted", volume.display())
+            format!(
+                "cannot find {}: {error}; check that the disk is mounted, or on a new disk create \
+                 this directory and {SOCKETS} beside it, for the user in databases.user",
+                volume.display()
+            )
         })?;
         let root = volume.join(name);
         let logs = root.join("log");

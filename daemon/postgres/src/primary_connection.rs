@@ -7,7 +7,7 @@ use crate::psql_session::SESSION_OPTIONS;
 use crate::{cannot, server_config, server_log};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Read, Seek};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -72,6 +72,29 @@ impl PrimaryReadinessCheck {
     }
 }
 
+pub(crate) struct DataCopyFailure {
+    pub message: String,
+    /// The program's error output. Empty if it did not run.
+    printed: String,
+}
+
+impl From<String> for DataCopyFailure {
+    fn from(message: String) -> DataCopyFailure {
+        DataCopyFailure { message, printed: String::new() }
+    }
+}
+
+impl DataCopyFailure {
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.printed.contains("No space left on device")
+    }
+
+    /// Whether `pg_rewind` ended before its first write. With `--progress`, it announces that write.
+    pub(crate) fn left_data_intact(&self) -> bool {
+        !self.printed.contains("need to copy")
+    }
+}
+
 /// Copies data from the primary of one epoch into a stopped instance.
 pub(crate) struct PrimaryDataCopy<'a> {
     pub directory: &'a InstanceDirectory,
@@ -80,16 +103,20 @@ pub(crate) struct PrimaryDataCopy<'a> {
 }
 
 impl PrimaryDataCopy<'_> {
-    pub(crate) fn rewind(&self, pipes: &mut AgentDaemonPipes) -> Result<(), String> {
+    pub(crate) fn rewind(&self, pipes: &mut AgentDaemonPipes) -> Result<(), DataCopyFailure> {
         let mut command = self.programs.command("pg_rewind");
-        command.arg("--target-pgdata").arg(&self.directory.data).arg("--no-ensure-shutdown");
+        command.arg("--target-pgdata").arg(&self.directory.data);
+        command.args(["--no-ensure-shutdown", "--progress"]);
         command.args(["--source-server", &connection_to_primary(self.directory, self.input)?]);
         // An interrupted rewind costs a rebuild, so it runs on during an election.
         self.run(command, "pg_rewind", pipes, |now| now.spec.failover.primary.is_some())
     }
 
     /// Copies the primary into a new directory beside the data directory, and returns its path.
-    pub(crate) fn base_backup(&self, pipes: &mut AgentDaemonPipes) -> Result<PathBuf, String> {
+    pub(crate) fn base_backup(
+        &self,
+        pipes: &mut AgentDaemonPipes,
+    ) -> Result<PathBuf, DataCopyFailure> {
         let copy = self.directory.root.join("data.new");
         remove_tree(&copy)?;
         let mut command = self.programs.command("pg_basebackup");
@@ -106,7 +133,7 @@ impl PrimaryDataCopy<'_> {
             let expected = format!("START TIMELINE: {}", self.input.spec.failover.epoch);
             match label.lines().any(|line| line == expected) {
                 true => Ok(()),
-                false => Err("the primary changed during the copy".to_owned()),
+                false => Err("the primary changed during the copy".to_owned().into()),
             }
         });
         if checked.is_err() {
@@ -122,7 +149,7 @@ impl PrimaryDataCopy<'_> {
         name: &str,
         pipes: &mut AgentDaemonPipes,
         interrupts: impl Fn(&PostgresAgentInput) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), DataCopyFailure> {
         // The output goes to memory, because the reason for a failure may be a full disk.
         let output = rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC);
         let mut output = File::from(output.map_err(cannot("run", name.as_ref()))?);
@@ -132,7 +159,7 @@ impl PrimaryDataCopy<'_> {
         });
         let mut child = spawned.map_err(cannot("run", name.as_ref()))?;
         let status = loop {
-            if let Some(status) = child.try_wait().map_err(cannot("wait for", name.as_ref()))? {
+            if let Ok(Some(status)) = child.try_wait() {
                 break status;
             }
             let now = &pipes.input;
@@ -142,21 +169,18 @@ impl PrimaryDataCopy<'_> {
             }
             pipes.pause();
         };
-        let mut printed = String::new();
-        let _ =
-            std::io::Seek::rewind(&mut output).and_then(|()| output.read_to_string(&mut printed));
-        printed.lines().for_each(|line| server_log::append_agent_log(&self.directory.logs, line));
+        let mut bytes = Vec::new();
+        let _ = output.rewind().and_then(|()| output.read_to_end(&mut bytes));
+        let printed = String::from_utf8_lossy(&bytes).into_owned();
+        let notable = printed.lines().filter(|line| !line.ends_with("copied"));
+        notable.for_each(|line| server_log::append_agent_log(&self.directory.logs, line));
         if status.success() {
             return Ok(());
         }
-        let is_full = printed.contains(NO_SPACE).then(|| NO_SPACE.to_owned());
-        let error = is_full.or_else(|| server_log::last_error_line(&printed));
-        Err(format!("{name}: {}", error.unwrap_or_else(|| status.to_string())))
+        let error = server_log::last_error_line(&printed).unwrap_or_else(|| status.to_string());
+        Err(DataCopyFailure { message: format!("{name}: {error}"), printed })
     }
 }
-
-/// The C library's text for a full disk.
-pub(crate) const NO_SPACE: &str = "No space left on device";
 
 /// `pg_basebackup` has a child that streams WAL, and that would survive it.
 fn kill_with_children(child: &mut Child) {

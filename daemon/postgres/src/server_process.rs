@@ -117,6 +117,10 @@ impl PostmasterProcess {
         }
     }
 
+    pub(crate) fn kill_processes(&self) {
+        self.server_processes().into_iter().for_each(|pid| send_signal(pid, Signal::SIGKILL));
+    }
+
     /// Stops the server and any process that it left behind. Calls `pause` while it waits.
     pub(crate) fn stop(&mut self, is_fast: bool, pause: &mut dyn FnMut()) -> Result<(), String> {
         for (signal, timeout) in STOP_STEPS.into_iter().skip(usize::from(!is_fast)) {
@@ -134,7 +138,7 @@ impl PostmasterProcess {
             if Instant::now() > deadline {
                 return Err(format!("the PostgreSQL processes {leftovers:?} do not end"));
             }
-            leftovers.iter().for_each(|pid| send_signal(*pid, Signal::SIGKILL));
+            self.kill_processes();
             pause();
         }
         Ok(())

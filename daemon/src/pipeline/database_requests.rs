@@ -95,6 +95,14 @@ pub async fn answer_query(engine: &Engine, request: VolumeNodeRequest) -> Result
     if !matches!(request.operation, Inspect { .. } | CheckParameters { .. }) {
         return Err("this request must be a command".to_owned());
     }
+    let disk = engine.settings.load().databases.disks.get(&request.disk).cloned();
+    if let Some(disk) = disk.filter(|disk| disk.starts_with(&engine.data)) {
+        return Err(format!(
+            "{} is inside the daemon's data directory, which is closed to PostgreSQL: change \
+             databases.disks",
+            disk.display()
+        ));
+    }
     let input = request_input(engine, request);
     let output = postgres_process::run_request(engine.host.daemon_binary_path(), &input).await?;
     serde_json::from_slice(&output).map_err(|error| error.to_string())

@@ -185,10 +185,6 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
         )?);
     }
     cluster.bring_up(options).inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
-    if let Some(demo) = &cluster.demo {
-        let client = cluster.admin_client()?;
-        cluster.signals.run_unless_stopped(demo.populate(&client))??;
-    }
     if let Some(name) = &options.database {
         cluster.add_database(name)?;
     } else if has_postgres {
@@ -197,6 +193,10 @@ pub fn run_dev_cluster(options: &DevOptions) -> Result<ExitCode, DevClusterError
             Err(DevClusterError::Call(error)) => println!("demo: there is no database: {error}"),
             result => result?,
         }
+    }
+    if let Some(demo) = &cluster.demo {
+        let client = cluster.admin_client()?;
+        cluster.signals.run_unless_stopped(demo.populate(&client))??;
     }
     let json_file = cluster.write_dev_json()?;
     cluster.print_usage_hints(options, &json_file);
@@ -527,6 +527,7 @@ mod tests {
         DevOptions {
             console: None,
             demo: false,
+            database: None,
             nodes: None,
             data: None,
             listen: listen.parse().expect("an address"),

@@ -23,6 +23,7 @@ const SPEC_AGE_MAX_MS: u64 = 5_000;
 const FENCE_AFTER_MS: u64 = 10_000;
 /// In `db_stop`, a standby waits this long for its primary to stop first.
 const PRIMARY_STOP_WAIT_MS: u64 = 10_000;
+const STEADY_STREAM_MS: u64 = 1_000;
 const RETRY_DELAY_MIN_MS: u64 = 2_000;
 const RETRY_DELAY_MAX_MS: u64 = 60_000;
 
@@ -66,6 +67,7 @@ pub struct PostgresAgentRules {
     retry_at_ms: u64,
     master_seen_ms: u64,
     standby_seen_ms: u64,
+    streaming_since_ms: Option<u64>,
     stop_requested_ms: Option<u64>,
     /// The position at which replay became idle, and when.
     idle_since: Option<(WalPosition, u64)>,
@@ -83,6 +85,7 @@ struct AgentEpochProgress {
     confirm_lsn: Option<u64>,
     confirmed: Option<u64>,
     needs_rewind: bool,
+    has_rewind_failed: bool,
     needs_rebuild: bool,
     /// Whether the instance was rebuilt, and has not streamed since.
     is_rebuild_unproven: bool,
@@ -147,11 +150,19 @@ impl PostgresAgentRules {
             self.note_failure(seen.now_ms);
         }
         self.expects_server = !seen.is_stopped();
-        if seen.poll().is_some_and(|poll| poll.is_streaming || seen.settings.is_open) {
+        let is_streaming = seen.poll().is_some_and(|poll| poll.is_streaming);
+        self.streaming_since_ms =
+            self.streaming_since_ms.or(Some(seen.now_ms)).filter(|_| is_streaming);
+        if self.streams_steadily(seen) || seen.poll().is_some() && seen.settings.is_open {
             self.failures = 0;
             self.in_epoch.is_rebuild_unproven = false;
         }
         self.in_epoch.has_opened |= seen.settings.is_open && !seen.is_stopped();
+    }
+
+    /// A standby whose primary lacks the WAL that it needs also streams, for a moment at each try.
+    fn streams_steadily(&self, seen: &InstanceObservation) -> bool {
+        self.streaming_since_ms.is_some_and(|since_ms| seen.now_ms - since_ms >= STEADY_STREAM_MS)
     }
 
     /// Delays the next start or copy, because the server crashed or an action failed.
@@ -276,6 +287,14 @@ impl PostgresAgentRules {
         self.expects_server = true;
         self.idle_since = None;
         Some(PostgresAgentAction::Start(settings))
+    }
+
+    /// Records that a rewind failed before it changed anything, so the data can still report. After
+    /// a second such failure the instance is rebuilt, which keeps the data until the copy is done.
+    pub fn note_rewind_not_begun(&mut self) {
+        self.metadata.is_incomplete = false;
+        self.in_epoch.needs_rebuild = self.in_epoch.has_rewind_failed;
+        self.in_epoch.has_rewind_failed = true;
     }
 
     /// Records that the data now is a copy of the primary's, by a rewind or a rebuild.

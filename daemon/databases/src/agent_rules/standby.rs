@@ -151,7 +151,7 @@ impl PostgresAgentRules {
     fn has_stalled(&mut self, spec: &InstanceSpec, seen: &InstanceObservation) -> bool {
         let before = self.in_epoch.stalled_since.take();
         let progress = match &seen.server {
-            PostgresServerState::Available(poll) if poll.is_streaming => return false,
+            _ if self.streams_steadily(seen) => return false,
             PostgresServerState::Available(poll) => poll.position.lsn,
             // A server that crashes in a loop makes no progress, whatever it replays in between.
             PostgresServerState::Unavailable { progress } if self.failures == 0 => *progress,

@@ -1,0 +1,100 @@
+"""A hung, full or missing disk under an instance. Each disk is a real file system."""
+
+import os
+import signal
+import subprocess
+
+import psycopg
+import pytest
+
+from lab.cluster import lacking, need, wait_for
+from lab.databases import Writers, processes_in, send
+
+
+def run(*argv):
+    subprocess.run([need(argv[0]), *argv[1:]], check=True, timeout=60)
+
+
+@pytest.fixture
+def site(make_site, tmp_path):
+    """The first node's disk is an ext4 of 1 GiB on a loop device."""
+    if os.geteuid():
+        lacking("root, who may mount a file system")
+
+    def mount(site, stack):
+        disk, image = site.disk(site.nodes[0]), tmp_path / "disk.img"
+        run("mkfs.ext4", "-q", "-m", "0", image, "1G")
+        run("mount", "-o", "loop", image, disk)
+        stack.callback(run, "umount", "--lazy", disk)
+        stack.callback(lambda: send(processes_in(disk), signal.SIGKILL))
+
+    return make_site(prepare=mount)
+
+
+def test_a_hung_disk_under_the_primary_leads_to_a_failover(site):
+    database = site.create()
+    old, *_ = database.wait_complete()
+    with Writers(database) as writers:
+        run("fsfreeze", "--freeze", site.disk(old))
+        try:
+            database.primary(other_than=old)
+            database.sql("insert into numbers values (1)")
+            assert f"on {old.name}, the instance fails: " in site.problems()
+        finally:
+            run("fsfreeze", "--unfreeze", site.disk(old))
+        database.wait_complete()
+    assert not writers.lost()
+
+
+def test_a_nearly_full_disk_makes_the_primary_read_only_and_a_full_one_ends_it(site):
+    database = site.create()
+    old, *_ = database.wait_complete()
+    filler = site.disk(old) / "filler"
+
+    def leave_free(size):
+        filler.unlink(missing_ok=True)
+        disk = os.statvfs(filler.parent)
+        subprocess.run(["fallocate", "-l", str(disk.f_bavail * disk.f_frsize - size), filler])
+
+    leave_free(200 << 20)
+    info = database.wait("read-only", lambda info: "is read-only" in info["info"])
+    assert info["state"] == "startup" and "below 256 MiB the primary is read-only" in info["info"]
+    with pytest.raises(psycopg.OperationalError, match="read-only"):
+        database.connect()
+    filler.unlink()
+    assert database.primary() is old
+    with Writers(database) as writers:
+        leave_free(0)
+        override = {"options": "-c default_transaction_read_only=off"}
+
+        def has_crashed():
+            try:
+                with database.connect(old, **override) as session:
+                    session.execute(
+                        "select pg_logical_emit_message(true, '', repeat('x', 9999999))"
+                    )
+            except psycopg.Error:
+                return True
+            return False
+
+        wait_for("the WAL does not fit", has_crashed)
+        database.primary(other_than=old)
+        writers.wait_for_commit()
+        filler.unlink()
+        database.wait_complete()
+    assert not writers.lost()
+
+
+def test_an_unmounted_disk_is_never_filled(site):
+    database = site.create()
+    node = site.nodes[0]
+    site.kill_node(node)
+    run("mount", "-t", "tmpfs", "none", site.disk(node))
+    try:
+        site.start_nodes()
+        database.wait("a problem", lambda info: "check that the disk is mounted" in info["info"])
+        assert database.primary() is not node
+        assert not list(site.disk(node).iterdir())
+    finally:
+        run("umount", site.disk(node))
+    database.wait_complete()

@@ -1,0 +1,142 @@
+"""The loss checker: random faults on real processes under writers, and the time without writes."""
+
+import os
+import random
+import signal
+import statistics
+import time
+from collections import Counter
+
+import pytest
+
+from lab.cluster import wait_for
+from lab.databases import Writers, send
+
+FAULTS = {
+    "kill the node": lambda db, node: db.site.kill_node(node),
+    "kill PostgreSQL": lambda db, node: send(db.processes(node), signal.SIGKILL),
+    "kill the postmaster": lambda db, node: send(db.processes(node)[:1], signal.SIGKILL),
+    "kill the daemon": lambda db, node: node.running and node.kill9(),
+    "kill the agent": lambda db, node: send(db.processes(node, "agent"), signal.SIGKILL),
+    "pause the node": lambda db, node: db.site.signal_node(node, signal.SIGSTOP),
+    "pause PostgreSQL": lambda db, node: send(db.processes(node), signal.SIGSTOP),
+    "pause the daemon": lambda db, node: node.running and node.pause(),
+    "cut both ways": lambda db, node: db.site.network.isolate(node),
+    "cut incoming": lambda db, node: db.site.network.isolate(node, outgoing=False),
+    "cut outgoing": lambda db, node: db.site.network.isolate(node, incoming=False),
+}
+
+
+def heal(site):
+    site.network.heal()
+    for node in site.nodes:
+        site.signal_node(node, signal.SIGCONT)
+        node.paused = False
+    site.start_nodes()
+
+
+def check_losses(site, seed, count):
+    dice = random.Random(seed)
+    database = site.create()
+    done = Counter()
+
+    def inject(node):
+        name = dice.choice(list(FAULTS))
+        print(f"{time.strftime('%T', time.gmtime())} {name}: {node.name}")
+        FAULTS[name](database, node)
+        done[name] += 1
+
+    with Writers(database, pinned=site.nodes) as writers:
+        while done.total() < count:
+            primary = database.primary()
+            inject(primary if dice.random() < 0.75 else dice.choice(site.nodes))
+            if dice.random() < 0.35:
+                # An election begins at once after a crash, and after 3 s of silence otherwise.
+                time.sleep(dice.choice([0, 1, 3]) + dice.uniform(0.05, 0.5))
+                inject(dice.choice(site.nodes))
+            time.sleep(dice.uniform(0.5, 7))
+            heal(site)
+            writers.wait_for_commit()
+            if dice.random() < 0.7:
+                database.wait_complete()
+        database.wait_complete()
+    lost = writers.lost()
+    timeline = database.instance(database.primary())["timeline"]
+    print(f"seed {seed}: {done.total()} faults, {timeline - 2} elections, {dict(done)}")
+    print(f"seed {seed}: {len(writers.acknowledged)} commits acknowledged, {len(lost)} lost")
+    assert not lost
+
+
+def test_no_acknowledged_commit_is_lost_in_a_few_faults(make_site):
+    check_losses(make_site(cuts=True), seed=1, count=5)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("seed", os.environ.get("TIEBEAM_SEEDS", "1 2 3 4").split())
+def test_no_acknowledged_commit_is_lost_in_25_faults(make_site, seed):
+    check_losses(make_site(cuts=True), int(seed), count=25)
+
+
+def test_the_checker_finds_a_loss_with_redundancy_1_and_force(make_site):
+    site = make_site(cuts=True)
+    database = site.create(redundancy=1)
+    old = database.primary()
+    with Writers(database) as writers:
+        site.network.isolate(old)
+        writers.wait_for_commit()
+        site.kill_node(old)
+        database.wait("the outage is known", lambda info: f"{old.name} is offline" in info["info"])
+        assert database.exec("db_failover").name == "DECLINED"
+        database.exec("db_failover", force=True).check()
+        heal(site)
+        writers.wait_for_commit()
+    lost = writers.lost()
+    print(f"{len(writers.acknowledged)} commits acknowledged, {len(lost)} lost")
+    assert lost
+
+
+def own_memory_bytes(pid):
+    """The pages that no other process shares."""
+    with open(f"/proc/{pid}/smaps_rollup") as lines:
+        return sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Private_"))
+
+
+def test_an_agent_with_its_psql_needs_under_10_mb(make_site):
+    site = make_site()
+    database = site.create()
+    database.exec("db_failover").check()
+    for node in database.wait_complete():
+        [agent] = database.processes(node, "agent")
+        with open(f"/proc/{agent}/task/{agent}/children") as listing:
+            helpers = set(map(int, listing.read().split())) - {database.postmaster(node)}
+        sizes = [own_memory_bytes(pid) for pid in (agent, *helpers)]
+        print(f"{node.name}: agent and psql have {[round(size / 1e6, 1) for size in sizes]} MB")
+        assert sum(sizes) < 10e6
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("victim", ["PostgreSQL", "node", "node and master"])
+def test_time_without_writes(make_site, victim):
+    """A benchmark: it prints the time from each of 30 kills to the next acknowledged commit."""
+    site = make_site()
+    database = site.create()
+    gaps = []
+    with Writers(database) as writers:
+        for _ in range(30):
+            primary, *standbys = database.wait_complete()
+            master = primary if victim == "node and master" else standbys[0]
+            if site.cluster.master() is not master:
+                change = {"nid": master.id}
+                wait_for("a new master", lambda c=change: site.cluster.exec("master_change", c).ok)
+                database.wait_complete()
+            time.sleep(1)
+            pids = database.processes(primary)
+            killed = time.monotonic()
+            site.kill_node(primary) if "node" in victim else send(pids, signal.SIGKILL)
+            gaps.append(writers.wait_for_commit() - killed)
+            site.start_nodes()
+    median, longest = statistics.median(gaps), max(gaps)
+    print(f"{victim} killed: median {median:.2f} s, longest {longest:.2f} s of {len(gaps)}")
+    assert not writers.lost()

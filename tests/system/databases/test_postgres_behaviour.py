@@ -1,0 +1,168 @@
+"""The habits of PostgreSQL that would lose commits or standbys if the agent ignored them.
+
+That a diverged standby confirms nothing is in test_failover.py, with the cut-off primary.
+"""
+
+import contextlib
+import os
+import pwd
+import signal
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from lab.cluster import PATIENCE, wait_for
+from lab.databases import postgres_programs, send
+
+
+@pytest.fixture(scope="module")
+def database(site):
+    return site.create()
+
+
+def process_titled(database, node, title):
+    pids = database.processes(node)
+    return [pid for pid in pids if title in Path(f"/proc/{pid}/cmdline").read_text()]
+
+
+@contextlib.contextmanager
+def paused(pids):
+    assert pids
+    send(pids, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        send(pids, signal.SIGCONT)
+
+
+def rebuilds(database):
+    return [database.agent_log(node).count("Rebuild") for node in database.site.nodes]
+
+
+def test_two_elections_without_a_promotion_skip_a_timeline_that_standbys_can_pass(site, database):
+    primary, *_ = database.wait_complete()
+    timeline, before = database.instance(primary)["timeline"], rebuilds(database)
+    with paused([pid for node in site.nodes for pid in database.processes(node, "agent")]):
+        for _ in range(2):
+            assert database.exec("db_failover", timeout=1).name == "TIMEOUT"
+    nodes = database.wait_complete()
+    assert {one["timeline"] for one in database.info()["instances"]} == {timeline + 2}
+    skipped = database.folder(nodes[0]) / f"data/pg_wal/{timeline + 1:08X}.history"
+    assert skipped.read_text() == ""
+    assert rebuilds(database) == before
+
+
+def test_the_history_file_of_an_unreached_timeline_is_removed_before_a_promotion(database):
+    primary, *standbys = database.wait_complete()
+    timeline, before = database.instance(primary)["timeline"], rebuilds(database)
+    for node in standbys:
+        wal = database.folder(node) / "data/pg_wal"
+        planted = wal / f"{timeline + 1:08X}.history"
+        earlier = (wal / f"{timeline:08X}.history").read_text()
+        planted.write_text(f"{earlier}{timeline}\tFF/0\tno recovery target specified\n")
+        planted.chmod(0o644)
+    send(database.processes(primary), signal.SIGKILL)
+    winner = database.primary(other_than=primary)
+    database.wait_complete()
+    assert "RemoveTimelinesAbove" in database.agent_log(winner)
+    history = database.folder(winner) / f"data/pg_wal/{timeline + 1:08X}.history"
+    assert "FF/0" not in history.read_text()
+    assert rebuilds(database) == before
+
+
+def test_instances_start_and_replay_on_with_the_higher_max_connections(database):
+    primary, *_ = database.wait_complete()
+    before = rebuilds(database)
+    database.exec("db_stop").check()
+    data = database.folder(primary) / "data"
+    argv = [postgres_programs() / "postgres", "--single", "-D", data, "-c", "max_connections=150"]
+    owner = {"user": data.stat().st_uid} if os.geteuid() == 0 else {}
+    subprocess.run(argv + ["postgres"], input=b"", cwd="/", check=True, timeout=PATIENCE, **owner)
+    database.exec("db_start").check()
+    database.sql("insert into numbers values (150)")
+
+    def has_replayed(node):
+        with contextlib.suppress(psycopg.OperationalError):
+            return 150 in database.numbers(node)
+
+    for node in database.wait_complete():
+        wait_for(f"{node.name} replays on", lambda node=node: has_replayed(node))
+    assert rebuilds(database) == before
+
+
+def test_a_standby_that_is_first_in_the_list_of_hosts_does_not_end_the_search(database):
+    primary, *standbys = database.wait_complete()
+    hosts = ",".join(node.host for node in (*standbys, primary))
+    with database.connect(host=hosts, port=database.port) as session:
+        assert session.info.host == primary.host
+
+
+def test_createrole_lets_admin_run_programs_only_on_version_15_and_never_read_keys(site, database):
+    primary, *_ = database.wait_complete()
+    grant = "grant pg_execute_server_program to admin"
+    if database.info()["version"] > 15:
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            database.sql(grant)
+        return
+    database.sql(f"{grant}; create table printed (line text)")
+    database.sql("copy printed from program 'id -un'")
+    user = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
+    assert database.sql("select line from printed") == [(user,)]
+    if os.geteuid() == 0:
+        with pytest.raises(psycopg.errors.ExternalRoutineException):
+            database.sql(f"copy printed from program 'ls {primary.data}/keys'")
+
+
+def test_new_standby_names_count_only_once_the_checkpointer_has_seen_them(site):
+    database = site.create("named", nodes=site.nodes[:2])
+    primary, standby = database.wait_complete()
+    with paused(process_titled(database, standby, "walreceiver")):
+        database.wait("the primary goes on alone", lambda info: "alone" in info["info"])
+        wait_for("no names", lambda: database.sql("show synchronous_standby_names") == [("",)])
+        database.sql("insert into numbers values (1)")
+        checkpointer = send(process_titled(database, primary, "checkpointer"), signal.SIGSTOP)
+    wait_for("new names", lambda: database.sql("show synchronous_standby_names") != [("",)])
+    time.sleep(2)
+    assert not database.info()["failover_ready"]
+    send(checkpointer, signal.SIGCONT)
+    database.wait_complete()
+
+
+@pytest.fixture
+def waiting(site, request):
+    """A strict database whose only standby does not confirm anything."""
+    database = site.create(request.node.name[5:25], nodes=site.nodes[:2], strict=True)
+    _, standby = database.wait_complete()
+    with paused(process_titled(database, standby, "walreceiver")):
+        yield database
+    database.wait_complete()
+
+
+def run_until_cancelled(session, statement, seconds):
+    """Returns the warnings of a statement that is cancelled if it takes this long."""
+    warnings = []
+    session.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    timer = threading.Timer(seconds, session.cancel_safe)
+    timer.start()
+    session.execute(statement)
+    timer.cancel()
+    return warnings
+
+
+def test_strict_waits_and_a_cancelled_commit_is_visible_with_a_warning(waiting):
+    with waiting.connect() as session:
+        # Without `strict`, the primary would go on alone 5 s after the standby's timeout of 5 s.
+        warnings = run_until_cancelled(session, "insert into numbers values (1)", 13)
+    assert warnings == ["canceling wait for synchronous replication due to user request"]
+    assert waiting.numbers() == {1}
+    assert "commits may wait for a standby" in waiting.info()["info"]
+
+
+def test_only_a_commit_that_wrote_wal_waits_for_a_standby(waiting):
+    with waiting.connect() as session:
+        assert not run_until_cancelled(session, "select pg_current_xact_id()", 30)
+        assert run_until_cancelled(session, "select pg_logical_emit_message(true, 'a', '')", 1)

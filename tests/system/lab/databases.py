@@ -1,0 +1,292 @@
+"""Clusters with disks for real PostgreSQL, the faults of their instances, and writing clients."""
+
+import contextlib
+import itertools
+import os
+import shutil
+import signal
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+import psycopg
+
+from .cluster import PASSWORD, PATIENCE, Cluster, lacking, wait_for
+from .network import private_network
+
+
+def postgres_programs():
+    """The directory with the programs of the newest PostgreSQL."""
+    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    return found[-1].parent if found else lacking("PostgreSQL")
+
+
+@contextlib.contextmanager
+def shared_folder():
+    """A temporary folder that the user `postgres` can pass. Its processes end with it."""
+    folder = Path(tempfile.mkdtemp(prefix="tiebeam-db-"))
+    folder.chmod(0o711)
+    try:
+        yield folder
+    finally:
+        wait_for("the instances end", lambda: not send(processes_in(folder), signal.SIGKILL))
+        shutil.rmtree(folder)
+
+
+def processes_in(folder, name=None):
+    """The ids of the servers, agents and copying programs that use a folder."""
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            own_name = (process / "comm").read_text().strip()
+            links = [process / "cwd"]
+            is_agent = b"\0postgres\0agent\0" in (process / "cmdline").read_bytes()
+            if is_agent or own_name in ("pg_rewind", "pg_basebackup"):
+                links = list((process / "fd").iterdir())
+            is_inside = any(_target(link).startswith(f"{folder}/") for link in links)
+            if is_inside and name in (None, "agent" if is_agent else own_name):
+                found.append(int(process.name))
+    return found
+
+
+def _target(link):
+    with contextlib.suppress(OSError):
+        return os.readlink(link)
+    return ""
+
+
+def send(pids, number):
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+    return pids
+
+
+@contextlib.contextmanager
+def open_site(folder, size=3, cuts=False, prepare=None):
+    """Runs a cluster whose nodes have the disk `disk1`. With `cuts`, it has a `network`.
+
+    `prepare(site, stack)` runs before the nodes exist.
+    """
+    postgres_programs()
+    with contextlib.ExitStack() as stack:
+        network = stack.enter_context(private_network()) if cuts else None
+        site = Site(Cluster(folder, size), stack.enter_context(shared_folder()), network)
+        for node in site.cluster.nodes:
+            site.disk(node).mkdir(mode=0o755)
+            node.settings["databases.disks"] = f"disk1={site.disk(node)}"
+            if network:
+                network.attach(node)
+        if prepare:
+            prepare(site, stack)
+        stack.enter_context(site.cluster)
+        yield site
+
+
+class Site:
+    def __init__(self, cluster, disks, network):
+        self.cluster = cluster
+        self.nodes = cluster.nodes
+        self.disks = disks
+        self.network = network
+
+    def disk(self, node):
+        return self.disks / node.name
+
+    def create(self, name="shop", redundancy=2, nodes=None, **more):
+        """Creates a database with the table `numbers`, on a volume of its own."""
+        ids = [node.id for node in nodes or self.nodes]
+        volume = {"type": "data", "disk": "disk1", "size": "512 MiB", "redundancy": redundancy}
+        self.cluster.output("st_volume_create", volume, name=name, nodes=ids)
+        params = {"db_name": name, "data_volume_name": name, "mem_size": "64 MiB"}
+        params |= {"nodes": ids, "num_active_nodes": len(ids), "password": PASSWORD}
+        database = Database(self, name, self.cluster.output("db_create", params | more))
+        database.sql("create table numbers (n bigint primary key)")
+        return database
+
+    def signal_node(self, node, number):
+        """Sends a signal to the daemon, the agents and PostgreSQL."""
+        daemon = [node.process.pid] if node.running else []
+        return send(daemon + processes_in(self.disk(node)), number)
+
+    def kill_node(self, *nodes):
+        """Ends everything on these nodes at one instant, as a power cut does."""
+        for node in nodes:
+            self.signal_node(node, signal.SIGSTOP)
+        for node in nodes:
+            wait_for("the node dies", lambda n=node: not self.signal_node(n, signal.SIGKILL), 9, 0)
+
+    def start_nodes(self, *nodes):
+        """Starts those that do not run. None is ready before a majority runs."""
+        for node in nodes or self.nodes:
+            if not node.running:
+                node.start(wait=False)
+
+    def problems(self):
+        info = self.cluster.output("cluster_info")
+        return "\n".join(
+            itertools.chain(info["health"]["problems"], *info["node_problems"].values())
+        )
+
+
+class Database:
+    def __init__(self, site, name, created):
+        self.site = site
+        self.cluster = site.cluster
+        self.name = name
+        self.uri = created["connect"]
+        self.port = created["port"]
+
+    def exec(self, job, **params):
+        return self.cluster.exec(job, db_name=self.name, **params)
+
+    def info(self):
+        return self.exec("db_info").check().output
+
+    def instance(self, node):
+        return next(one for one in self.info()["instances"] if one["node"] == node.id)
+
+    def folder(self, node):
+        return next((self.site.disk(node) / self.name).iterdir())
+
+    def agent_log(self, node):
+        return (self.folder(node) / "log/agent.log").read_text()
+
+    def processes(self, node, name="postgres"):
+        return processes_in(self.folder(node), name)
+
+    def postmaster(self, node):
+        return int((self.folder(node) / "data/postmaster.pid").read_text().split()[0])
+
+    def wait(self, what, holds, limit=PATIENCE):
+        """Waits until `holds` is true of `db_info`, and returns that."""
+        until = time.monotonic() + limit
+        while not holds(info := self.info()):
+            assert time.monotonic() < until, f"{what}: not within {limit} s\n{self.report(info)}"
+            time.sleep(0.1)
+        return info
+
+    def report(self, info):
+        logs = self.site.disks.glob(f"*/{self.name}/*/log/agent.log")
+        tails = [f"{log}\n" + "\n".join(log.read_text().splitlines()[-12:]) for log in logs]
+        return "\n".join([str(info), *tails])
+
+    def primary(self, other_than=None):
+        """Waits for a node that takes writes."""
+
+        def has_primary(info):
+            return info["state"] == "running" and info["primary"] != getattr(other_than, "name", "")
+
+        return self.cluster.node(self.wait("a primary", has_primary)["primary"][1:])
+
+    def wait_complete(self, synchronous=True):
+        """Waits until all instances stream. Returns the primary, and then the standbys."""
+
+        def is_complete(info):
+            return info["state"] == "running" and not info["info"].count(" is ") + missing(info)
+
+        def missing(info):
+            lags = [one["lag_bytes"] for one in info["instances"]]
+            return None in lags or (synchronous and not self._are_all_in_quorum(info))
+
+        info = self.wait("all instances stream", lambda info: is_complete(_without_notes(info)))
+        nodes = [self.cluster.node(one["node"]) for one in info["instances"]]
+        return sorted(nodes, key=lambda node: node.name != info["primary"])
+
+    def _are_all_in_quorum(self, info):
+        with contextlib.suppress(psycopg.OperationalError):
+            names = self.sql("show synchronous_standby_names")[0][0]
+            is_named = names.count('"n') == len(info["instances"]) - 1
+            return is_named and self.info()["failover_ready"]
+        return False
+
+    def connect(self, node=None, **options):
+        """A session through `connect`, or on one node whatever its role."""
+        if node:
+            options |= {"host": node.host, "port": self.port, "target_session_attrs": "any"}
+        return psycopg.connect(self.uri, password=PASSWORD, autocommit=True, **options)
+
+    def sql(self, statement, node=None):
+        with self.connect(node) as session:
+            cursor = session.execute(statement)
+            return cursor.fetchall() if cursor.description else None
+
+    def numbers(self, node=None):
+        return {row[0] for row in self.sql("select n from numbers", node)}
+
+    def events(self):
+        """The database's events in the history, oldest first."""
+        rows = self.cluster.cli("what-happened").stdout.splitlines()
+        rows = [row.split("\t") for row in rows if "\t" in row]
+        return [row[1:4] for row in rows if row[2].startswith("database_")]
+
+
+def _without_notes(info):
+    """Drops the problems that do not concern an instance's role."""
+    notes = [text for text in info["info"].split(". ") if not text.startswith("on n")]
+    return info | {"info": ". ".join(notes)}
+
+
+class Writers:
+    """Inserts numbers, and notes those whose commit succeeded without a warning.
+
+    Two writers use `connect`. Each of `pinned` gets one more, which also writes to a server that
+    calls itself read-only, so that a deposed primary has a client.
+    """
+
+    def __init__(self, database, pinned=()):
+        self.database = database
+        self.acknowledged = set()
+        self.times = []
+        self._numbers = itertools.count(time.time_ns())
+        self._stop = threading.Event()
+        self._threads = [
+            threading.Thread(target=self._write, args=[node], daemon=True)
+            for node in (None, None, *pinned)
+        ]
+
+    def __enter__(self):
+        for thread in self._threads:
+            thread.start()
+        self.wait_for_commit()
+        return self
+
+    def __exit__(self, failure, *_):
+        self._stop.set()
+        for thread in self._threads:
+            thread.join(0 if failure else PATIENCE)
+
+    def _write(self, node):
+        options = {"options": "-c default_transaction_read_only=off"} if node else {}
+        while not self._stop.wait(0.2 if node else 0.02):
+            with contextlib.suppress(psycopg.Error), self.database.connect(node, **options) as own:
+                warnings = []
+                own.add_notice_handler(warnings.append)
+                while not warnings and not self._stop.wait(0.01):
+                    number, began = next(self._numbers), time.monotonic()
+                    own.execute("insert into numbers values (%s)", [number])
+                    if not warnings:
+                        self.acknowledged.add(number)
+                        self.times.append((began, time.monotonic()))
+
+    def wait_for_commit(self, after=None):
+        """Waits for a commit that began after this time. Returns the time at which it ended."""
+        after = after or time.monotonic()
+
+        def first_end():
+            recent = itertools.takewhile(lambda times: times[1] > after - 1, reversed(self.times))
+            return min((ended for began, ended in recent if began > after), default=None)
+
+        try:
+            return wait_for("a commit", first_end, pause=0.02)
+        except AssertionError as error:
+            raise AssertionError(self.database.report(self.database.info())) from error
+
+    def lost(self):
+        """The acknowledged numbers that the database lacks, once all its instances are equal."""
+        nodes = self.database.wait_complete(synchronous=False)
+        numbers = self.database.numbers(nodes[0])
+        for node in nodes[1:]:
+            wait_for(f"{node.name} is equal", lambda n=node: self.database.numbers(n) == numbers)
+        return self.acknowledged - numbers

@@ -1,0 +1,74 @@
+"""A private network in which each node has its own namespace, so that links can be cut."""
+
+import contextlib
+import ctypes
+import os
+import subprocess
+
+from .cluster import PATIENCE, lacking, need, wait_for
+
+CLONE_NEWNET = 0x40000000
+FILTER = """
+add table ip cuts
+add set ip cuts sources { type ipv4_addr; }
+add chain ip cuts input { type filter hook input priority 0; }
+add rule ip cuts input ip saddr @sources drop
+"""
+
+
+def _run(*argv, stdin=None):
+    subprocess.run(argv, input=stdin, text=True, check=True, timeout=PATIENCE)
+
+
+@contextlib.contextmanager
+def private_network():
+    """Moves this thread, with the threads and processes that it starts, into a new namespace."""
+    if os.geteuid():
+        lacking("root, who may create network namespaces")
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/thread-self/ns/net") as outside, contextlib.ExitStack() as stack:
+        assert libc.unshare(CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+        stack.callback(libc.setns, outside.fileno(), CLONE_NEWNET)
+        setup = "link set lo up\nlink add hub type bridge\naddr add 10.77.0.1/24 dev hub\n"
+        _run(need("ip"), "-batch", "-", stdin=setup + "link set hub up\n")
+        yield Network(stack)
+
+
+class Network:
+    """The test itself reaches every node at all times."""
+
+    def __init__(self, stack):
+        self._stack = stack
+        self._nodes = []
+
+    def attach(self, node):
+        holder = subprocess.Popen([need("unshare"), "--net", "sleep", "86400"])
+        self._stack.callback(holder.wait, PATIENCE)
+        self._stack.callback(holder.kill)
+        own, path = os.readlink("/proc/thread-self/ns/net"), f"/proc/{holder.pid}/ns/net"
+        wait_for("a namespace", lambda: os.readlink(path) != own, pause=0.01)
+        node.move_to(f"10.77.0.{node.id}", launcher=[need("nsenter"), f"--net={path}"])
+        outside = f"link add {node.name} type veth peer name eth0 netns {holder.pid}\n"
+        _run(need("ip"), "-batch", "-", stdin=f"{outside}link set {node.name} master hub up\n")
+        inside = f"link set lo up\naddr add {node.host}/24 dev eth0\nlink set eth0 up\n"
+        _run(*node.launcher, need("ip"), "-batch", "-", stdin=inside)
+        self._filter(node, FILTER)
+        self._nodes.append(node)
+
+    def _filter(self, node, rules):
+        _run(*node.launcher, need("nft"), "-f", "-", stdin=rules)
+
+    def drop(self, source, target):
+        """Drops the packets from `source` to `target`."""
+        self._filter(target, f"add element ip cuts sources {{ {source.host} }}\n")
+
+    def isolate(self, node, incoming=True, outgoing=True):
+        for other in self._nodes:
+            if other is not node and incoming:
+                self.drop(other, node)
+            if other is not node and outgoing:
+                self.drop(node, other)
+
+    def heal(self):
+        for node in self._nodes:
+            self._filter(node, "flush set ip cuts sources\n")
