@@ -89,7 +89,7 @@ impl DataCopyFailure {
         self.printed.contains("No space left on device")
     }
 
-    /// Whether `pg_rewind` ended before its first write. With `--progress`, it announces that write.
+    /// Whether `pg_rewind` ended before its first write. `--progress` announces that write.
     pub(crate) fn left_data_intact(&self) -> bool {
         !self.printed.contains("need to copy")
     }

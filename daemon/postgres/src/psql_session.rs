@@ -29,14 +29,16 @@ pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout
     -c password_encryption=scram-sha-256 -c standard_conforming_strings=on";
 
 const PREPARE_POLL: &str = "PREPARE poll AS
-    WITH startup AS (SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')
+    WITH startup AS (
+        SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')
     SELECT json_build_object(
     'in_recovery', pg_is_in_recovery(),
     'lsn', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
         ELSE pg_current_wal_flush_lsn() END - '0/0',
     'received_lsn', pg_last_wal_receive_lsn() - '0/0',
     'settings', current_setting($1, true),
-    'is_replay_idle', EXISTS (SELECT FROM startup WHERE wait_event = 'RecoveryRetrieveRetryInterval'),
+    'is_replay_idle', EXISTS (
+        SELECT FROM startup WHERE wait_event = 'RecoveryRetrieveRetryInterval'),
     'is_replay_paused', EXISTS (SELECT FROM startup WHERE wait_event = 'RecoveryPause'),
     'receiver', (SELECT json_build_array(pid, status) FROM pg_stat_wal_receiver),
     'standbys', (SELECT json_agg(json_build_array(

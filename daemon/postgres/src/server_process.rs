@@ -79,7 +79,7 @@ impl PostmasterProcess {
         line_of(&self.data.join("postmaster.pid"), 7).as_deref() == Some("ready")
     }
 
-    /// Whether the postmaster is suspended. Its old sessions still answer then, but no new one does.
+    /// Whether the postmaster is suspended. Then only its old sessions still answer.
     pub(crate) fn is_suspended(&self) -> bool {
         let stat = self.pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok());
         stat.is_some_and(|stat| stat.contains(") T "))

@@ -2,6 +2,7 @@
 //! functions reach commands, clocks, secrets, the history, the cluster and devices.
 
 use super::child_job;
+use super::leadership_transfer::transfer_leadership;
 use super::node_command::{self, log_internal_error};
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::background::certificates::served_certificate;
@@ -59,9 +60,6 @@ static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     Semaphore::new((cores / 2).clamp(2, 4))
 });
-
-/// The time that the master waits for a leadership transfer, in addition to one election timeout.
-const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
 pub struct JobNonceAndLiveJob {
@@ -592,34 +590,6 @@ async fn run_blocking_with_permit<T: Send + 'static>(
 /// starts a new incarnation of the cluster.
 fn previous_revision(revision: u64, record: &JobRecord) -> u64 {
     if revision.is_multiple_of(GAP) { record.scheduling.base_revision } else { revision - 1 }
-}
-
-/// Transfers leadership to the first of these nodes that accepts it, or to the best successor if
-/// `to` is empty. The candidates are tried twice, because a new voter may not be ready to lead yet.
-///
-/// # Errors
-/// No candidate took over.
-pub async fn transfer_leadership(engine: &Engine, to: &[u32]) -> Result<(), JobError> {
-    let state = engine.applied.state();
-    let voter = |node: &u32| state.members.get(node).filter(|m| m.voter).map(|m| m.raft_id);
-    let candidates: Vec<u64> = match to {
-        [] => master_succession::ranked_successors(&engine.cluster, &state),
-        named => named.iter().filter_map(voter).collect(),
-    };
-    let mut role = engine.role.clone();
-    for next in candidates.iter().chain(&candidates) {
-        engine.proposer.transfer_leadership(Some(*next));
-        let stepped_down = role.wait_for(|role| !role.leads);
-        // Raft ignores a second transfer to the same member until the first one has timed out.
-        let wait = engine.cluster.election_timeout() + HAND_OVER_MARGIN;
-        if tokio::time::timeout(wait, stepped_down).await.is_ok() {
-            return Ok(());
-        }
-    }
-    Err(JobError::failed(
-        "no voter took the leadership over: see node_state for who is online, and node_list for \
-         affinities (0 never leads)",
-    ))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub mod device_request_deadline;
 pub mod firmware_image_requests;
 pub mod job_environment;
 pub mod job_function;
+pub mod leadership_transfer;
 pub mod live_output;
 mod node_command;
 pub mod probe_dispatch;

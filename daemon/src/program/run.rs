@@ -16,7 +16,7 @@ use crate::local::last_run;
 use crate::local::node_identity::Identity;
 use crate::local::settings::Settings;
 use crate::local::wall_clock::wall_now;
-use crate::pipeline::job_environment;
+use crate::pipeline::leadership_transfer;
 use crate::program::background_tasks;
 use crate::program::damaged_mode::DamagedNodeService;
 use crate::program::node_error::DaemonRunError;
@@ -215,7 +215,7 @@ async fn transfer_leadership(engine: &Engine) {
         return;
     }
     let begun = Instant::now();
-    let given = job_environment::transfer_leadership(engine, &[]).await.is_ok();
+    let given = leadership_transfer::transfer_leadership(engine, &[]).await.is_ok();
     tracing::info!(given, took_ms = begun.elapsed().as_millis(), "leadership handed over");
 }
 

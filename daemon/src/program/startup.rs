@@ -160,7 +160,7 @@ impl DaemonStartupBuilder {
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
         let raft = members.queue.0.clone();
         let stamp = Arc::new(ClusterTimeElapsedCounter::default());
-        let wiring = RaftReplicaDependencies {
+        let parts = RaftReplicaDependencies {
             applied: applied.clone(),
             history: history.handle.clone(),
             metrics: Arc::new(Metrics::default()),
@@ -169,10 +169,9 @@ impl DaemonStartupBuilder {
             queue: members.queue,
             role: members.role,
         };
-        let metrics = wiring.metrics.clone();
+        let metrics = parts.metrics.clone();
         let volatile = VolatileResults::new(identity.node_id, recovered.last_known_term());
-        let replica =
-            recovered.spawn_threads(&settings, wiring).map_err(DaemonRunError::Replica)?;
+        let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),

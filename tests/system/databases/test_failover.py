@@ -7,7 +7,6 @@ import time
 import psycopg
 import pytest
 
-from lab.cluster import wait_for
 from lab.databases import Writers, send
 
 

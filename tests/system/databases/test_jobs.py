@@ -236,7 +236,7 @@ def test_no_password_is_in_an_argument_a_log_or_a_record(site, cluster):
     own = cluster.output("db_create", DATABASE, db_name="given", params=logged, password=given)
     assert own["password"] is None
     psycopg.connect(own["connect"], password=given).close()
-    passfiles = [path for path in site.disks.glob("*/pg/*/pgpass")]
+    passfiles = site.disks.glob("*/pg/*/pgpass")
     secrets = {path.read_text().split(":")[-1].strip() for path in passfiles}
     secrets |= {made.output["password"], "canary"}
     assert len(secrets) >= 4 and PASSWORD not in secrets

@@ -151,11 +151,8 @@ impl State {
             }
             PlannedStateWrite::JoinToken { id, token } => {
                 let expires_us = self.clock_us.saturating_add(token.expires_us);
-                let token = JoinToken {
-                    expires_us,
-                    until: self.wall_clock_expiry(token.expires_us),
-                    ..token.clone()
-                };
+                let until = self.wall_clock_expiry(token.expires_us);
+                let token = JoinToken { expires_us, until, ..token.clone() };
                 pending.join_tokens.insert(Arc::from(id.as_str()), token);
             }
             PlannedStateWrite::JoinTokenUsed { id, key_hash } => {

@@ -116,7 +116,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         parameters: database.tuning_parameters(),
     };
     if let Err(error) = create_directories(&requester, &plan, first, options).await {
-        // The cause is the error to report. If the cleanup fails too, `problems` names what is left.
+        // The cause is the error to report. If the cleanup fails, `problems` names what is left.
         let remove = VolumeOperation::RemoveInstance { directory: database.directory_name() };
         let _ = requester.run_command("remove", first, remove).await;
         let _ = db_set::run_as_child(&run, "remove", id, json!({"remove": true})).await;

@@ -35,12 +35,13 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
     let elected = health.database.failover.as_ref().and_then(|failover| failover.primary);
     let primary = elected.filter(|_| is_running || health.primary().is_some());
     let host = primary.and_then(|node| node_host(&state, node));
+    let address = host.map(|host| format!("{host}:{}", config.port));
     let instances = health.instances.keys().map(|node| describe_instance(&state, &health, *node));
     Ok(json!({
         "name": health.database.name,
         "state": health.run_state(),
         "connectible": if is_running { "Yes" } else { "No" },
-        "connection string": host.map_or_else(String::new, |host| format!("{host}:{}", config.port)),
+        "connection string": address.unwrap_or_default(),
         "info": health.problems(&state).join(". "),
         "nodes": {
             "active": names(&config.active),
